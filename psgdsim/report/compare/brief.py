@@ -1,36 +1,68 @@
-"""Name the rows of a comparison by few settings, where all of them would leave no room for the results."""
+"""Label very unlike runs by their scenarios' names, and by as few settings as tell them apart."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from psgdsim.report.compare.differences import MODE
-from psgdsim.report.compare.groups import STATUS
-from psgdsim.report.compare.table import Comparison, Row
+from psgdsim.base.wording import for_caller
+from psgdsim.report.compare.differences import MODE, SEED, Settings
+from psgdsim.report.compare.groups import STATUS, Reading, Run, groups, without
+from psgdsim.report.compare.speedup import is_scaling
+from psgdsim.report.compare.table import Comparison
 
 SCENARIO: Final = "scenario"
 
 MANY: Final = 6
 """The runs of one scenario keep all their settings, unless they differ in more than this many."""
 
+LONGEST: Final = 80
+"""A longer label leaves no room for a plot [characters]."""
 
-def briefly(found: Comparison) -> tuple[Comparison, list[str]]:
-    """Return a comparison with the scenarios' names and the settings that these leave open, and the other keys."""
-    keys = list(dict.fromkeys(key for row in found.rows for key in row.settings))
-    if not found.scenarios or (len({*found.scenarios}) == 1 and len(keys) <= MANY):
-        return found, []
-    pairs = zip(found.rows, found.scenarios, strict=True)
-    rows = [row._replace(settings={SCENARIO: name, **row.settings}) for row, name in pairs]
-    kept = [*found.within, MODE, STATUS]
-    for key in (SCENARIO, *keys):
-        if _num_different(rows, [*kept, key]) > _num_different(rows, kept):
+
+def brief_rows(found: Comparison) -> tuple[Comparison, str]:
+    """Return a comparison with brief settings, and a line about those that it omits, if any."""
+    if not found.scenarios:
+        return found, ""
+    settings, line = _brief([row.settings for row in found.rows], found.scenarios, found.within)
+    rows = (row._replace(settings=each) for row, each in zip(found.rows, settings, strict=True))
+    return replace(found, rows=tuple(rows)), line
+
+
+def brief_runs(reading: Reading, needed: Collection[str]) -> Reading:
+    """Return a reading with brief settings if its labels are too long; a speed-up needs all, to find its baseline."""
+    if is_scaling(reading.runs) or all(len(group.name) <= LONGEST for group in groups(reading.runs, *needed)):
+        return reading
+    results, given = zip(*reading.runs, *reading.unfinished, strict=True)
+    settings, line = _brief(given, [str(result.summary[SCENARIO]) for result in results], needed)
+    if not line:
+        return reading
+    runs = list(map(Run, results, settings))
+    num = len(reading.runs)
+    return reading._replace(runs=runs[:num], unfinished=runs[num:], warnings=[*reading.warnings, line])
+
+
+def _brief(
+    given: Sequence[Mapping[str, str]], names: Sequence[str], needed: Collection[str]
+) -> tuple[Sequence[Mapping[str, str]], str]:
+    """Return fewer settings that form the same groups, also without the `needed` keys, and a line about the rest."""
+    keys = list(dict.fromkeys(key for each in given for key in without(each, (*needed, SEED, MODE, STATUS))))
+    named = [{SCENARIO: name, **each} for name, each in zip(names, given, strict=True)]
+    has_names = len({*names}) > 1 and not _splits(named, keys, SCENARIO)
+    kept = [SCENARIO] if has_names else []
+    for key in keys:
+        if _splits(named, kept, key):
             kept.append(key)
     omitted = [key for key in keys if key not in kept]
-    short = (row._replace(settings={key: each for key, each in row.settings.items() if key in kept}) for row in rows)
-    return (replace(found, rows=tuple(short)) if omitted else found), omitted
+    if not omitted or (not has_names and len(keys) <= MANY):
+        return given, ""
+    sections = ", ".join(dict.fromkeys(key.partition(".")[0] for key in omitted))
+    line = f"the runs also differ in {sections}; {for_caller('compare --wide', 'compare(...).to_pandas()')} shows how"
+    return [without(each, omitted) for each in (named if has_names else given)], line
 
 
-def _num_different(rows: Sequence[Row], keys: Sequence[str]) -> int:
-    return len({tuple(map(row.settings.get, keys)) for row in rows})
+def _splits(settings: Sequence[Settings], keys: Sequence[str], key: str) -> bool:
+    """Whether a key differs between settings that are equal in some other keys."""
+    pairs = {(tuple(map(each.get, keys)), each.get(key)) for each in settings}
+    return len(pairs) > len(dict(pairs))

@@ -13,8 +13,7 @@ from typing import Final, Literal
 
 from psgdsim.base.display import Block, Table
 from psgdsim.base.io.csv_files import table_text
-from psgdsim.base.wording import for_caller
-from psgdsim.report.compare.brief import briefly
+from psgdsim.report.compare.brief import brief_rows
 from psgdsim.report.compare.groups import short_value
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
 from psgdsim.report.compare.steps import STEADY_RATE, STEP, UTILISATION
@@ -51,14 +50,14 @@ def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False)
     if form == "csv":
         owner = {"metrics_of": found.metrics_of} if found.metrics_of else {}
         return table_text([], [without_nan(row) | owner for row in found.records("p-value")]).rstrip("\n")
-    omitted: list[str] = []
+    omitted = ""
     if form == "text" and not is_wide and _is_crowded(found):
-        found, omitted = briefly(found)
+        found, omitted = brief_rows(found)
     head, *cells = as_cells(found, None if is_wide else WIDTH, has_units_in_header=form == "latex")
     parts = [[cells[i] for i in part] for part in found.parts]
     if form == "text":
         lines = _text(head, parts, footnote(found), math.inf if is_wide else WIDTH)
-        return "\n".join([*lines, *_also_different(omitted)])
+        return "\n".join([*lines, *textwrap.wrap(omitted, WIDTH, break_on_hyphens=False)])
     return "\n".join((_markdown if form == "markdown" else _latex)(head, parts, footnote(found)))
 
 
@@ -66,12 +65,6 @@ def _is_crowded(found: Comparison) -> bool:
     """Whether the settings are too wide to stand beside even one measure."""
     columns = zip(*as_cells(found, WIDTH), strict=True)
     return _length([max(map(len, column)) for column in columns]) > WIDTH
-
-
-def _also_different(keys: Sequence[str]) -> list[str]:
-    sections = ", ".join(dict.fromkeys(key.partition(".")[0] for key in keys))
-    line = f"the rows also differ in {sections}; {for_caller('--wide', 'to_pandas()')} shows how"
-    return textwrap.wrap(line, WIDTH, break_on_hyphens=False) if keys else []
 
 
 def as_blocks(found: Comparison) -> Iterator[Block]:

@@ -58,6 +58,14 @@ def _on_one_worker(runs: Sequence[Run]) -> list[Group]:
     return groups([run for run in runs if run.result.summary[SIZE] == 1], SIZE)
 
 
+def is_scaling(runs: Sequence[Run]) -> bool:
+    """Return whether runs of several sizes have a baseline, or a setting that is tried at several sizes."""
+    results = [run.result for run in runs]
+    sizes = {result.summary[SIZE] for result in results}
+    has_curve = any(len({each.summary[SIZE] for each in group.runs}) > 1 for group in groups(runs, SIZE))
+    return len(sizes) > 1 and (has_curve or 1 in sizes or bool(added_baselines(results)))
+
+
 def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group]:
     """Return the baseline of each mode that has one. Emulated runs and simulations may share one: they have one clock.
 

@@ -8,9 +8,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from psgdsim.base.wording import for_caller
+from psgdsim.report.compare.brief import brief_runs
 from psgdsim.report.compare.formats import as_cells, footnote
 from psgdsim.report.compare.groups import Group, Reading, Run, groups, runs_of, without
-from psgdsim.report.compare.ranking import Ranking
+from psgdsim.report.compare.ranking import RATE, Ranking
 from psgdsim.report.compare.table import Comparison, compare_runs
 from psgdsim.report.explain.advice import Finding, findings
 from psgdsim.report.html import answers, figures
@@ -77,6 +78,7 @@ def of_overlay(found: Sequence[Group]) -> Iterator[str]:
 
 def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
     """Yield the sections on several runs. The verdict is that of `compare`, whatever target the report chooses."""
+    reading = brief_runs(reading, [*keys_in(asked.best_of or RATE), *keys_in(asked.by)])
     runs, timed = reading.runs, asked.completed(reading.runs)
     question = timed._replace(target=asked.target, metric=asked.metric)
     found = _compared(reading, question)

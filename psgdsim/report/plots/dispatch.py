@@ -11,6 +11,7 @@ from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger, printed_messages
 from psgdsim.base.units import TIME
 from psgdsim.base.wording import for_caller
+from psgdsim.report.compare.brief import brief_runs
 from psgdsim.report.compare.groups import (
     SIZE,
     Group,
@@ -25,7 +26,7 @@ from psgdsim.report.compare.groups import (
 )
 from psgdsim.report.compare.plans import plan_among
 from psgdsim.report.compare.ranking import Ranking, split
-from psgdsim.report.compare.speedup import baseline_warnings
+from psgdsim.report.compare.speedup import baseline_warnings, is_scaling
 from psgdsim.report.compare.table import options_for, tuned_and_split
 from psgdsim.report.metrics import LOSSES, Quantity, check_target, first_metric, label_of, own_target, require_metric
 from psgdsim.report.personal import judging
@@ -34,7 +35,6 @@ from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.kinds import CURVES, KINDS, Request, write_numbers
 from psgdsim.report.plots.scaling import other_differences
 from psgdsim.report.series import AXIS_LABELS
-from psgdsim.runs.sweeps.table import added_baselines
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -123,6 +123,8 @@ def plot(
     options = {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv}
     _check(kind, options | {"all_models": all_models or None})
     tuned, within = tuned_and_split(reading.runs, best_of, by)
+    if csv is None:  # its columns are the settings
+        reading = brief_runs(reading, [*tuned, *within, *([over or SIZE] if kind in _FITS["over"][0] else [])])
     if is_default and kind == "accuracy" and not any((y, x, best_of)) and _have_one_evaluation(reading.runs):
         y = first_metric([run.result for run in reading.runs], ["loss"])  # that of each step; the others are dots
     metric = y or _metric(reading.runs, kind, is_free=is_default and target is None)
@@ -178,17 +180,9 @@ def default_kind(
         return "target"
     if x is not None or y is not None or best_of is not None:
         return "accuracy"
-    if all_models or _is_scaling(runs):
+    if all_models or is_scaling(runs):
         return "speedup"
     return "accuracy" if first_metric([run.result for run in runs]) else "breakdown"
-
-
-def _is_scaling(runs: Sequence[Run]) -> bool:
-    """Return whether runs of several sizes have a baseline, or a setting that is tried at several sizes."""
-    results = [run.result for run in runs]
-    sizes = {result.summary[SIZE] for result in results}
-    has_curve = any(len({each.summary[SIZE] for each in group.runs}) > 1 for group in groups(runs, SIZE))
-    return len(sizes) > 1 and (has_curve or 1 in sizes or bool(added_baselines(results)))
 
 
 def _speedup_panels(parts: dict[str, list[Group]], runs: Sequence[Run]) -> dict[str, list[Group]]:

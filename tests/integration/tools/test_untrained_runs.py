@@ -28,6 +28,7 @@ JOB: dict[str, Any] = {
 """An exchange takes 1.2 s, and streaming hides 0.1 s of each third."""
 
 STREAMING = "strategy={kind: streaming_diloco, period: 6}"
+SLOW_START = ["strategy={kind: all_reduce}", "model.parameters=200000", "topology.latency=50 ms", "network.tcp=linux"]
 
 
 @pytest.fixture(scope="module")
@@ -60,10 +61,11 @@ def test_unlike_scenarios_are_listed_by_name(runs: list[RunResult], tmp_path: Pa
     head, first, second, note = str(found).splitlines()[:4]
     assert head.startswith("scenario  runs  time per step  utilisation")
     assert (first[:3], second[:3]) == ("job", "far")
-    assert note == "the rows also differ in topology, network, max_steps; to_pandas() shows how"
+    assert note == "the runs also differ in topology, network, max_steps; compare(...).to_pandas() shows how"
     assert [*found.rows[0].settings] == ["topology", "network.tcp", "max_steps"]
     assert str(psgdsim.compare(runs, other)).split()[:3] == ["scenario", "strategy", "runs"]
-    assert "Over the number of steps" not in report(runs[0], other, out=tmp_path / "report.html").read_text()
+    assert "The first is job" in report(runs[0], other, out=tmp_path / "report.html").read_text()
+    assert [label.get_text() for label in psgdsim.plot(runs[0], other).get_yticklabels()] == ["job", "far"]
 
 
 def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[RunResult], tmp_path: Path) -> None:
@@ -81,6 +83,7 @@ def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[RunResu
         ([STREAMING, "max_steps=20", "trace=off"], 0.25, "steady"),
         ([STREAMING, "compute={kind: fixed_slow_set, time: 100 ms, delay: 1 s, ranks: [1]}"], 1.1, "steady"),
         (["strategy={kind: all_reduce, double_buffer: true}", "max_steps=1"], 1.2, "steady"),
+        ([*SLOW_START, "max_steps=3"], 0.2 + 0.1 * 8e5 / (3 * 2**20) * 1514 / 1448, "steady"),  # a window per 0.1 s
         (["max_steps=7"], 0.3, "steady"),
         (["max_steps=3"], 0.5, "short"),
         (["checkpoint={every: 6 steps, write_rate: 1000000 GB/s}", "max_steps=7"], 3.1 / 7, "disturbed"),
