@@ -35,18 +35,26 @@ def choose_exchanges(trials: Trials, variant: Variant, among: Collection[str] = 
     indices = range(len(trials.axis.values))
     scenarios = [trials.scenario(variant, index) for index in indices]
     first = scenarios[0]
-    shipped = library_algorithm(first)
+    shipped = list(map(_shipped, scenarios))
     options: dict[str, Setting] = {algorithm_of(first): {}}
     if is_open(variant, first) and not needs_broadcast(first):
         others = {name: keys for each in scenarios for name, keys in _options(each) if name not in options}
-        options |= {name: keys for name, keys in others.items() if not among or name in (*among, shipped)}
+        options |= {name: keys for name, keys in others.items() if not among or name in (*among, *shipped)}
     elif first.timed_as is None or trials.period(variant) == 1:  # nothing reads the time of its step
         return [Exchange(algorithm_of(each)) for each in scenarios]
     seconds = {name: trials.step_times(variant, ((i, keys) for i in indices)) for name, keys in options.items()}
     chosen = [Exchange(name, options[name], seconds[name][i]) for i, name in enumerate(fewest_good(seconds))]
-    if shipped not in seconds:
-        return chosen
-    return [_with_library(each, shipped, seconds[shipped][i]) for i, each in enumerate(chosen)]
+    for i, name in enumerate(shipped):
+        if name in seconds:
+            chosen[i] = _with_library(chosen[i], name, seconds[name][i])
+    return chosen
+
+
+def _shipped(own: Scenario) -> str | None:
+    """Return the option that stands for a library's algorithm; torchft sums between islands, not over all ranks."""
+    name = library_algorithm(own)
+    size = _replicas(own) // _shard_size(own)
+    return _in_groups("hierarchical", size) if name and size > 1 else name
 
 
 def _with_library(chosen: Exchange, name: str, seconds: float) -> Exchange:
@@ -93,7 +101,7 @@ def _options(own: Scenario) -> Iterator[tuple[str, Setting]]:
     for size in _group_sizes(own):
         for name in _GROUPED:
             keys = {"strategy.algorithm": name, "strategy.group_size": str(size)}
-            yield f"{name} in groups of {size}", cleared | keys
+            yield _in_groups(name, size), cleared | keys
     skipped = {"auto", *_GROUPED, *(_ALL_TO_ALL if own.world_size > MAX_PEERS else ())}
     if own.faults and own.strategy.parameters.get("on_peer_loss") == "drop":  # they slow down once a worker is lost
         skipped.update(_FOR_POWERS_OF_TWO)
@@ -106,7 +114,18 @@ def _options(own: Scenario) -> Iterator[tuple[str, Setting]]:
 
 def _group_sizes(own: Scenario) -> list[int]:
     """Return the sizes that follow the network. With `shard`, an algorithm's members are whole groups of shards."""
+    sizes = [_replicas(own), *(size for level in groupings(own) for size in (math.gcd(*level), level[0]))]
+    return sorted({size // _shard_size(own) for size in sizes} - {0, 1}, reverse=True)
+
+
+def _in_groups(algorithm: str, size: int) -> str:
+    return f"{algorithm} in groups of {size}"
+
+
+def _replicas(own: Scenario) -> int:
+    return int(own.strategy.parameters.get("replicas") or 1)
+
+
+def _shard_size(own: Scenario) -> int:
     shard = own.strategy.build().models.shard
-    unit = 1 if shard is None else shard.group_size(own.world_size)
-    sizes = {size // unit for level in groupings(own) for size in (math.gcd(*level), level[0])}
-    return sorted(sizes - {0, 1}, reverse=True)
+    return 1 if shard is None else shard.group_size(own.world_size)

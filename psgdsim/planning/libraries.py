@@ -23,7 +23,7 @@ def library_of(scenario: Scenario) -> str | None:
 
 
 def library_algorithm(scenario: Scenario) -> str | None:
-    """Return the algorithm of a shipped method: torchft's own for 8 bits, or else the ring of NCCL and Gloo."""
+    """Return the algorithm between the workers of a shipped method: torchft's own for 8 bits, or else a ring."""
     if library_of(scenario) is None:
         return None
     return "direct" if _compression(scenario.codec) == "8 bits" else "ring"

@@ -28,8 +28,8 @@ def about_sites(scenario: Scenario) -> Iterator[str]:
     sites = clusters(scenario)
     order = [rank for site in sites for rank in site]
     if order != sorted(order):
-        problem = f"the network has {len(sites)} sites, but no groups or islands fit them"
-        yield f"warning: {problem}, because a site's ranks are not neighbours; {_reordering(scenario, order)}"
+        problem = f"the hosts form {len(sites)} clusters, but no groups or islands fit them"
+        yield f"warning: {problem}, because a cluster's ranks are not neighbours; {_reordering(scenario, order)}"
     elif sizes := sites_of(scenario) or tuple(map(len, sites)):
         each = sizes[:1] if len({*sizes}) == 1 else sizes
         islands = "" if len(each) == 1 else f"; islands must be equal, so they would have {math.gcd(*sizes)}"
@@ -41,9 +41,9 @@ def _reordering(scenario: Scenario, order: Sequence[int]) -> str:
     topology = network(scenario).build(scenario.num_ranks)
     names = dict.fromkeys(topology.hosts[topology.host_of(rank)] for rank in order)
     if scenario.topology.kind != "custom":
-        return f"arrange the topology so that its hosts are in this order: {', '.join(names)}"
+        return f"reorder the topology's lists and matrices so that near hosts follow each other: {', '.join(names)}"
     listed = dict.fromkeys([*names, *scenario.topology.parameters["hosts"]])
-    return f"write topology.hosts: {write_flow([*listed])}"
+    return f"in topology, write hosts: {write_flow([*listed])}"
 
 
 def _algorithms(search: Search) -> Iterator[str]:

@@ -152,5 +152,9 @@ def effort(search: Search, seconds: float) -> Iterator[str]:
     folders = search.trials.runs.folders
     if old := outdated_runs(folders.values()):
         yield reuse_warning(old)
-    cut_short = "; the budget cut the search short: repeat the command to continue it" if search.was_late else ""
+    cut_short = (
+        "; the budget cut the search short: repeat the command with a larger one to continue it"
+        if search.was_late
+        else ""
+    )
     yield f"effort: {len(folders)} runs in {time_text(seconds)}{cut_short}"

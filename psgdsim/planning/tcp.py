@@ -29,7 +29,8 @@ def about_tcp(search: Search) -> Iterator[str]:
     if all(each.network.tcp_model is not None for each in scenarios):
         yield "all times include the scenario's network.tcp"
     elif indices := [index for index, each in enumerate(scenarios) if lacks_tcp(each)]:
-        yield _warning(search, indices) or f"{_CHOICE}{trials.axis.at(indices)}; see network.tcp"
+        where = trials.axis.at(indices) if len(indices) < len(scenarios) else ""
+        yield _warning(search, indices) or f"{_CHOICE}{where}; see network.tcp"
 
 
 def _warning(search: Search, indices: list[int]) -> str:
@@ -43,7 +44,7 @@ def _warning(search: Search, indices: list[int]) -> str:
         return ""
     worst = max(notable)
     where = search.trials.axis.at([worst.place])
-    effect = f"a step of {worst.method} takes {worst.factor:.3g} times as long{where}"
+    effect = f"a steady step of {worst.method} takes {worst.factor:.3g} times as long{where}"
     return f"warning: {_CHOICE}. With Linux's, {effect}; {REMEDY}"
 
 

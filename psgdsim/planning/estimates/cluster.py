@@ -145,7 +145,10 @@ class Cluster:
             return f"The TCP preset {self.tcp}"
         if 2 * self.latency < NEAR:
             return "No TCP window, as with RDMA"
-        return "TCP as in NCCL: 16 streams between two GPUs, with windows of 3 MiB that stay open"
+        return (
+            "TCP as in NCCL: 16 streams between two GPUs, with windows of 3 MiB that stay open. A ring has 4 MiB in "
+            "flight per GPU, so small sites may not fill a long link"
+        )
 
 
 def read_cluster(given: ClusterOptions) -> Cluster:

@@ -57,7 +57,7 @@ def test_scattered_sites_get_the_line_that_orders_their_hosts(per_host, tiny, tm
     tiny |= {"world_size": 12 * per_host, "batch_size": 1, "hosts": {"ranks_per_host": per_host}}
     tiny["topology"] = {"kind": "custom", "file": str(file)}
     [warning] = about_sites(scenario.read(tiny))
-    ordered = scenario.read(tiny, [warning.partition("; write ")[2].replace(": ", "=")])
+    ordered = scenario.read(tiny, ["topology." + warning.partition("; in topology, write ")[2].replace(": ", "=")])
     assert [*about_sites(ordered)] == [f"the network has 3 sites of {4 * per_host} workers"]
     for hosts, why in (("['3', '3']", "got '3'; it is listed twice"), ("[x]", "got 'x'")):
         with pytest.raises(ScenarioError, match=f"hosts: expected different hosts of the file; {why}"):
@@ -116,6 +116,15 @@ def test_after_the_budget_only_algorithms_that_have_won_are_timed(tiny, tmp_path
     assert {algorithm for kind, algorithm in timed if kind == "diloco"} == {"ring", "tree"}
 
 
+def test_a_library_has_a_ring_of_islands_not_of_their_ranks(tiny, tmp_path):
+    tiny |= {"world_size": 6, "topology": WAN | {"hosts_per_site": 2, "latency": "1 s"}}
+    tiny["strategy"] = {"kind": "diloco", "period": 2, "replicas": 2}
+    [found] = choose_exchanges(trials_of(tiny, Axis(), tmp_path), Variant("own"), ["broadcast"])
+    # Three islands need four phases per round, and a broadcast one.
+    assert found.library_algorithm == "hierarchical in groups of 2"
+    assert found.library_delay == pytest.approx(3 / 2, rel=0.01)
+
+
 def test_power_sgd_keeps_its_two_sums(tiny, tmp_path):
     tiny |= {"world_size": 2, "topology": STAR | {"latency": "1 s"}}
     tiny |= {"strategy": {"kind": "all_reduce"}, "codec": {"kind": "power_sgd"}}
@@ -124,10 +133,12 @@ def test_power_sgd_keeps_its_two_sums(tiny, tmp_path):
 
 
 # 800 kB need five more round trips from a window of 14 kB, which are added to a step of 1.16 s.
+# A connection that is never idle needs them only at first.
 @pytest.mark.parametrize(
     ("changes", "factor"),
     [
         ({}, 2.16 / 1.16),
+        ({"compute": {"kind": "constant", "time": "20 ms"}}, 1),
         ({"model": {"kind": "sized", "parameters": 100}}, 1),
         ({"network": {"tcp": "unlimited"}}, None),
     ],

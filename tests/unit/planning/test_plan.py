@@ -475,7 +475,7 @@ def test_methods_in_libraries_are_ranked_with_their_own_algorithms():
     points = plan.points[0]
     points["local SGD"] = points["local SGD"]._replace(library="torchft", library_algorithm="ring", library_factor=8)
     points["all-reduce"] = points["all-reduce"]._replace(library="DDP", library_algorithm="ring", library_factor=3)
-    assert "all-reduce (DDP), with 6 times the best time using the library's ring algorithm" in str(plan)
+    assert "all-reduce (DDP), with 6 times the best time using the library's algorithm (ring)" in str(plan)
 
 
 @pytest.mark.parametrize(("second", "is_close"), [(1.02, True), (2, False)])
