@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, get_args
 
-from psgdsim.planning.libraries import library_algorithm
+from psgdsim.planning.libraries import library_algorithms
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.sites import groupings
 from psgdsim.planning.trials import Exchange, Trials
@@ -39,29 +39,31 @@ def choose_exchanges(trials: Trials, variant: Variant, among: Collection[str] = 
     options: dict[str, Setting] = {algorithm_of(first): {}}
     if is_open(variant, first) and not needs_broadcast(first):
         others = {name: keys for each in scenarios for name, keys in _options(each) if name not in options}
-        options |= {name: keys for name, keys in others.items() if not among or name in (*among, *shipped)}
+        wanted = {*(among or others)}.union(*shipped)
+        options |= {name: keys for name, keys in others.items() if name in wanted}
     elif first.timed_as is None or trials.period(variant) == 1:  # nothing reads the time of its step
         return [Exchange(algorithm_of(each)) for each in scenarios]
     seconds = {name: trials.step_times(variant, ((i, keys) for i in indices)) for name, keys in options.items()}
     chosen = [Exchange(name, options[name], seconds[name][i]) for i, name in enumerate(fewest_good(seconds))]
-    for i, name in enumerate(shipped):
-        if name in seconds:
-            chosen[i] = _with_library(chosen[i], name, seconds[name][i])
-    return chosen
+    return [
+        _with_library(each, {name: seconds[name][i] for name in shipped[i] if name in seconds})
+        for i, each in enumerate(chosen)
+    ]
 
 
-def _shipped(own: Scenario) -> str | None:
-    """Return the option that stands for a library's algorithm; torchft sums between islands, not over all ranks."""
-    name = library_algorithm(own)
+def _shipped(own: Scenario) -> tuple[str, ...]:
+    """Return the options that stand for a library's algorithms; torchft sums between islands, not over all ranks."""
+    names = library_algorithms(own)
     size = _replicas(own) // _shard_size(own)
-    return _in_groups("hierarchical", size) if name and size > 1 else name
+    return (_in_groups("hierarchical", size),) if names and size > 1 else names
 
 
-def _with_library(chosen: Exchange, name: str, seconds: float) -> Exchange:
-    """Return an exchange with the library's algorithm, whose step takes `seconds`, unless that is as good."""
-    if not AS_GOOD * chosen.seconds < seconds < math.inf:
+def _with_library(chosen: Exchange, seconds: Mapping[str, float]) -> Exchange:
+    """Return an exchange with the fastest of a library's algorithms, given their steps, unless that is as good."""
+    least, name = min(((time, name) for name, time in seconds.items()), default=(math.inf, ""))
+    if not AS_GOOD * chosen.seconds < least < math.inf:
         return chosen
-    return chosen._replace(library_algorithm=name, library_delay=seconds - chosen.seconds)
+    return chosen._replace(library_algorithm=name, library_delay=least - chosen.seconds)
 
 
 def algorithm_of(own: Scenario) -> str:

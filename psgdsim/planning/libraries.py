@@ -16,17 +16,17 @@ _FLOWER_SERVERS: Final = ("sgd", "momentum", "adam", "adagrad", "yogi")
 def library_of(scenario: Scenario) -> str | None:
     """Return a short name of the library that ships a scenario's method; None for research code.
 
-    Only PyTorch, torchft and Flower count. The `algorithm` of a sum is ignored; see `library_algorithm`.
+    Only PyTorch, torchft and Flower count. The `algorithm` of a sum is ignored; see `library_algorithms`.
     """
     rule = _RULES.get(scenario.strategy.kind)
     return None if rule is None else rule(scenario.strategy.parameters, _compression(scenario.codec))
 
 
-def library_algorithm(scenario: Scenario) -> str | None:
-    """Return the algorithm between the workers of a shipped method: torchft's own for 8 bits, or else a ring."""
+def library_algorithms(scenario: Scenario) -> tuple[str, ...]:
+    """Return the algorithms that a shipped method can have: torchft's own for 8 bits, or else those of NCCL."""
     if library_of(scenario) is None:
-        return None
-    return "direct" if _compression(scenario.codec) == "8 bits" else "ring"
+        return ()
+    return ("direct",) if _compression(scenario.codec) == "8 bits" else ("ring", "tree", "pipelined_tree")
 
 
 def longest_delay(period: int, fragments: int) -> int:

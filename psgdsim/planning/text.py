@@ -118,7 +118,7 @@ def _behind(plan: Standings, indices: list[int]) -> str:
     if max(ratios, default=1) == 1:
         return ""
     span = " to ".join(dict.fromkeys(f"{each:.3g}" for each in (min(ratios), max(ratios))))
-    algorithm = max(point.library_algorithm for point in points.values())
+    algorithm = " or ".join(sorted({point.library_algorithm for point in points.values()} - {""}))
     how = f" using the library's algorithm ({algorithm})" if algorithm else ""
     return f", with {span} times the best {plan.objective}{how}"
 

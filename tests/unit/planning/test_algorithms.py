@@ -108,12 +108,12 @@ def test_after_the_budget_only_algorithms_that_have_won_are_timed(tiny, tmp_path
 
     def timer(_, own):
         timed.add((own.strategy.kind, algorithm_of(own)))
-        return SteadyStep(1.0 if algorithm_of(own) == "tree" else 2.0, 1.0)
+        return SteadyStep(1.0 if algorithm_of(own) == "direct" else 2.0, 1.0)
 
     monkeypatch.setattr(StepTimer, "__call__", timer)
     variants = [Variant(kind, setting={"strategy": f"{{kind: {kind}}}"}) for kind in ("all_reduce", "diloco")]
     Search(trials_of(tiny, Axis(), tmp_path), 10, "time", lambda: True).choose_algorithms(variants)
-    assert {algorithm for kind, algorithm in timed if kind == "diloco"} == {"ring", "tree"}
+    assert {algorithm for kind, algorithm in timed if kind == "diloco"} == {"direct", "ring", "tree", "pipelined_tree"}
 
 
 def test_a_library_has_a_ring_of_islands_not_of_their_ranks(tiny, tmp_path):
