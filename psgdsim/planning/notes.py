@@ -73,11 +73,13 @@ def _ignores_rate(trials: Trials, variant: Variant) -> bool:
             evals = progress.run.evals
             curve = dict(zip(evals["step"].tolist(), evals["train_loss"].tolist(), strict=True))
             curves.setdefault(trial._replace(arm=trial.arm._replace(rate=0.0)), []).append(curve)
+    period = trials.period(variant)  # the shared model stays as it is until the first round ends
     are_equal = [
         first[step] == other[step]
         for first, *others in curves.values()
         for other in others
-        for step in (first.keys() & other.keys()) - {0}
+        for step in first.keys() & other.keys()
+        if step >= period
     ]
     return bool(are_equal) and all(are_equal)
 

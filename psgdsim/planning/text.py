@@ -82,7 +82,9 @@ def _row(plan: Standings, span: range, where: str) -> list[str]:
     if not plan.points[index] or plan.undecided(index):
         return [where, _winner(plan, index), "", "", ""]
     point, baseline = next(iter(plan.points[index].values())), plan.points[index].get(plan.baseline)
-    time, nbytes = plan.cost(point, index, "time"), plan.cost(point, index, "bytes")
+    # A cost is never quite 0, so that it can divide.
+    time = round(plan.cost(point, index, "time"), 15)
+    nbytes = round(plan.cost(point, index, "bytes"))
     against = "which misses the target" if baseline is None else ""
     if baseline is not None and baseline is not point:
         against = (

@@ -30,9 +30,11 @@ def progress(*losses):
         (Progress(), {}, False),  # it has failed
     ],
 )
-def test_a_plan_says_that_a_method_has_the_same_losses_at_all_rates(other, changes, is_said):
+@pytest.mark.parametrize("period", [1, 4])  # these runs end before a round of four steps does
+def test_a_plan_says_that_a_method_has_the_same_losses_at_all_rates(other, changes, is_said, period):
     variant = Variant(method="mine")
     trials = {Trial(Arm(variant, 0.1), 0): progress(2.0, 1.5, 1.0), Trial(Arm(variant, 0.3), 0, **changes): other}
-    search = SimpleNamespace(trials=SimpleNamespace(progress=trials), variants=[variant], indices=[])
+    known = SimpleNamespace(progress=trials, period=lambda _: period)
+    search = SimpleNamespace(trials=known, variants=[variant], indices=[])
     lines = list(doubts(None, search))
-    assert [("learning_rate has no effect on mine" in line) for line in lines] == [True] * is_said
+    assert [("learning_rate has no effect on mine" in line) for line in lines] == [True] * (is_said and period == 1)

@@ -328,6 +328,12 @@ def plan_of(*values):
     return Plan(Path("runs"), "test_loss ≤ 2", "time", axis, tuple(points), "all-reduce")
 
 
+def test_a_winner_may_have_sent_nothing():
+    plan = plan_of(*[{"rare": (1,), "all-reduce": (2,)}] * 2)
+    plan.points[0]["rare"] = plan.points[0]["rare"]._replace(nbytes=(0,))
+    assert " 0 B 50 % of the time, 0 % of the bytes" in " ".join(str(plan).split())
+
+
 def test_a_crossover_is_where_the_curves_meet():
     plan = plan_of({"rare": (100,), "all-reduce": (800,)}, {"all-reduce": (40,), "rare": (80,)})
     assert "\n1 Mbit/s to 6.7 Mbit/s   rare, rate 1 " in str(plan)
