@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError
-from psgdsim.cli import output
+from psgdsim.cli import listing, output
 
 if TYPE_CHECKING:
     from psgdsim.scenario import Scenario
@@ -159,9 +159,9 @@ def list_parts(
     if as_json:
         output.print_json([asdict(row) for row in rows])
     elif names and not set(names) & {"scenarios", *FAMILY_NAMES, *FAMILY_OF_KEY}:
-        output.print_details(rows)
+        listing.print_details(rows)
     else:
-        output.print_parts(rows)
+        listing.print_parts(rows)
 
 
 def _import(modules: Sequence[str] | None) -> None:
