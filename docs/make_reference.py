@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from command_reference import commands_page
 from python_reference import escape, python_page
 
-from psgdsim.scenario.catalogue import PartRow, catalogue
+from psgdsim.scenario.catalogue import ParameterRow, PartRow, catalogue, key_rows
 
 FOLDER = Path(__file__).parent / "reference"
-VERIFICATION = FOLDER / "verification.md"
-"""The one page of the folder that `make verification` writes."""
+
+
+KEYS_HEAD = """Every key at the top of a scenario, with the keys inside it. `psgdsim list KEY` prints the same.
+[Scenario files](../formats/scenario.md) has an example, and the rules for units, includes and overrides."""
 
 
 class Page(NamedTuple):
@@ -71,7 +75,24 @@ def pages() -> dict[str, str]:
     rows = [row for row in catalogue() if re.match(r"psgdsim\.(?!testing)", row.module)]
     lists = {name: [row for row in rows if row.family in page.families] for name, page in PAGES.items()}
     texts = {f"{name}.md": _page(page, lists[name]) for name, page in PAGES.items()}
-    return {"README.md": _index(lists), **texts, "python.md": python_page()}
+    others = {"keys.md": _keys_page(), "commands.md": commands_page(), "python.md": python_page()}
+    return {"README.md": _index(lists), **texts, **others}
+
+
+def _keys_page() -> str:
+    rows = key_rows()
+    pages_of_keys = {key: name for name, page in PAGES.items() for key in page.families.values()}
+    lines = ["# Scenario keys", "", KEYS_HEAD]
+    for row in (row for row in rows if "." not in row.name):
+        default = "required" if row.is_required else f"default {_code(_yaml(row.default))}"
+        inner = [each for each in rows if each.name.startswith(f"{row.name}.")]
+        lines += ["", f"## {row.name}", "", f"{escape(row.help[0].upper() + row.help[1:])}."]
+        if row.name in pages_of_keys:
+            lines += ["", f"The kinds are in [{PAGES[pages_of_keys[row.name]].title}]({pages_of_keys[row.name]}.md)."]
+        elif not inner:
+            lines += ["", f"Type `{row.type}`; {default}."]
+        lines += _parameters(inner, "key")
+    return "\n".join([*lines, ""])
 
 
 def _index(lists: dict[str, list[PartRow]]) -> str:
@@ -92,7 +113,7 @@ def _page(page: Page, rows: list[PartRow]) -> str:
         lines += ["", f"| `{key}` | |", "|---|---|"]
         lines += [f"| [`{row.kind}`](#{_anchor(row, rows)}) | {_cell(row.summary)} |" for row in members]
     for row in rows:
-        lines += ["", f"## {row.kind}", "", escape(row.summary), *_description(row), *_parameters(row)]
+        lines += ["", f"## {row.kind}", "", escape(row.summary), *_description(row), *_parameters(row.parameters)]
     return "\n".join([*lines, ""])
 
 
@@ -108,11 +129,11 @@ def _description(row: PartRow) -> list[str]:
     return ["", escape(text.strip())] if text else []
 
 
-def _parameters(row: PartRow) -> list[str]:
-    if not row.parameters:
+def _parameters(rows: Sequence[ParameterRow], title: str = "parameter") -> list[str]:
+    if not rows:
         return []
-    lines = ["", "| parameter | type | default | |", "|---|---|---|---|"]
-    for each in row.parameters:
+    lines = ["", f"| {title} | type | default | |", "|---|---|---|---|"]
+    for each in rows:
         default = "required" if each.is_required else _code(_yaml(each.default))
         lines.append(f"| `{each.name}` | {_code(each.type)} | {default} | {_cell(each.help)} |")
     return lines
@@ -132,8 +153,9 @@ def _cell(text: str) -> str:
 
 
 if __name__ == "__main__":
+    texts = pages()
     FOLDER.mkdir(exist_ok=True)
-    for old in set(FOLDER.glob("*.md")) - {VERIFICATION}:
+    for old in set(FOLDER.glob("*.md")):
         old.unlink()
-    for name, text in pages().items():
+    for name, text in texts.items():
         (FOLDER / name).write_text(text, encoding="utf-8")

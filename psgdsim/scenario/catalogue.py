@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -10,7 +10,7 @@ from psgdsim.base.errors import ScenarioError, nearest
 from psgdsim.base.registry import Part
 from psgdsim.compat.keys import is_old_property
 from psgdsim.scenario.examples import examples, question
-from psgdsim.scenario.json_schema import parameters_schema
+from psgdsim.scenario.json_schema import keys_schema, parameters_schema
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.spec import FAMILY_KEY
 
@@ -105,14 +105,24 @@ def catalogue(names: Iterable[str] = ()) -> list[PartRow]:
 
 
 def _part_row(family: str, part: Part) -> PartRow:
-    schema = parameters_schema(part)
-    required = schema.get("required", [])
-    rows = tuple(
-        ParameterRow(name, type_text(field), name in required, field.get("default"), field.get("description", ""))
-        for name, field in schema.get("properties", {}).items()
-        if not is_old_property(field)
-    )
+    rows = tuple(_rows_of(parameters_schema(part)))
     return PartRow(family, part.name, part.summary, part.description, part.module, rows)
+
+
+def key_rows() -> list[ParameterRow]:
+    """Return the keys of a scenario, each followed by the keys inside it, with dotted names."""
+    return list(_rows_of(keys_schema()))
+
+
+def _rows_of(schema: dict[str, Any], prefix: str = "") -> Iterator[ParameterRow]:
+    """Yield the keys of a mapping's schema, and of the mappings inside it."""
+    required = schema.get("required", [])
+    for name, field in schema.get("properties", {}).items():
+        if not is_old_property(field):
+            help_text = field.get("description", "")
+            yield ParameterRow(f"{prefix}{name}", type_text(field), name in required, field.get("default"), help_text)
+            for inner in (field, *field.get("anyOf", ()), field.get("items", {})):
+                yield from _rows_of(inner, f"{prefix}{name}.")
 
 
 def type_text(schema: dict[str, Any]) -> str:
@@ -131,6 +141,8 @@ def type_text(schema: dict[str, Any]) -> str:
     if "const" in schema:
         return str(schema["const"])
     kind = schema.get("type", "anything")
+    if isinstance(kind, list):
+        return " or ".join(type_text({**schema, "type": each}) for each in kind)
     items = schema.get(_ITEMS.get(kind, ""))
     if isinstance(items, dict):
         return f"{_NAMES[kind]} of ({type_text(items)})"

@@ -8,7 +8,7 @@ from pydantic.json_schema import GenerateJsonSchema
 
 from psgdsim.base.registry import Part
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
-from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.scenario.script import STAND_INS
 from psgdsim.scenario.spec import FAMILY_KEY, PartSpec, parameters_model
 
@@ -24,9 +24,7 @@ def json_schema() -> dict[str, Any]:
         The schema; each family is a `oneOf` under `$defs`, one entry per kind.
     """
     import_installed_plugins()
-    schema = Scenario.model_json_schema(schema_generator=_Generator)
-    files = {"type": ["string", "array", "null"], "items": {"type": "string"}}
-    schema["properties"]["include"] = {"description": "files whose keys replace those above this line", **files}
+    schema = _scenario_schema()
     schema["required"] = [key for key in schema["required"] if key not in STAND_INS]
     sized = {"required": ["model", "strategy"], "properties": {"model": {"properties": {"kind": {"const": "sized"}}}}}
     schema["anyOf"] = [{"required": list(STAND_INS)}, {"required": ["script"]}, sized]
@@ -39,6 +37,20 @@ def json_schema() -> dict[str, Any]:
     head = {"$schema": DIALECT, "title": "psgdsim scenario"}
     result: dict[str, Any] = _linked({**schema, **head, "$defs": definitions})
     return result
+
+
+def keys_schema() -> dict[str, Any]:
+    """Return the JSON schema of a scenario's own keys, with its sections inlined and without the parts."""
+    schema = _scenario_schema()
+    inlined: dict[str, Any] = _inlined(schema, schema.pop("$defs", {}))
+    return inlined
+
+
+def _scenario_schema() -> dict[str, Any]:
+    schema = Scenario.model_json_schema(schema_generator=_Generator)
+    files = {"anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}}, {"type": "null"}]}
+    schema["properties"]["include"] = {"description": "files whose keys replace those above this line", **files}
+    return schema
 
 
 def _key(family_name: str) -> str:
@@ -90,7 +102,9 @@ class _Generator(GenerateJsonSchema):
     """Pydantic's schema generator, extended to accept specs as defaults."""
 
     def encode_default(self, dft: Any) -> Any:
-        return dft.document() if isinstance(dft, PartSpec) else super().encode_default(dft)
+        if isinstance(dft, PartSpec):
+            return dft.document()
+        return str(dft) if isinstance(dft, Interval) else super().encode_default(dft)
 
 
 def _linked(value: Any) -> Any:

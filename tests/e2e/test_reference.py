@@ -15,7 +15,7 @@ def test_the_reference_is_up_to_date(monkeypatch):
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     pages = module.pages()
-    files = set(module.FOLDER.glob("*.md")) - {module.VERIFICATION}
+    files = set(module.FOLDER.glob("*.md"))
     written = {file.name: file.read_text(encoding="utf-8") for file in files}
     assert written == pages, "run `make reference`"
     parts = {name: text for name, text in pages.items() if name != "python.md"}
