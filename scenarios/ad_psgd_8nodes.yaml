@@ -1,7 +1,8 @@
-# Question: what does one machine, four times slower, cost ranks that average in pairs and never wait?
-# See: next to nothing: the others make 150 steps in 3 s, with it and without (compute.delay=0 s), and the test accuracy
-# is 0.93 with it and 0.94 without (rank 0). d_psgd, whose ranks wait for their neighbours, makes only 42 steps with it,
-# and has 0.90 then; all_reduce around a ring 36, and 0.89.
+# Question: how much does one slow worker hold back asynchronous gossip (AD-PSGD)?
+# See: hardly at all. One worker is four times slower here, yet the others make 150 steps in 3 s, as they do without it
+# (--set compute.delay='0 s'). The test accuracy of the first worker is 0.93 instead of 0.94. Methods that wait lose
+# more: synchronous gossip (d_psgd) makes 42 steps and reaches 0.90, and a ring all-reduce makes 36 steps and reaches
+# 0.89.
 name: ad-psgd-8-nodes
 seed: 1
 world_size: 8

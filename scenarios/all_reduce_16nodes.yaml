@@ -1,6 +1,7 @@
-# Question: which all-reduce is fastest for which size of gradient, on 16 machines joined by 10 Gbit/s and 50 us?
-# See: a step takes 1 ms of arithmetic and 0.53 ms of recursive_doubling, 0.56 of halving_doubling, 1.07 of tree, 1.66
-# of ring; with a larger model (model.hidden=[512, 512]) 2.2 of halving_doubling, 3.3 of ring, 4.1 of the first.
+# Question: which all-reduce algorithm is fastest for small and for large gradients?
+# See: a step computes for 1 ms. The all-reduce adds 0.53 ms with recursive_doubling, 0.56 ms with halving_doubling,
+# 1.07 ms with tree and 1.66 ms with ring (such as --set strategy.algorithm=ring). A larger model changes the order
+# (--set model.hidden='[512, 512]'): halving_doubling adds 2.2 ms, ring 3.3 ms and recursive_doubling 4.1 ms.
 name: all-reduce-16-nodes
 seed: 1
 world_size: 16

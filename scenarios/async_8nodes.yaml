@@ -1,7 +1,8 @@
-# Question: what does one machine, four times slower, cost a parameter server that never waits?
-# See: 1.93 s for 5 epochs instead of 1.86 s; with strategy.sync=bsp, which waits for all, 4.84 s instead of 1.86 s. A
-# gradient is 6.9 updates old on average, 21 at most; each is applied whole, so it takes a smaller learning rate than
-# bsp.
+# Question: how much does one slow worker hold back an asynchronous parameter server?
+# See: one worker is four times slower here, and 5 epochs take 1.93 s instead of 1.86 s. A synchronous server
+# (--set strategy.sync=bsp) waits for that worker, and takes 4.84 s instead of 1.86 s. The price is staleness: a
+# gradient is 6.9 updates old on average, and 21 at most. Gradients are applied one by one instead of being averaged, so
+# the asynchronous server needs a smaller learning rate.
 name: async-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,8 @@
-# Question: how many of 16 workers should a synchronous step not wait for, if computing times have a long tail?
-# See: 7.8 s for 20 epochs with two backup workers, 18.6 s with none, 7.2 s with four; the test accuracy is about 0.95
-# each time. Gradients that are not waited for are sent in vain: 371 MB instead of 335 MB, with four 418 MB.
+# Question: how many backup workers pay off if compute times have a long tail?
+# See: the server does not wait for the slowest two of its 16 workers, and 20 epochs take 7.8 s. They take 18.6 s
+# without backup workers, and 7.2 s with four (--set strategy.backup=4). The test accuracy is about 0.95 each time. Late
+# gradients are sent but not used, so the traffic grows from 335 MB to 371 MB with two backup workers, and to 418 MB
+# with four.
 name: backup-16-nodes
 seed: 1
 world_size: 16

@@ -1,6 +1,7 @@
-# Question: what is left of training if two of nine workers send their gradients times -5?
-# See: nothing with the mean, this one: a test accuracy below 0.2. With the median it is above 0.85, close to a run
-# without faults.
+# Question: does training survive if two of nine workers multiply their gradients by -5?
+# See: not if the server averages the gradients, as it does in a single run of this file: the test accuracy stays below
+# 0.2. With the median it is above 0.85, close to that of a run without attackers.
+# To compare the aggregation rules: psgdsim sweep byzantine_9nodes_sweep
 name: byzantine-9-nodes-sweep
 seed: 1
 world_size: 9
@@ -14,7 +15,7 @@ topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us}
 compute: {kind: constant, time: 20 ms, rows: 16}
 max_steps: 200
 sweep:
-  settings:   # beside each: the test accuracy
+  settings:   # each comment gives the test accuracy
     - {faults: []}                                                                              # 0.922
     - {strategy.aggregation: {kind: median}}                                                    # 0.908
     - {strategy.aggregation: {kind: trimmed_mean, faulty: 2}}                                   # 0.914

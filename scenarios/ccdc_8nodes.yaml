@@ -1,18 +1,18 @@
-# Question: what does coding the shuffle gain, where the switch copies multicasts, and what does it cost?
-# See: 8/7 D, about 1.1 D, of gradient on the wire per step, a fraction of what plain_8nodes and ring_8nodes send, for 7
-# times the arithmetic. At 100 Mbit/s arithmetic decides and ring wins; at topology.bandwidth='1 Mbit/s' ccdc does. Same
-# accuracy, 0.84, in all.
+# Question: how much traffic does coded SGD (CCDC) save, and what does it cost?
+# See: in each step, the workers together send 1.1 times the size of one gradient. A ring all-reduce
+# (ring_8nodes) sends 14 times that size. The price is 7 times the computation, so the ring is
+# faster at 100 Mbit/s, but CCDC is faster at 1 Mbit/s. Both reach a test accuracy of 0.84.
 name: ccdc-8-nodes
 seed: 1
-world_size: 8
+world_size: 8                                               # workers
 model: {kind: mlp, hidden: [128, 128], activation: tanh}
 data: {kind: digits, partition: {kind: iid}}
-batch_size: 16
+batch_size: 16                                              # samples per worker and step
 optimizer: {kind: sgd, learning_rate: 0.05}
-strategy: {kind: coded_shuffle, code: ccdc, redundancy: 7}
-codec: {kind: identity}
-topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us, multicast: native}
-compute: {kind: shifted_exponential, shift: 20 ms, mean: 5 ms, rows: 16}
+strategy: {kind: coded_shuffle, code: ccdc, redundancy: 7}  # 7 workers compute each batch
+codec: {kind: identity}                                     # no compression
+topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us, multicast: native}  # one switch
+compute: {kind: shifted_exponential, shift: 20 ms, mean: 5 ms, rows: 16}  # time for 16 samples
 epochs: 5
 evaluate: {every: 1 epoch}
-execution: exact
+execution: exact                                            # the same bits as a real run

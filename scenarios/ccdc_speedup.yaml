@@ -1,11 +1,12 @@
-# Question: what does coding gain in groups of 2 to 9 nodes, on a fast and on a slow network?
-# See: nothing on the fast one, where a step of 4 nodes takes 103 ms plain and 301 ms with CCDC at redundancy 3. On the slow
-# one CCDC takes 413 ms, plain 435 ms and a ring 604 ms. In larger groups CCDC trains many models at once, and each of them
-# slowly. notebooks/speedup_curves.ipynb draws the curves, with points measured in real mode.
+# Question: does coded SGD pay off with 2 to 9 workers, on a fast and a slow network?
+# See: not on the fast network, where a step of 4 workers takes 103 ms without coding, and 301 ms with CCDC at a
+# redundancy of 3. On the slow network CCDC wins with 413 ms, against 435 ms without coding and 604 ms for a ring
+# all-reduce. With more workers, CCDC trains many models at once, but each of them slowly.
+# notebooks/speedup_curves.ipynb draws the speed-up curves, and adds points that were measured in real mode.
 name: ccdc-speedup
 seed: 1
 world_size: 4
-model: {kind: sized, parameters: 26122}   # the time and bytes of ccdc_8nodes' perceptron, without its arithmetic
+model: {kind: sized, parameters: 26122}   # as large as the model of ccdc_8nodes, but nothing is trained
 data: {kind: none}
 batch_size: 16
 optimizer: {kind: sgd, learning_rate: 0.05}
@@ -21,9 +22,9 @@ sweep:
     world_size: 2..9
   settings:
     method:
-      - {name: plain}                     # each node multicasts its gradient
+      - {name: plain}                     # each worker multicasts its gradient
       - {name: ring, strategy.algorithm: ring}
-      - {name: combined, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 1}   # CCDC without its XORs
+      - {name: combined, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 1}   # CCDC's sums, not coded
       - {name: combined, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 2}
       - {name: combined, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 3}
       - {name: CDC, strategy.kind: coded_shuffle, strategy.code: cdc_all_gather, strategy.redundancy: 1}

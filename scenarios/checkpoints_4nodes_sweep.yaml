@@ -1,7 +1,8 @@
-# Question: one of four machines fails every hour on average, and a checkpoint takes 40 s: how often should I save?
-# See: every 50 steps is best, with an efficiency of 0.84, as the formulas of Young and Daly say. With 200 steps, the
-# lost work brings it down to 0.67. To compare all:
-# psgdsim sweep checkpoints_4nodes_sweep
+# Question: how often should I save if a job crashes hourly and saving takes 40 s?
+# See: every 50 steps, as the formulas of Young and Daly predict. The efficiency is then 0.84: the job keeps that share
+# of the throughput that it would have without crashes and checkpoints. If it saves every 200 steps, each crash loses
+# more work, and the efficiency falls to 0.67.
+# To compare the intervals: psgdsim sweep checkpoints_4nodes_sweep
 name: checkpoints-4-nodes
 seed: 1
 world_size: 4
@@ -10,10 +11,10 @@ data: {kind: none}
 batch_size: 32
 optimizer: {kind: sgd, learning_rate: 0.1}
 strategy: {kind: all_reduce}
-topology: {kind: star, bandwidth: 48 Gbit/s, latency: 0 s}     # 1 s for the ring
+topology: {kind: star, bandwidth: 48 Gbit/s, latency: 0 s}     # an all-reduce takes 1 s
 compute: {kind: constant, time: 9 s}
 faults:
-  - {kind: crash, mtbf: 4 h, restart_after: 0 s}
+  - {kind: crash, mtbf: 4 h, restart_after: 0 s}    # each of the four machines fails every 4 h on average
 checkpoint: {every: 50 steps, write_rate: 100 MB/s, read_rate: 200 MB/s}
 real: {startup_time: 30 s}
 trace: "off"

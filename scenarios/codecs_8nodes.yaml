@@ -1,6 +1,7 @@
-# Question: how few bytes of gradient train as well as all of them?
-# See: 21.4 MB and 5.5 s for 200 steps with four bits per coordinate, 168 MB and 15.8 s without a codec; the test
-# accuracy is 0.94 both times. codecs_8nodes_sweep compares more codecs.
+# Question: do gradients with four bits per value train as well as uncompressed ones?
+# See: yes, the test accuracy is 0.94 either way. With four bits (QSGD), 200 steps send 21.4 MB and take 5.5 s. Without
+# compression (--set codec='{kind: identity}'), they send 168 MB and take 15.8 s. The scenario codecs_8nodes_sweep
+# compares more codecs.
 name: codecs-8-nodes
 seed: 1
 world_size: 8

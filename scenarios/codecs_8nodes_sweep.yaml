@@ -1,7 +1,9 @@
-# Question: which codec takes the fewest bytes to train to a test accuracy of 0.9?
-# See: 0.87 MB with a hundredth of the values in four bits each and error feedback, 58.7 MB as they are. Elias codes
-# send levels of the norm in a third of what four bits per value take; signs with signum take the fewest steps, 50. A
-# codec that drops too much does not get there, such as a small sketch with error feedback.
+# Question: which codec reaches a test accuracy of 0.9 with the fewest bytes?
+# See: top-k with error feedback needs only 0.87 MB if it sends a hundredth of the values, in four bits each.
+# Uncompressed gradients need 58.7 MB. QSGD with the Euclidean norm and Elias coding sends a third of the bytes of QSGD
+# with four bits per value. Signs with the optimizer signum need the fewest steps, 50. A codec that drops too much never
+# reaches the target, such as a small sketch with error feedback.
+# To compare the codecs: psgdsim sweep codecs_8nodes_sweep
 name: codecs-8-nodes-sweep
 seed: 1
 world_size: 8
@@ -18,7 +20,7 @@ target_accuracy: 0.9
 evaluate: {every: 10 steps}
 execution: exact
 sweep:
-  settings:   # beside each: what all ranks sent, and the time
+  settings:   # each comment gives the total traffic and the time
     - {codec: {kind: identity}}                                                                  # 58.7 MB, 5.52 s
     - {codec: {kind: cast, dtype: bfloat16}}                                                     # 29.4 MB, 3.47 s
     - {codec: {kind: cast, dtype: float8_e4m3fn}}                                                # 14.8 MB, 2.45 s

@@ -1,6 +1,8 @@
-# Question: how much of the time do 64 machines compute that train a billion parameters over 1 Gbit/s?
-# See: 61 % with DiLoCo and 500 local steps, 24 % with 100 (strategy.period=100), 0.3 % if they add up all gradients
-# (strategy={kind: all_reduce}). Nothing is trained here: the model is only a size, and the run takes seconds.
+# Question: how busy are 64 workers that train a billion parameters over 1 Gbit/s?
+# See: with DiLoCo and 500 local steps, they compute for 61 % of the time, and with 100 local steps for 24 %
+# (--set strategy.period=100). With an all-reduce in every step, they compute for only 0.3 % of the time
+# (--set strategy='{kind: all_reduce}'). The model `sized` has only a size, so nothing is trained, and the simulation
+# takes seconds.
 name: diloco-1b-64-nodes
 seed: 1
 world_size: 64

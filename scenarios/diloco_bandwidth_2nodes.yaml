@@ -1,6 +1,8 @@
-# Question: how much of the time do two data centres compute that train a billion parameters over 2 Gbit/s?
-# See: 1.2 % if they add up all gradients, 56 % with DiLoCo, 88 % with Streaming DiLoCo and 4 bits. This is the setting of
-# table 4 of arXiv 2501.18512; docs/large_models.md has its numbers beside ours. Nothing is trained here.
+# Question: how busy are two data centres that train a billion parameters over 2 Gbit/s?
+# See: they compute for 1.2 % of the time with an all-reduce in every step, for 56 % with DiLoCo, and for 88 % with
+# Streaming DiLoCo and 4 bits per value. This is the setting of table 4 of arXiv 2501.18512; docs/evidence/methods.md
+# compares the paper's numbers with psgdsim's. The model `sized` has only a size, so nothing is trained.
+# To compare the methods: psgdsim sweep diloco_bandwidth_2nodes
 name: diloco-bandwidth-2-nodes
 seed: 1
 world_size: 2

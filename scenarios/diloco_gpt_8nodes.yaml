@@ -1,6 +1,7 @@
-# Question: which way to train a language model on eight machines far apart gets to an accuracy of 0.8 first?
-# See: DeMo and Streaming DiLoCo, this one, whose first 60 steps take 70 ms each; with an all-reduce in every step, 345 ms.
-# To compare them: psgdsim sweep diloco_gpt_8nodes --out runs/gpt, then psgdsim compare runs/gpt.
+# Question: which method trains a language model fastest on eight distant machines?
+# See: DeMo and Streaming DiLoCo are the first to reach an accuracy of 0.8. A single run of this file uses Streaming
+# DiLoCo, whose first 60 steps take 70 ms each. With an all-reduce in every step, a step takes 345 ms.
+# To compare the methods: psgdsim sweep diloco_gpt_8nodes --out runs/gpt, then psgdsim compare runs/gpt
 name: diloco-gpt-8-nodes
 seed: 1
 world_size: 8

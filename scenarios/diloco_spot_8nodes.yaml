@@ -1,7 +1,8 @@
-# Question: eight spot machines stall for seconds and vanish for minutes: which period and timeout are best?
-# See: with a period of 16 and a timeout of 10 s, the target takes 890 s; a period of 64 is as good, and 4 is slower. A timeout
-# of 500 ms evicts machines that only stall (1100 s); one of 2 min waits for those that are gone (1960 s). To compare all:
-# psgdsim sweep diloco_spot_8nodes
+# Question: which period and timeout suit DiLoCo on machines that stall or vanish?
+# See: with a period of 16 local steps and a heartbeat timeout of 10 s, the run reaches its target loss in 890 s. A
+# period of 64 is as good, and a period of 4 is slower. A timeout of 500 ms evicts machines that only stall for seconds,
+# and the run takes 1100 s. A timeout of 2 min waits for machines that are gone for minutes, and the run takes 1960 s.
+# To compare the settings: psgdsim sweep diloco_spot_8nodes
 name: diloco-spot-8-nodes
 seed: 1
 world_size: 8
@@ -10,7 +11,7 @@ data: {kind: digits}
 batch_size: 8
 optimizer: {kind: adam, learning_rate: 0.01}
 strategy: {kind: diloco, period: 16, outer_momentum: 0.5, on_peer_loss: drop}
-topology: {kind: star, bandwidth: 10 kbit/s, latency: 20 ms}    # as slow for this model as 3 Gbit/s for 800 MB
+topology: {kind: star, bandwidth: 10 kbit/s, latency: 20 ms}    # like 3 Gbit/s for a model of 800 MB
 compute: {kind: constant, time: 2 s}
 faults:
   - {kind: freeze, mtbf: 3 min, mttr: 2 s}      # each machine stalls now and then

@@ -1,7 +1,8 @@
-# Question: eight machines send 1 % of their gradients; what is gained if the server answers in as few values?
-# See: 2.5 MB come down instead of 184 MB, and 20 epochs take 7.9 s instead of the 22.4 s of strategy.downlink=null; the
-# test accuracy is 0.96 both times. A downlink codec that is no contraction, such as qsgd with one level, ruins the
-# model.
+# Question: what does it save if the server compresses its replies, too?
+# See: the workers send the largest 1 % of their gradients, and the server replies with as few values. It then sends
+# 2.5 MB, and 20 epochs take 7.9 s. With uncompressed replies (--set strategy.downlink=null), it sends 184 MB, and they
+# take 22.4 s. The test accuracy is 0.96 both times. Not every codec suits the replies: one whose error can be larger
+# than its input, such as qsgd with one level, ruins the model.
 name: double-compression-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,8 @@
-# Question: what does one machine, four times slower, cost workers that are tied to a centre by springs?
-# See: 3.56 s for 10 epochs instead of 3.41 s; with strategy.sync=bsp, which waits for all, 8.81 s instead of 3.41 s. The
-# centre lags behind the workers: a test accuracy of 0.87 (bsp 0.89); messages are a tenth of those of parameter_server.
+# Question: how much does one slow worker hold back elastic averaging (EASGD)?
+# See: one worker is four times slower here, and 10 epochs take 3.56 s instead of 3.41 s. Synchronous EASGD
+# (--set strategy.sync=bsp) waits for that worker, and takes 8.81 s. The central model, which is the one evaluated, lags
+# behind the workers: its test accuracy is 0.87, or 0.89 if synchronous. Workers contact the server only in every tenth
+# step, so they send a tenth of the messages of parameter_server.
 name: easgd-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,6 @@
-# Question: if each client has its own mix of classes, does one shared model serve all of them equally well?
-# See: after 32 rounds, the average client has an F1 score of 0.94, but the worst tenth of the clients 0.83.
-# `psgdsim plot RUN --kind workers --y f1` draws each client's score over time.
+# Question: does one shared model serve clients with different class mixes equally well?
+# See: no. After 32 rounds, the average client has an F1 score of 0.94, but the worst tenth of the clients have 0.83.
+# To draw each client's score over time: psgdsim plot RUN_FOLDER --kind workers --y f1
 name: f1-20-clients
 seed: 1
 world_size: 20

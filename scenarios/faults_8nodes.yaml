@@ -1,6 +1,7 @@
-# Question: what costs a ring more, 250 ms of a host at a tenth of its bandwidth, a machine 4 times slower, or a cut?
-# See: 1.50 s without any, 1.70 s with the slow host, 2.10 s with all three, because each makes all ranks wait. The cut
-# heals within real.heartbeat_timeout, so no rank is lost; the parameters are the same as without.
+# Question: what do a slow link, a slow worker and a partition cost a ring all-reduce?
+# See: each of the three lasts for 250 ms, and makes all workers wait. The run takes 1.50 s without them, 1.70 s with
+# the slow link alone (--set faults='[]'), and 2.10 s with all three. The partition (`cut`) heals before the heartbeat
+# timeout, so no worker is lost, and the final parameters are the same as without faults.
 name: faults-8-nodes
 seed: 1
 world_size: 8

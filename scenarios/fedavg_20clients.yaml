@@ -1,7 +1,7 @@
-# Question: how many rounds does it save if clients train for five epochs of their own between two averages?
-# See: 4 rounds, 4.2 MB and 4.9 s to a test accuracy of 0.9, instead of 74 rounds, 78 MB and 66 s with FedSGD, one step
-# on all of a client's rows (strategy.full_batch=true, strategy.local_epochs=1). With two classes per client
-# (data.partition={kind: label_shards}) both take more rounds.
+# Question: how many rounds does FedAvg save with five local epochs per round?
+# See: FedAvg reaches a test accuracy of 0.9 in 4 rounds, with 4.2 MB and in 4.9 s. FedSGD, where a client makes one
+# step on all its samples (--set strategy.full_batch=true --set strategy.local_epochs=1), needs 74 rounds, 78 MB and
+# 66 s. Both need more rounds if each client has only two classes (--set data.partition='{kind: label_shards}').
 name: fedavg-20-clients
 seed: 1
 world_size: 20

@@ -1,6 +1,8 @@
-# Question: which federated method reaches a test accuracy of 0.93 first, if each client has two classes and some stall?
-# See: FedAdam and FedYogi, in 16.9 s and 0.657 MB; plain FedAvg, this one, takes 100 s and 4.54 MB. FedBuff and FedAsync
-# save time by not waiting, but no bytes. Learning rates are not tuned.
+# Question: which federated method is fastest if clients stall and their data differ?
+# See: FedAdam and FedYogi reach a test accuracy of 0.93 first, in 16.9 s and with 0.657 MB. Plain FedAvg, which a
+# single run of this file uses, needs 100 s and 4.54 MB. FedBuff and FedAsync save time, because they do not wait for
+# clients that stall, but they save no bytes. Each client has two classes, and the learning rates are not tuned.
+# To compare the methods: psgdsim sweep federated_10clients_sweep
 name: federated-10-clients-sweep
 seed: 1
 world_size: 10
@@ -15,7 +17,7 @@ max_steps: 1000
 target_accuracy: 0.93
 evaluate: {every: 1 step}
 sweep:
-  settings:   # beside each: the time, and what all ranks sent
+  settings:   # each comment gives the time and the total traffic
     - {strategy.proximal: 0.1}                                                                  # 95.4 s, 4.32 MB
     - {strategy.control_variates: true}                                                         # 67.7 s, 5.71 MB
     - {strategy.server_optimizer: {kind: momentum, learning_rate: 1.0}}                         # 25.8 s, 0.986 MB

@@ -1,6 +1,8 @@
-# Question: how many bytes do methods that are built around a compressor need to a test accuracy of 0.95?
-# See: 1.51 MB with Signum's majority vote, the last setting, instead of 98.9 MB in 160 steps without a codec. Most bytes
-# of 1-bit Adam are those of its warm-up. Learning rates are not tuned.
+# Question: which method with built-in compression needs the fewest bytes?
+# See: Signum with a majority vote, the last setting below, reaches a test accuracy of 0.95 with 1.51 MB. An
+# uncompressed all-reduce needs 160 steps and 98.9 MB. Most of the bytes of 1-bit Adam are sent during its warm-up. The
+# learning rates are not tuned.
+# To compare the methods: psgdsim sweep few_bits_5nodes_sweep
 name: few-bits-5-nodes-sweep
 seed: 1
 world_size: 5
@@ -15,7 +17,7 @@ max_steps: 1000
 target_accuracy: 0.95
 evaluate: {every: 10 steps}
 sweep:
-  settings:   # beside each: steps, and what all ranks sent
+  settings:   # each comment gives the steps and the total traffic
     - {strategy: {kind: choco_sgd}, codec: {kind: scaled_sign}}                                 # 200 steps, 5.28 MB
     - {strategy: {kind: bidirectional}, codec: {kind: ef21, codec: {kind: scaled_sign}}}        # 170 steps, 4.49 MB
     - {strategy: {kind: marina, probability: 0.05}, codec: {kind: qsgd, levels: 1}}             # 160 steps, 24.0 MB

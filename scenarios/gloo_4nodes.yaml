@@ -1,6 +1,6 @@
-# Question: does the same scenario train the same model on the cluster's own engine, torch.distributed?
-# See: with --mode real, which needs PyTorch here, gloo makes the sums. Simulated or real, the accuracy is 0.93, and the
-# parameters differ only in their last digits. On GPUs, set real.collectives=nccl.
+# Question: does a real run on torch.distributed train the same model as a simulation?
+# See: yes. The test accuracy is 0.93 in both, and the parameters differ only in their last digits. With --mode real,
+# PyTorch's backend gloo sums the gradients, so PyTorch must be installed. On GPUs, use --set real.collectives=nccl.
 name: gloo-4-nodes
 seed: 1
 world_size: 4

@@ -1,6 +1,7 @@
-# Question: what does it save to average with two neighbours instead of all ranks, where messages take long?
-# See: 2.9 s for 20 epochs and a test accuracy of 0.90 (first rank); all_reduce around a ring takes 20.4 s, and has 0.94.
-# sgp takes 4.5 s, for half the bytes, and has 0.94; with tau=1 it is quicker, because no rank waits for the network.
+# Question: how much time does gossip with two neighbours save if the latency is high?
+# See: 20 epochs take 2.9 s, and the first worker reaches a test accuracy of 0.90. A ring all-reduce takes 20.4 s, and
+# reaches 0.94. Stochastic gradient push (--set strategy='{kind: sgp}') takes 4.5 s, sends half the bytes, and also
+# reaches 0.94. With its parameter `tau: 1` it is faster still, because the workers then compute while they send.
 name: gossip-16-nodes
 seed: 1
 world_size: 16

@@ -1,7 +1,8 @@
-# Question: what does it save not to wait for the slowest of eight workers, at the price of computing every block twice?
-# See: 2.07 s for 5 epochs instead of 2.57 s with parameter_server, where one computation in twenty is delayed by 80 ms;
-# the parameters are the same but for rounding. With strategy.stragglers=2 it takes 2.39 s: the added arithmetic costs
-# more than the waiting that it saves.
+# Question: does it pay to compute each batch twice, so as not to wait for a straggler?
+# See: yes, if one computation in twenty is delayed by 80 ms, as here. With gradient coding, 5 epochs take 2.07 s,
+# against 2.57 s with a plain parameter_server. The final parameters are the same, except for rounding. Tolerating two
+# stragglers (--set strategy.stragglers=2) takes 2.39 s, because the added computation costs more than the waiting that
+# it saves.
 name: gradient-coding-8-nodes
 seed: 1
 world_size: 8

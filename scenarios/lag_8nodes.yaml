@@ -1,7 +1,8 @@
-# Question: how much of the uplink does it save if each of eight machines sends its gradient only when that has changed?
-# See: 3.4 MB up instead of the 6.6 MB of strategy={kind: parameter_server}, with the same accuracy, 0.93, after as many
-# steps; with strategy.trigger=server 0.95 MB up and as much down. Where all machines have the same mix of classes
-# (data.partition={kind: iid}) lag sends still less.
+# Question: what does it save if workers send a gradient only when it has changed (LAG)?
+# See: the workers send 3.4 MB, against 6.6 MB with a plain parameter server
+# (--set strategy='{kind: parameter_server}'). Both reach a test accuracy of 0.93 in the same number of steps. If the
+# server decides which workers send (--set strategy.trigger=server), only 0.95 MB travel in each direction. LAG sends
+# still less if all workers have the same mix of classes (--set data.partition='{kind: iid}').
 name: lag-8-nodes
 seed: 1
 world_size: 8

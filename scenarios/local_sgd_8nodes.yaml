@@ -1,6 +1,7 @@
-# Question: what do eight local steps between two averages save at 10 Mbit/s, and what do they cost in accuracy?
-# See: 41 MB instead of the 324 MB of strategy={kind: all_reduce} in 10.4 s instead of 40.5, with the same accuracy,
-# 0.93. If each machine has two classes only (data.partition={kind: label_shards}), it ends at 0.89.
+# Question: what does local SGD save on a slow network, and does it cost accuracy?
+# See: if the workers average after every eighth step, they send 41 MB and take 10.4 s. With an all-reduce in every step
+# (--set strategy='{kind: all_reduce}'), they send 324 MB and take 40.5 s. The test accuracy is 0.93 both times. If each
+# worker has only two classes (--set data.partition='{kind: label_shards}'), local SGD ends at 0.89.
 name: local-sgd-8-nodes
 seed: 1
 world_size: 8

@@ -1,7 +1,8 @@
-# Question: which models are worth to be trained on eight machines that are joined by 1 Gbit/s?
-# See: those with much arithmetic per parameter: a residual network goes through rows 4.2 times as fast as one machine of
-# 10 GFLOP/s, and this one, with two convolutions, 1.8 times; wide dense layers gain a little, and all others lose: they
-# compute for less time than they send.
+# Question: which models train faster on eight machines with 1 Gbit/s than on one?
+# See: those with much computation per parameter. A residual network processes samples 4.2 times as fast as on one
+# machine, and the small convolutional network of this file 1.8 times as fast. Wide dense layers gain a little. All
+# other models become slower, because they spend more time sending than computing.
+# To compare the models: psgdsim sweep models_8nodes_sweep
 name: models-8-nodes-sweep
 seed: 1
 world_size: 8
@@ -15,7 +16,7 @@ topology: {kind: star, bandwidth: 1 Gbit/s, latency: 50 us}
 compute: {kind: flops, rate: 10 GFLOP/s}
 max_steps: 20
 sweep:
-  settings:   # beside each: rows per second, one machine's being 1
+  settings:   # each comment gives the speed-up over one machine
     - {model: {kind: quadratic, dim: 100000}, data: {kind: none}}                                # 0.05
     - {model: {kind: linear_regression}, data: {kind: synthetic_linear, num_features: 1000, num_samples: 2000}}   # 0.07
     - {model: {kind: softmax_regression}, data: {kind: synthetic_classification, num_features: 100, num_samples: 2000}}   # 0.07

@@ -1,6 +1,8 @@
-# Question: on which network is which way to share gradients the quickest to a test accuracy of 0.9?
-# See: summing whole gradients around a ring wins between machines in one rack, 0.37 s, and takes 12.2 s between homes. A
-# hundredth of the values takes 1.4 s there, and averaging after every eighth step 2.1 s.
+# Question: which method is fastest in a cluster, in an office, and between homes?
+# See: in a cluster, an uncompressed ring all-reduce is the first to reach a test accuracy of 0.9, in 0.37 s. Between
+# homes it takes 12.2 s. There, top-k with a hundredth of the values takes 1.4 s, and local SGD that averages after
+# every eighth step takes 2.1 s.
+# To run each method on each network: psgdsim sweep networks_8nodes_sweep
 name: networks-8-nodes-sweep
 seed: 1
 world_size: 8
@@ -15,7 +17,7 @@ max_steps: 1000
 target_accuracy: 0.9
 evaluate: {every: 10 steps}
 sweep:
-  settings:   # every method in every place
+  settings:   # every method runs on every network
     method:
       - {name: ring}
       - {name: top-k, strategy.algorithm: broadcast, codec: {kind: error_feedback, codec: {kind: top_k, ratio: 0.01}}}

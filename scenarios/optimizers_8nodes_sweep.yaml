@@ -1,6 +1,8 @@
-# Question: which optimizer takes the fewest steps to a test accuracy of 0.95, if eight machines add up gradients?
-# See: schedule_free, 30 steps; adam, this one, takes 50 steps and 73.6 MB. Where ranks send signs alone, signum takes 110
-# steps, but 21.0 MB; muon inside diloco (MuLoCo) 60 steps and 8.83 MB. The learning rates are not tuned.
+# Question: which optimizer reaches a test accuracy of 0.95 in the fewest steps?
+# See: schedule_free, in 30 steps. Adam, which a single run of this file uses, needs 50 steps and 73.6 MB. If the
+# workers send only signs, signum needs 110 steps, but just 21.0 MB. Muon inside DiLoCo (MuLoCo) needs 60 steps and
+# 8.83 MB. The learning rates are not tuned.
+# To compare the optimizers: psgdsim sweep optimizers_8nodes_sweep
 name: optimizers-8-nodes-sweep
 seed: 1
 world_size: 8
@@ -16,7 +18,7 @@ max_steps: 1000
 target_accuracy: 0.95
 evaluate: {every: 10 steps}
 sweep:
-  settings:   # beside each: steps, and what all ranks sent
+  settings:   # each comment gives the steps and the total traffic
     - {optimizer: {kind: sgd, learning_rate: 0.2}}                                               # 110 steps, 162 MB
     - {optimizer: {kind: momentum, learning_rate: 0.05}}                                         # 60 steps, 88.3 MB
     - {optimizer: {kind: adamw, learning_rate: 0.003, weight_decay: 0.01}}                       # 50 steps, 73.6 MB

@@ -1,7 +1,7 @@
-# Question: how fast is plain synchronous SGD in which every rank sends its gradient to all others?
-# See: 8 D of gradient on the wire per step where the switch copies multicasts, 56 D with topology.multicast=unicast, in
-# little more time: each host must receive the gradients of all others either way. The same bits in the parameters as
-# ccdc_8nodes.
+# Question: how fast is synchronous SGD if each worker sends its gradient to all others?
+# See: the workers together send 8 gradients per step, because the switch copies each multicast to all receivers.
+# Without multicast (--set topology.multicast=unicast) they send 56. That takes only a little longer, because each
+# worker must receive all other gradients either way. The final parameters equal those of ccdc_8nodes, bit for bit.
 name: plain-8-nodes
 seed: 1
 world_size: 8

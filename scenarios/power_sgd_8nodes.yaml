@@ -1,7 +1,7 @@
-# Question: what does it save around a ring to send gradients as products of thin matrices?
-# See: 22 MB instead of the 324 MB of codec={kind: identity}, and 9.0 s instead of 11.4 s for 20 epochs, with the same
-# test accuracy, 0.96; the two rounds of a step have twice the latencies. Without error_feedback,
-# codec={kind: power_sgd, rank: 2}, the accuracy is lower.
+# Question: what do low-rank gradients (PowerSGD) save in a ring all-reduce?
+# See: 20 epochs send 22 MB and take 9.0 s. Without compression (--set codec='{kind: identity}'), they send 324 MB and
+# take 11.4 s. The test accuracy is 0.96 both times. PowerSGD needs two all-reduces per step, so it pays the ring's
+# latency twice. Without error feedback (--set codec='{kind: power_sgd, rank: 2}'), the accuracy is lower.
 name: power-sgd-8-nodes
 seed: 1
 world_size: 8

@@ -1,9 +1,11 @@
-# Question: what does a privacy budget buy in accuracy, seconds and bytes if clients drop out, and does compression hurt?
-# See: an epsilon of 6 lasts for 52 rounds, and buys a test accuracy of 0.90 in 92 s and 18.5 MB. With qsgd it buys 0.89
-# in 67 s and 10.9 MB. `psgdsim plot SWEEP --x epsilon` draws the accuracy over epsilon; also try `time` and `bytes`.
+# Question: what accuracy does a privacy budget buy, and does compression hurt?
+# See: a budget of epsilon = 6 lasts for 52 rounds of FedAvg with clients that drop out. These rounds reach a test
+# accuracy of 0.90, take 92 s and send 18.5 MB. With the codec qsgd they reach 0.89, take 67 s and send 10.9 MB.
+# To compare the codecs: psgdsim sweep private_700clients_sweep --out runs/private
+# To draw the accuracy over epsilon: psgdsim plot runs/private --x epsilon (or --x time, or --x bytes)
 name: private-700-clients-sweep
 seed: 1
-world_size: 700                      # about two digits each
+world_size: 700                      # clients, with about two images each
 model: {kind: softmax_regression}
 data: {kind: digits}
 batch_size: 4
@@ -16,8 +18,8 @@ strategy:
   on_peer_loss: drop
   privacy: {clip: 2.0, noise: 1.0, delta: 1e-5}
 topology: {kind: star, bandwidth: 2 Mbit/s, latency: 30 ms}
-compute: {kind: bernoulli_slowdown, time: 50 ms, delay: 10 s, probability: 0.002}   # such a client is late
-faults: [{kind: crash, mtbf: 300 s, mttr: 30 s}]                                    # one in eleven is down
+compute: {kind: bernoulli_slowdown, time: 50 ms, delay: 10 s, probability: 0.002}   # a delayed client misses the round
+faults: [{kind: crash, mtbf: 300 s, mttr: 30 s}]                                    # one client in eleven is down
 max_steps: 200
 target: {metric: epsilon, value: 6}
 evaluate: {every: 2 steps}

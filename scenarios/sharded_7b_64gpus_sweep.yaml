@@ -1,6 +1,7 @@
-# Question: two sites of 32 H100 train 7 billion parameters. How fast must the link between the sites be?
-# See: with HSDP, a step takes 2.2 s over 100 Gbit/s, which is mostly computation, and 113 s over 1 Gbit/s.
-# Nothing is trained. To compare that with DiLoCo on sharded islands: psgdsim sweep sharded_7b_64gpus_sweep
+# Question: how fast a link do two sites need to train 7 billion parameters?
+# See: each site has 32 H100 GPUs. With HSDP and 100 Gbit/s between the sites, a step takes 2.2 s, most of it
+# computation. With 1 Gbit/s it takes 113 s. The model `sized` has only a size, so nothing is trained.
+# To compare HSDP with DiLoCo that is sharded within each site: psgdsim sweep sharded_7b_64gpus_sweep
 name: sharded-7b-64-gpus
 seed: 1
 world_size: 64

@@ -1,6 +1,6 @@
-# Question: does a slow momentum on top of the averages of local SGD learn more from the same bytes and time?
-# See: a test accuracy of 0.96 after 20 epochs, where local_sgd has 0.93, both with 41 MB in 10.4 s; diloco with the
-# same period has 0.96, too: both take a longer step for the same gradients.
+# Question: does an outer momentum (SlowMo) improve local SGD at the same cost?
+# See: yes. After 20 epochs the test accuracy is 0.96, against 0.93 with local_sgd. Both send 41 MB and take 10.4 s.
+# DiLoCo with the same period also reaches 0.96: like SlowMo, it takes a longer step from the same gradients.
 name: slow-mo-8-nodes
 seed: 1
 world_size: 8

@@ -1,6 +1,8 @@
-# Question: how far does each way to train scale, from 1 to 64 machines joined by 1 Gbit/s?
-# See: averaging after every eighth step hides the network; a ring pays 126 latencies per step; what a parameter server sends
-# and receives all crosses one link, which compressed gradients relieve in one direction only.
+# Question: how well does each method scale from 1 to 64 machines with 1 Gbit/s?
+# See: local SGD scales best, because it communicates only after every eighth step. A ring all-reduce of 64 workers
+# waits for 126 latencies in each step. A parameter server scales worst, because all traffic crosses its one link.
+# Compressed gradients relieve that link in one direction only.
+# To compare the methods: psgdsim sweep speedup_64nodes
 name: speedup-64-nodes
 seed: 1
 world_size: 64
@@ -18,6 +20,6 @@ sweep:
     world_size: 1,2,4,8,16,32,64
   settings:
     - {name: local-sgd, strategy: {kind: local_sgd, period: 8}}                    # 62 times as fast on 64 machines
-    - {name: ring-all-reduce, strategy: {kind: all_reduce, algorithm: ring}}       # 50
-    - {name: server-top-k, strategy: {kind: ssgd}, codec: {kind: error_feedback, codec: {kind: top_k, ratio: 0.01}}}   # 12
-    - {name: parameter-server, strategy: {kind: ssgd}}                             # 7
+    - {name: ring-all-reduce, strategy: {kind: all_reduce, algorithm: ring}}       # 50 times
+    - {name: server-top-k, strategy: {kind: ssgd}, codec: {kind: error_feedback, codec: {kind: top_k, ratio: 0.01}}}   # 12 times
+    - {name: parameter-server, strategy: {kind: ssgd}}                             # 7 times

@@ -1,7 +1,8 @@
-# Question: if now one machine is slow and now another, how far ahead must the others be allowed to get?
-# See: 4.3 s for 10 epochs with staleness_bound=4, 8.7 s with 0 (all wait for the slowest), and 3.7 s with sync=async: a
-# small bound gets most of it. All have a test accuracy of 0.96. With cached_reads=true fewer bytes are sent, but
-# gradients are older.
+# Question: how far should workers be allowed to run ahead of the slowest one (SSP)?
+# See: a small bound brings most of the gain if compute times vary at random, as here. 10 epochs take 4.3 s with a bound
+# of 4 steps, 8.7 s if all wait for the slowest (--set strategy.staleness_bound=0), and 3.7 s with a fully asynchronous
+# server. All three reach a test accuracy of 0.96. With --set strategy.cached_reads=true, fewer bytes are sent, but the
+# gradients are staler.
 name: ssp-8-nodes
 seed: 1
 world_size: 8

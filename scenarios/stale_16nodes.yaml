@@ -1,7 +1,8 @@
-# Question: where gradients are so old that they do harm, does it help to make them smaller, or to correct them?
-# See: with equal machines, a gradient is up to 15 updates old. At a rate of 0.05 plain sync=async has an accuracy below
-# 0.5 after 10 epochs, with this compensation 0.79, and bsp 0.84. All take 2.4 s: where machines are equal, waiting
-# costs nothing. Not so in async_8nodes.
+# Question: does delay compensation help if gradients are too stale to train well?
+# See: yes. Gradients are up to 15 updates old here. Without compensation (--set strategy.delay_compensation=null), the
+# test accuracy is below 0.5 after 10 epochs, and with it 0.79. A synchronous server reaches 0.84. All three take 2.4 s,
+# because waiting costs nothing if all workers are equally fast. The scenario async_8nodes shows a case in which they
+# are not.
 name: stale-16-nodes
 seed: 1
 world_size: 16

@@ -1,8 +1,9 @@
-# Question: is a gradient that is right only in the mean worth the arithmetic that it saves?
-# See: 2.13 s for 5 epochs and a test accuracy of 0.93, where exact gradients (strategy.code=cyclic_repetition, of three
-# copies of each block; strategy.copies=null) take 2.68 s, parameter_server 3.69 s, and both have 0.94. One copy
-# (strategy.copies=1), which ignores late workers, takes 1.58 s and has 0.94 as well, on blocks of unlike classes. One
-# run does not tell 0.93 from 0.94.
+# Question: does approximate gradient coding save time, and does it cost accuracy?
+# See: the stochastic code computes each batch on two workers, and its gradient is exact only in expectation. 5 epochs
+# take 2.13 s, and reach a test accuracy of 0.93. An exact code needs three workers per batch, and takes 2.68 s
+# (--set strategy.code=cyclic_repetition --set strategy.copies=null). A plain parameter_server takes 3.69 s. Simply
+# ignoring late workers (--set strategy.copies=1) takes 1.58 s, and does no harm here, although the workers have
+# different mixes of classes. These three reach 0.94, but one seed is too few to tell that from 0.93.
 name: stochastic-coding-8-nodes
 seed: 1
 world_size: 8

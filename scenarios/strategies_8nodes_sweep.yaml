@@ -1,7 +1,9 @@
-# Question: which strategy trains to a test accuracy of 0.9 in the shortest time, and which with the fewest bytes?
-# See: averages after eight steps with a momentum of their own (slow_mo, bmuf, diloco) are the quickest, 2.2 s, for
-# 11.8 MB; only fedavg sends less, in 15 s, because it evaluates once in 10 rounds. A step of asgd is an update per
-# worker. ssgd, lag and gradient_coding wait for one server's link: 17 s and more, where all_reduce takes 5.8 s.
+# Question: which strategy reaches an accuracy of 0.9 first, and with the fewest bytes?
+# See: slow_mo, bmuf and diloco, which average after eight local steps and add an outer momentum, are the fastest: they
+# take 2.2 s and send 11.8 MB. Only fedavg sends less. It takes 15 s, because it is evaluated only every 10 rounds.
+# Plain all_reduce takes 5.8 s. With ssgd, lag and gradient_coding, all traffic crosses the link of one server, and they
+# take 17 s or more. If you compare steps, note that a step of asgd is one update per worker.
+# To compare the strategies: psgdsim sweep strategies_8nodes_sweep
 name: strategies-8-nodes-sweep
 seed: 1
 world_size: 8
@@ -17,7 +19,7 @@ max_steps: 2000
 target_accuracy: 0.9
 evaluate: {every: 10 steps}
 sweep:
-  settings:   # beside each: what all ranks sent, and the time
+  settings:   # each comment gives the total traffic and the time
     - {strategy: {kind: all_reduce}}                                  # 162 MB, 5.81 s
     - {strategy: {kind: fast}}                                        # 162 MB, 3.3 s
     - {strategy: {kind: pa}}                                          # 162 MB, 5.81 s

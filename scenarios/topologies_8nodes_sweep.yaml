@@ -1,7 +1,9 @@
-# Question: on which networks do eight machines add up gradients around a ring as quickly as on one switch?
-# See: where every machine's link to the next is its own: a full mesh and a ring take the 7.2 ms per step of a star, of which
-# 5 ms are computing. More switches on the way add their latencies, 14 times per step; a narrow place that two directions or
-# all machines share counts fully. Here, two rooms with a shared 500 Mbit/s between them, a step takes 13.0 ms.
+# Question: on which topologies is a ring all-reduce as fast as on a single switch?
+# See: on those where each worker has a link of its own to the next. A step takes 7.2 ms on a full mesh and on a ring,
+# as on one switch (`star`), and 5 ms of that is computation. Each further switch on the way adds latency, which a step
+# pays 14 times. A bottleneck slows down every step if both directions or all workers share it. A single run of this
+# file has two rooms that share 500 Mbit/s between them, and a step takes 13.0 ms.
+# To compare the topologies: psgdsim sweep topologies_8nodes_sweep
 name: topologies-8-nodes-sweep
 seed: 1
 world_size: 8
@@ -29,7 +31,7 @@ compute: {kind: constant, time: 5 ms, rows: 16}
 max_steps: 20
 execution: exact
 sweep:
-  settings:   # beside each: the time of a step
+  settings:   # each comment gives the time of a step
     - {topology: {kind: star, bandwidth: 1 Gbit/s, latency: 50 us}}                              # 7.2 ms
     - {topology: {kind: full_mesh, bandwidth: 1 Gbit/s, latency: 50 us}}                         # 7.2 ms
     - {topology: {kind: ring, bandwidth: 1 Gbit/s, latency: 50 us}}                              # 7.2 ms

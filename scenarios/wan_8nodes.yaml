@@ -1,6 +1,8 @@
-# Question: eight machines at two sites, 20 ms and 100 Mbit/s apart: what does it save to cross that link only once?
-# See: 3.1 s for 5 epochs in groups of one site each, 16.6 s around a ring, whose messages one after the other all wait
-# for that link; the test accuracy is 0.88 both times. local_sgd is quicker still, and sends an eighth.
+# Question: what does a hierarchical all-reduce save between two distant sites?
+# See: if each site sums its own gradients first, 5 epochs take 3.1 s. A flat ring takes 16.6 s, because each of its
+# rounds waits for the slow link between the sites. The test accuracy is 0.88 both times. Local SGD is faster still, and
+# sends an eighth of the bytes.
+# To compare the methods: psgdsim sweep wan_8nodes
 name: wan-8-nodes
 seed: 1
 world_size: 8
@@ -22,7 +24,7 @@ compute: {kind: constant, time: 5 ms, rows: 16}
 epochs: 5
 evaluate: {every: 1 epoch}
 sweep:
-  settings:   # beside each: what all ranks sent, and the time
+  settings:   # each comment gives the total traffic and the time
     - {strategy: {kind: all_reduce, algorithm: ring}}                          # 81.0 MB, 16.6 s
     - {strategy: {kind: all_reduce, algorithm: leaders, group_size: 4}}        # 80.5 MB, 3.15 s
     - {strategy: {kind: all_reduce, algorithm: hierarchical, group_size: 4}}   # 80.7 MB, 3.05 s

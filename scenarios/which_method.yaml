@@ -1,5 +1,6 @@
-# Question: eight small machines train a classifier. Which method is first, and at which bandwidth does that change?
-# See: what `psgdsim plan` answers, in docs/plan.md. A run of this file is its baseline, all-reduce.
+# Question: which method trains a small classifier fastest, and at which bandwidth?
+# See: this file is an input for `psgdsim plan`, which tries the methods for you; docs/plan.md shows how. A single run
+# of this file is the plan's baseline, a plain all-reduce.
 name: which-method
 world_size: 8
 model: {kind: mlp, hidden: [256]}
@@ -10,6 +11,6 @@ strategy: {kind: all_reduce}
 topology: {kind: star, bandwidth: 10 Mbit/s, latency: 100 us}
 compute: {kind: constant, time: 20 ms}
 codec_rate: 200 MB/s                          # compression takes time, too
-target: {metric: train_loss, value: 0.05}     # 360 test images would make the race a lottery
+target: {metric: train_loss, value: 0.05}     # the 360 test images are too few to rank methods reliably
 max_steps: 192
 evaluate: {every: 4 steps}

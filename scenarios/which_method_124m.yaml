@@ -1,8 +1,9 @@
-# Question: I have 8 machines and a model of 124 million parameters. Which method, and at which bandwidth does that change?
-# See: what `psgdsim plan` answers, in docs/plan.md. A run of this file is its baseline, all-reduce as in PyTorch's DDP.
+# Question: which method trains 124 million parameters fastest, and at which bandwidth?
+# See: this file is an input for `psgdsim plan`, which tries the methods for you; docs/plan.md shows how. A single run
+# of this file is the plan's baseline, an all-reduce as in PyTorch's DDP.
 name: which-method-124m
 world_size: 8
-model: {kind: transformer, width: 32, depth: 1, heads: 2}  # the small model, which learns
+model: {kind: transformer, width: 32, depth: 1, heads: 2}  # the small model that is really trained
 data: {kind: text, context: 16}                            # synthetic stories, unless you set data.path
 batch_size: 8
 optimizer:
@@ -13,7 +14,7 @@ optimizer:
   groups: [{params: [tokens], learning_rate: 0.1}]         # otherwise so narrow a model stalls for hundreds of steps
   schedule: {kind: cosine, total_steps: 288, warmup_steps: 28, final_factor: 0.1}
 strategy: {kind: all_reduce, bucket_size: 25 MiB, chunk: 1 MiB}
-timed_as: {parameters: 124000000, dtype: bfloat16}         # the large model, which sets the clock
+timed_as: {parameters: 124000000, dtype: bfloat16}         # the large model whose times and bytes are simulated
 compute: {kind: flops, device: h100, utilisation: 0.4, tokens: 65536}
 topology: {kind: star, bandwidth: 1 Gbit/s, latency: 1 ms}
 max_steps: 288

@@ -1,5 +1,6 @@
-# Question: does psgdsim's own transformer, with the weights of distilgpt2, give the loss that `transformers` gives?
-# Source: distilbert/distilgpt2 on Hugging Face; needs the extra `hugging-face`. Results: docs/reproductions.md.
+# Question: do psgdsim and `transformers` give the same loss for distilgpt2?
+# Source: the weights of distilbert/distilgpt2 on Hugging Face, loaded into psgdsim's own transformer.
+# Needs the extra `hugging-face`. Results: docs/evidence/learning.md.
 name: distilgpt2
 seed: 1
 world_size: 1

@@ -1,5 +1,6 @@
-# Question: how many rounds does FedAvg need for a test accuracy of 97 % on MNIST, with the paper's "2NN"?
-# Source: McMahan et al., AISTATS 2017, arXiv 1602.05629, table 1, C = 0.1 and B = 10. Results: docs/reproductions.md.
+# Question: how many rounds does FedAvg need for a test accuracy of 97 % on MNIST?
+# Source: McMahan et al., AISTATS 2017, arXiv 1602.05629, table 1: the model "2NN", with a tenth of the clients in each
+# round and batches of 10. Results: docs/evidence/learning.md.
 name: fedavg-mnist
 seed: 1
 world_size: 100

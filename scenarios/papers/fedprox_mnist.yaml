@@ -1,5 +1,6 @@
-# Question: what do partial work and the proximal term gain where many clients are stragglers?
-# Source: Flower's baseline `fedprox`, after Li et al., MLSys 2020, arXiv 1812.06127. Results: docs/reproductions.md.
+# Question: do FedProx's partial work and proximal term help if many clients straggle?
+# Source: Flower's baseline `fedprox`, after Li et al., MLSys 2020, arXiv 1812.06127.
+# Results: docs/evidence/learning.md.
 name: fedprox-mnist
 seed: 1
 world_size: 1000

@@ -1,5 +1,7 @@
-# Question: do clipping, mixing and the trimmed mean withstand one worker of four that sends -3 times the honest mean?
-# Source: the example "FL Simulation" in the documentation of ByzFL. Results: docs/reproductions.md.
+# Question: does robust aggregation withstand the attack "inner product manipulation"?
+# One of four workers sends -3 times the mean of the honest updates. The server clips the updates, mixes each with its
+# nearest neighbours, and takes their trimmed mean.
+# Source: the example "FL Simulation" in the documentation of ByzFL. Results: docs/evidence/learning.md.
 name: ipm-mnist
 seed: 1
 world_size: 4

@@ -1,5 +1,7 @@
-# Question: which robust aggregations suffer if the workers' data differ, and 5 of 25 workers copy an honest one?
-# Source: Karimireddy, He and Jaggi, ICLR 2022, arXiv 2006.09365, experiment 2. Not run: docs/reproductions.md.
+# Question: which robust aggregation rules suffer if the workers' data differ?
+# 5 of the 25 workers attack by copying the gradient of an honest worker.
+# Source: Karimireddy, He and Jaggi, ICLR 2022, arXiv 2006.09365, experiment 2.
+# This experiment has not been run, because it takes about a day; see docs/evidence/learning.md.
 name: robust-mnist
 seed: 1
 world_size: 25

@@ -1,6 +1,7 @@
-# Question: can four shops train one classifier for their customers' requests, and send only adapters and a head?
-# Needs pip install -e ".[hugging-face]", and downloads 270 MB. Run it from the top of the repository.
-# The sentences and labels in requests.csv were written by a language model; each shop has its own mix of topics.
+# Question: can four shops train one text classifier by sharing only LoRA and a head?
+# Needs the extra `hugging-face`, and downloads 270 MB. Run it from the root of the repository.
+# The customers' requests in requests.csv and their labels were written by a language model. Each shop has its own mix
+# of topics.
 name: distilbert-lora-fedavg
 seed: 1
 world_size: 4

@@ -1,5 +1,5 @@
-# Question: what does it cost to fine-tune distilgpt2 with LoRA on four machines far apart?
-# Needs pip install -e ".[hugging-face]", and downloads 350 MB. Set data.path to train on your own texts.
+# Question: what does it cost to fine-tune distilgpt2 with LoRA on distant machines?
+# Needs the extra `hugging-face`, and downloads 350 MB. Set data.path to train on your own texts.
 name: distilgpt2-lora-diloco
 seed: 1
 world_size: 4

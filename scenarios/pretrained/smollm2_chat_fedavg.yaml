@@ -1,5 +1,5 @@
-# Question: can four help desks teach a chat model their common tone without sharing their conversations?
-# Needs pip install -e ".[hugging-face]", and downloads 270 MB. Run it from the root of the repository.
+# Question: can four help desks teach a chat model their tone without sharing chats?
+# Needs the extra `hugging-face`, and downloads 270 MB. Run it from the root of the repository.
 # The 40 conversations in help_desks.jsonl are made up, and were written by a language model.
 name: smollm2-chat-fedavg
 seed: 1

@@ -1,6 +1,6 @@
-# Question: which of DDP's communication hooks should my script use, on a slow and on a fast network?
-# Needs pip install -e ".[torch]". Each hook is trained once, and then timed on both networks:
-#   psgdsim sweep scenarios/scripts/hooks_sweep.yaml --out runs/hooks
+# Question: which DDP communication hook suits my script on a slow and a fast network?
+# Needs the extra `torch`. The script runs once with each hook, and that run is then timed on both networks.
+# To compare the hooks: psgdsim sweep scenarios/scripts/hooks_sweep.yaml --out runs/hooks
 name: hooks
 world_size: 4
 script: {path: train.py}

@@ -27,10 +27,10 @@ byzantine_9nodes_sweep:
   "row 2": accuracy>0.85
 ccdc_8nodes:
   "": gradients=1.1 accuracy=0.84
-  derived: 8/7
+  "strategy={kind: all_reduce, algorithm: ring}": gradients=14 accuracy=0.84
 ccdc_8nodes_sweep:
   "": accuracy=0.95
-  derived: C(8,7) 7/24
+  derived: 7/24
 ccdc_speedup:
   "": ms=103
   "row 21": ms=301
