@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -38,21 +39,23 @@ def _commands(group: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def _section(name: str, command: Any) -> str:
+    context = typer.Context(command)
     shown = [each for each in command.params if not getattr(each, "hidden", False)]
-    arguments = [_spelling(each) for each in shown if each.param_type_name == "argument"]
-    rows = [f"| `{_in_cell(_spelling(each))}` | {_default(each)} | {_cell(each.help or '')} |" for each in shown]
+    arguments = [_spelling(each, context) for each in shown if each.param_type_name == "argument"]
+    rows = [
+        f"| `{_in_cell(_spelling(each, context))}` | {_default(each)} | {_cell(each.help or '')} |" for each in shown
+    ]
     usage = " ".join(["psgdsim", name, *arguments])
     table = ["| argument or option | default | |", "|---|---|---|", *rows, ""] if rows else []
     return "\n".join([f"## {name}", "", f"`{usage}`", "", escape(command.help), "", *table])
 
 
-def _spelling(parameter: Any) -> str:
+def _spelling(parameter: Any, context: typer.Context) -> str:
     """Return a parameter as it is typed, such as `--mode sim|real`."""
-    value = parameter.metavar or "|".join(map(str, getattr(parameter.type, "choices", ())))
     if parameter.param_type_name == "argument":
-        return value or parameter.name.upper()
-    flags = ", ".join([*parameter.opts, *parameter.secondary_opts])
-    return flags if parameter.is_flag else f"{flags} {value or parameter.name.upper()}"
+        return parameter.metavar or parameter.name.upper()
+    spelling, _ = parameter.get_help_record(context)
+    return re.sub(r"<([\w-]+\|.*)>|<.*>", lambda found: found[1] or parameter.name.upper(), spelling)
 
 
 def _default(parameter: Any) -> str:
