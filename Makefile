@@ -77,7 +77,7 @@ bench-peers: $(VENV)/core.stamp  ## measure against other simulators, which it i
 reference: $(VENV)/core.stamp  ## write docs/reference/ from the docstrings of the parts
 	$(BIN)/python docs/make_reference.py
 
-verification: $(VENV)/dev.stamp  ## compare psgdsim with closed forms and published numbers, and write docs/reference/verification.md
+verification: $(VENV)/dev.stamp  ## compare psgdsim with closed forms and published numbers, and write docs/evidence/checks.md
 	$(BIN)/python docs/make_verification.py
 
 docs: $(VENV)/docs.stamp  ## build the documentation as HTML into docs/_build/html

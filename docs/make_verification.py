@@ -1,4 +1,4 @@
-"""Write the tables of docs/reference/verification.md from the rows of tests/oracle: `make verification`."""
+"""Write docs/evidence/checks.md from the rows of tests/oracle: `make verification`."""
 
 from __future__ import annotations
 
@@ -12,17 +12,25 @@ from typing import Any
 import pytest
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs" / "reference" / "verification.md"
+PAGE = ROOT / "docs" / "evidence" / "checks.md"
 
-FIRST_KEPT = "## Each real run\n"
-"""From this heading on, the page holds measurements that no test repeats; edit them in the page itself."""
+TEXT = """# Checks against formulas and loops
 
-TEXT = """# Verification results
+Does psgdsim compute what the theory says? Each row below compares it with a closed form, a published number or an
+independent loop, and all of them pass. `psgdsim verify` repeats the first five tables on your machine in about a
+minute, and ends with an error if a number is wrong. To check one of them alone, name its subject: `network`,
+`strategies`, `codecs`, `coded` or `execution`.
 
-The results behind [verification](../verification.md). `psgdsim verify` repeats the first five tables on your machine.
+```bash
+psgdsim verify coded
+```
 
-N (or K) is the number of workers, m the size of a vector, and `Exp(1)` a random compute time with a mean of 1 s.
-A source names the method or the number.
+Means of random times may be off by four standard errors. `--updates` (by default 16,000) makes these runs longer, and
+the errors smaller. Other pages compare psgdsim with [measured times](time.md), and with [published experiments and
+other implementations](learning.md).
+
+N (or K) is the number of workers, m the size of a vector, and `Exp(1)` a random compute time with a mean of 1 s. A
+source names the method or the number. `make verification` writes this page from the tests.
 """
 
 SUBJECTS = {
@@ -57,14 +65,13 @@ class Rows:
 
 
 def page(rows: dict[str, list[tuple[str, ...]]]) -> str:
-    """Return the text of the page: new tables, followed by its present text from `FIRST_KEPT` on."""
-    present = PAGE.read_text(encoding="utf-8")
+    """Return the text of the page."""
     lines = [TEXT]
     for subject, title in SUBJECTS.items():
         lines += [f"## {title}", "", "| law | expected | got | source |", "|---|---|---|---|"]
         lines += ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in rows[subject]]
         lines.append("")
-    return "\n".join([*lines, present[present.index(FIRST_KEPT) :]])
+    return "\n".join(lines)
 
 
 if __name__ == "__main__":
@@ -72,7 +79,7 @@ if __name__ == "__main__":
     kept = Rows()
     code = pytest.main(["-q", "-p", "no:cacheprovider", str(ROOT / "tests" / "oracle")], plugins=[kept])
     if kept.num_skipped:
-        sys.exit("docs/reference/verification.md is unchanged: it would lack the rows of the skipped tests")
+        sys.exit("docs/evidence/checks.md is unchanged: it would lack the rows of the skipped tests")
     if code == pytest.ExitCode.OK:
         PAGE.write_text(page(kept.by_subject), encoding="utf-8")
     sys.exit(code)

@@ -214,8 +214,9 @@ def row_of(script):
 
 def test_every_benchmark_has_a_tiny_size_and_a_figure():
     assert sorted(TINY) == SCRIPTS
-    page = (FOLDER / "README.md").read_text(encoding="utf-8")
-    assert set(re.findall(r"python benchmarks/(\S+\.py)", page)) == set(SCRIPTS)
+    for pages in ([FOLDER / "README.md"], FOLDER.parent.glob("docs/evidence/*.md")):
+        text = "".join(page.read_text(encoding="utf-8") for page in pages)
+        assert set(re.findall(r"python benchmarks/(\S+\.py)", text)) == set(SCRIPTS)
 
 
 @pytest.mark.parametrize("script", [*map(row_of, SCRIPTS)])

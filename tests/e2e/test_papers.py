@@ -17,7 +17,7 @@ from psgdsim.scenario import load
 from psgdsim.scenario.examples import papers
 from psgdsim.scenario.sweep_section import Sweep
 
-PAGE = Path(__file__).parents[2] / "docs" / "reproductions.md"
+PAGE = Path(__file__).parents[2] / "docs" / "evidence" / "learning.md"
 DIGITS = ["data={kind: digits, standardize: true, partition: %s}", "max_steps=2"]
 NARROW = ["model.channels=[2, 2]", "model.hidden=[4]", "batch_size=2"]
 SMALL = {
