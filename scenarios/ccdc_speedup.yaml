@@ -22,11 +22,11 @@ sweep:
     world_size: 2..9
   settings:
     method:
-      - {name: plain}                     # each worker multicasts its gradient
+      - {name: broadcast}                 # each worker multicasts its gradient
       - {name: ring, strategy.algorithm: ring}
-      - {name: combined, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 1}   # CCDC's sums, not coded
-      - {name: combined, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 2}
-      - {name: combined, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 3}
+      - {name: uncoded, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 1}   # CCDC's sums, not coded
+      - {name: uncoded, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 2}
+      - {name: uncoded, strategy.kind: coded_shuffle, strategy.code: combine, strategy.redundancy: 3}
       - {name: CDC, strategy.kind: coded_shuffle, strategy.code: cdc_all_gather, strategy.redundancy: 1}
       - {name: CDC, strategy.kind: coded_shuffle, strategy.code: cdc_all_gather, strategy.redundancy: 2}
       - {name: CDC, strategy.kind: coded_shuffle, strategy.code: cdc_all_gather, strategy.redundancy: 3}

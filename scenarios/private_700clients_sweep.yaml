@@ -25,6 +25,6 @@ target: {metric: epsilon, value: 6}
 evaluate: {every: 2 steps}
 sweep:
   settings:
-    - {name: float32}
-    - {name: qsgd, codec: {kind: qsgd, levels: 7}}
-    - {name: top_k, codec: {kind: top_k, ratio: 0.1}}
+    - {name: uncompressed}
+    - {name: QSGD, codec: {kind: qsgd, levels: 7}}
+    - {name: top-k, codec: {kind: top_k, ratio: 0.1}}

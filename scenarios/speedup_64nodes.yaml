@@ -19,7 +19,7 @@ sweep:
   grid:
     world_size: 1,2,4,8,16,32,64
   settings:
-    - {name: local-sgd, strategy: {kind: local_sgd, period: 8}}                    # 62 times as fast on 64 machines
-    - {name: ring-all-reduce, strategy: {kind: all_reduce, algorithm: ring}}       # 50 times
-    - {name: server-top-k, strategy: {kind: ssgd}, codec: {kind: error_feedback, codec: {kind: top_k, ratio: 0.01}}}   # 12 times
-    - {name: parameter-server, strategy: {kind: ssgd}}                             # 7 times
+    - {name: local SGD, strategy: {kind: local_sgd, period: 8}}                    # 62 times as fast on 64 machines
+    - {name: ring all-reduce, strategy: {kind: all_reduce, algorithm: ring}}       # 50 times
+    - {name: server with top-k, strategy: {kind: ssgd}, codec: {kind: error_feedback, codec: {kind: top_k, ratio: 0.01}}}   # 12 times
+    - {name: parameter server, strategy: {kind: ssgd}}                             # 7 times

@@ -10,8 +10,8 @@ compute: {kind: flops, device: t4}
 sweep:
   settings:
     hook:
-      - {name: none, script.args: [--hook, none]}
-      - {name: fp16, script.args: [--hook, fp16]}
+      - {name: all-reduce, script.args: [--hook, none]}
+      - {name: fp16 all-reduce, script.args: [--hook, fp16]}
       - {name: PowerSGD, script.args: [--hook, power_sgd]}
   grid:
     topology.bandwidth: [1 Gbit/s, 100 Gbit/s]
