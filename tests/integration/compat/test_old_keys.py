@@ -68,5 +68,5 @@ def test_the_list_of_parts_leaves_them_out(capsys):
 
 @pytest.mark.parametrize("name", sorted(NAMES))
 def test_one_page_of_the_manual_names_them(name):
-    pages = [*DOCS.glob("*.md"), *DOCS.glob("reference/*.md")]
-    assert [page.name for page in pages if name in page.read_text(encoding="utf-8")] == ["checkpoints.md"]
+    pages = [page for page in DOCS.rglob("*.md") if page.parent.name != "internals"]
+    assert [page for page in pages if name in page.read_text(encoding="utf-8")] == [DOCS / "formats/checkpoints.md"]
