@@ -6,7 +6,7 @@ import pytest
 
 from psgdsim.sim.ways import WAYS
 
-PAGE = (Path(__file__).parents[3] / "docs" / "execution.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs" / "details" / "time.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("way", WAYS, ids=lambda way: way.name)
