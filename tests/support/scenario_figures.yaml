@@ -98,6 +98,10 @@ federated_10clients_sweep:
 few_bits_5nodes_sweep:
   "": steps~160 MB~98.9
   "row 5": MB~1.51
+five_methods:
+  "": s~10
+  "strategy={kind: diloco, period: 16}; optimizer.learning_rate=0.01": s~3.4
+  derived: "0.1"
 gloo_4nodes:
   "": accuracy=0.93
 gossip_16nodes:
