@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import np
 from psgdsim.planning.standings import Standings
-from psgdsim.report.plots.colours import method_styles
+from psgdsim.report.plots.colours import Style, method_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.files import save_plot
+from psgdsim.report.plots.legends import legend_below
 from psgdsim.report.plots.text import as_typed, in_words
 from psgdsim.report.units import bytes_text, time_text
 
@@ -22,13 +23,15 @@ if TYPE_CHECKING:
 HEADROOM: Final = 2
 """The plot ends at this multiple of the highest point in colour."""
 
+MAX_NAMED: Final = 5
+"""Of more methods than this, only the winners and the baseline get a colour and a name."""
+
 _ROUND_TIMES = (1e-3, 1e-2, 0.1, 1, 10, 30, 120, 600, 1800, 7200, 36000, 172800, 864000, 8640000)
 _FINER_TIMES = (2e-3, 5e-3, 0.02, 0.05, 0.2, 0.5, 2, 5, 60, 300, 3600, 18000, 86400)
 _MISSED: dict[str, Any] = {"marker": r"$\uparrow$", "markersize": 9, "linestyle": "", "markeredgewidth": 0.6}
 _BAND: dict[str, Any] = {"linewidth": 7, "alpha": 0.3}
-_LEADING: dict[str, Any] = {"linewidth": 2.2, "linestyle": "-", "markersize": 6, "zorder": 3}
+_LEADING: dict[str, Any] = {"linewidth": 2.2, "markersize": 6, "zorder": 3}
 _GREY: dict[str, Any] = {"color": "0.72", "linewidth": 0.8, "markersize": 4}
-_MARKERS = "os^Dv<>pPX*hd"
 _AT_TOP: dict[str, Any] = {
     "xycoords": ("data", "axes fraction"),
     "textcoords": "offset points",
@@ -42,39 +45,52 @@ def save(plan: Standings, files: Iterable[Path]) -> None:
     """Write the plot to some files."""
     from matplotlib.figure import Figure
 
-    axes = draw(plan, Figure(figsize=(9, 5), layout="constrained").subplots())
+    axes = draw(plan, Figure(figsize=(8, 5.6), layout="constrained").subplots())
     for file in files:
         save_plot(axes, file)
 
 
 def draw(plan: Standings, ax: Axes | None) -> Axes:
-    """Draw the winners and the baseline in colour and the other methods in grey, and mark the crossovers."""
+    """Draw the winners and the baseline in colour, many other methods as grey lines, and the crossovers."""
     axes, axis = new_axes(ax), plan.axis
-    places, indices = axis.numbers or range(len(axis.values)), range(len(plan.points))
-    methods = [*dict.fromkeys(method for i in indices for method in plan.methods(i))]
+    methods = [*dict.fromkeys(method for i in range(len(plan.points)) for method in plan.methods(i))]
     leading = [
         each for each in dict.fromkeys([*(each.method for each in plan.ranges), plan.baseline]) if each in methods
     ]
-    styles = {method: style | _LEADING for method, style in method_styles(leading).items()}
-    others = [method for method in methods if method not in leading]
-    styles |= {method: _GREY | {"marker": mark} for method, mark in zip(others, itertools.cycle(_MARKERS))}
-    for method in styles if axis.key else methods:
-        _draw_method(axes, plan, method, places if axis.key else [methods.index(method)], styles[method])
-    _explain_marks(axes, plan)
-    if axis.numbers:
-        axes.set_xscale("log")
-    if axis.key:
-        axes.set_xticks(places, [as_typed(value) for value in axis.values], fontsize="small")
-    else:
-        axes.set_xticks(range(len(methods)), map(as_typed, methods), rotation=40, ha="right", fontsize="small")
+    styles = method_styles(leading if len(methods) > MAX_NAMED else [*leading, *methods])
+    styles |= {method: styles[method] | _LEADING for method in leading}
+    (_draw_curves if axis.key else _draw_columns)(axes, plan, methods, styles)
     axes.set(xlabel=as_typed(in_words(axis.key)), yscale="log", ylabel=f"{plan.objective} to the target")
     if axis.key:
         _limit_height(axes, plan, leading)
     _label_values(axes, plan)
     if axis.numbers:
         _mark_crossovers(axes, plan)
-    axes.legend(frameon=False, fontsize="small", loc="upper left", bbox_to_anchor=(1, 1))
+    if axis.key:
+        legend_below(axes, is_own=ax is None)
+    else:  # the names of the methods are below the axes
+        axes.legend(frameon=False, fontsize="small", loc="upper left", bbox_to_anchor=(1, 1))
     return finish(axes, as_typed(in_words(plan.target)))
+
+
+def _draw_curves(axes: Axes, plan: Standings, methods: Sequence[str], styles: Mapping[str, Style]) -> None:
+    """Draw each method over the setting; those without a style are grey."""
+    places = plan.axis.numbers or range(len(plan.axis.values))
+    for method, style in styles.items():
+        _draw_method(axes, plan, method, places, style)
+    _draw_others(axes, plan, [method for method in methods if method not in styles], places)
+    _explain_marks(axes, plan, [*styles])
+    if plan.axis.numbers:
+        axes.set_xscale("log")
+    axes.set_xticks(places, [as_typed(value) for value in plan.axis.values], fontsize="small")
+
+
+def _draw_columns(axes: Axes, plan: Standings, methods: Sequence[str], styles: Mapping[str, Style]) -> None:
+    """Draw the methods of a plan without a setting side by side."""
+    for place, method in enumerate(methods):
+        _draw_method(axes, plan, method, [place], styles.get(method, _GREY | {"marker": "o"}))
+    _explain_marks(axes, plan, methods)
+    axes.set_xticks(range(len(methods)), map(as_typed, methods), rotation=40, ha="right", fontsize="small")
 
 
 def _limit_height(axes: Axes, plan: Standings, leading: Sequence[str]) -> None:
@@ -97,10 +113,10 @@ def _mark_crossovers(axes: Axes, plan: Standings) -> None:
             axes.annotate(plan.axis.text(number), (number, 1), xytext=(3, -3), rotation=90, **_AT_TOP)
     for index in unsure:
         low, high = numbers[index - 1 : index + 1]
-        label = "crossover too close to call" if index == min(unsure) else None
+        label = "the winner changes in this range" if index == min(unsure) else None
         axes.axvspan(low, high, facecolor="#F0E442", edgecolor="white", linewidth=2, alpha=0.2, zorder=0, label=label)
         guess = plan.axis.text(number) if (number := plan.crossover(index)) else ""
-        axes.annotate(f"{guess}?", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
+        axes.annotate(guess and f"about {guess}", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
 
 
 def _is_close(plan: Standings, method: str, index: int) -> bool:
@@ -131,15 +147,25 @@ def _draw_method(axes: Axes, plan: Standings, method: str, places: Sequence[floa
             axes.plot(places[index], 1.2 * low, **style | _MISSED)
 
 
-def _explain_marks(axes: Axes, plan: Standings) -> None:
-    """Add the marks that the plot has to its legend."""
-    points = [point for each in plan.points for point in each.values()]
+def _draw_others(axes: Axes, plan: Standings, methods: Sequence[str], places: Sequence[float]) -> None:
+    """Draw the methods that never win, with one entry in the legend for all that reach the target somewhere."""
+    reached = [method for method in methods if any(method in points for points in plan.points)]
+    for method in reached:
+        means = [plan.mean(method, i) if method in points else math.nan for i, points in enumerate(plan.points)]
+        name = as_typed(method) if len(reached) == 1 else f"{len(reached)} other methods"
+        axes.plot(places, means, label=name if method == reached[0] else None, marker=".", **_GREY)
+
+
+def _explain_marks(axes: Axes, plan: Standings, methods: Sequence[str]) -> None:
+    """Add the marks that some methods have in the plot to its legend."""
+    points = [each[method] for each in plan.points for method in methods if method in each]
+    has_missed = any(method in missed for missed in plan.missed for method in methods)
     dot: dict[str, Any] = {"marker": "o", "linestyle": ""}
     marks = {
         "one seed": (dot | {"markerfacecolor": "white"}, any(len(each.times) == 1 for each in points)),
         "mean and range of seeds": (dot, any(len(each.times) > 1 for each in points)),
-        "stopped short of the target": (_MISSED, any(plan.missed) or any(each.wider == math.inf for each in points)),
-        "band of steps in long runs": (_BAND, any(each.band for each in points)),
+        "stopped short of the target": (_MISSED, has_missed or any(each.wider == math.inf for each in points)),
+        "range of the estimate": (_BAND, any(each.band for each in points)),
     }
     for label, (style, is_used) in marks.items():
         if is_used:

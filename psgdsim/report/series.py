@@ -19,7 +19,7 @@ from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
 
 AXIS_LABELS: Final[dict[Quantity, str]] = {
     "time": "time [s]",
-    "bytes": "bytes sent, all ranks [MB]",
+    "bytes": "total bytes sent [MB]",
     "step": "step",
     "samples": "training samples",
     "epsilon": "epsilon",

@@ -37,12 +37,12 @@ def draw(title: str, rows: Sequence[Row], axis: Axis, ax: Axes | None) -> Axes:
     styles = method_styles(row.method for row in rows)
     for row in sorted(rows, key=lambda row: -sum(row.over.values())):
         is_too_large = row.fits is False
-        label = row.method + " (does not fit)" * is_too_large
+        label = row.method + " (out of memory)" * is_too_large
         shares = [100 * each for each in row.over.values()]
-        axes.plot(places, shares, label=label, alpha=0.4 if is_too_large else 1, **styles[row.method])
-    axes.axhline(100 * GOAL, color="0.4", linewidth=0.8, linestyle=":")
+        axes.plot(places, shares, label=label, alpha=0.5 if is_too_large else 1, **styles[row.method])
+    axes.axhline(100 * GOAL, color="0.4", linewidth=0.8, linestyle=":", label=f"{100 * GOAL:g} % utilisation")
     axes.set(xscale="log" if axis.numbers else "linear", ylim=(0, 102))
-    axes.set(xlabel=as_typed(in_words(axis.key)), ylabel="share of the time spent computing [%]")
+    axes.set(xlabel=as_typed(in_words(axis.key)), ylabel="utilisation: time spent computing [%]")
     every = -(-len(places) // MAX_TICKS)
     labels = [*map(axis.dimension.format, axis.numbers)] if axis.dimension else [*map(as_typed, axis.values)]
     axes.set_xticks(places[::every], labels[::every], fontsize="small")

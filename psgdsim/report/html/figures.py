@@ -38,7 +38,7 @@ from psgdsim.report.personal import judging
 from psgdsim.report.plots.colours import Style, curve_style, styles_of
 from psgdsim.report.plots.curves import SHADES
 from psgdsim.report.plots.over_setting import Reach, curves_over, is_wide
-from psgdsim.report.plots.text import in_words, setting_in_words
+from psgdsim.report.plots.text import in_words, link_in_words, setting_in_words
 from psgdsim.report.units import magnitude
 from psgdsim.runs.results import RunResult
 
@@ -284,7 +284,7 @@ def _workers(run: RunResult, metric: str) -> Figure:
 
 def _breakdown(found: Sequence[Group], styles: Mapping[str, Style]) -> Figure:
     places = list(range(len(found)))
-    figure = new_figure("part of a rank's time [%]", "", barmode="stack")
+    figure = new_figure("share of a worker's time [%]", "", barmode="stack")
     figure.update_layout(margin={"t": 75})  # beside long names, the legend would reach under the toolbar
     for activity, parts in series.breakdown([group.runs for group in found]).items():
         figure.add_bar(
@@ -311,7 +311,7 @@ def _loss(run: RunResult) -> Figure:
 
 
 def _shares(ranks: Sequence[int], parts: Mapping[Activity, np.ndarray]) -> Figure:
-    figure = new_figure("rank", "part of its time [%]", barmode="stack", bargap=0.1)
+    figure = new_figure("rank", "share of its time [%]", barmode="stack", bargap=0.1)
     for activity, values in parts.items():
         figure.add_bar(
             x=ranks, y=values.tolist(), name=activity, marker={"color": SHADES[activity]}, hovertemplate="%{y:.1f} %"
@@ -325,7 +325,7 @@ def _links(run: RunResult) -> Figure:
     ends, found = series.busiest_links(run, _NUM_LINKS)
     figure = new_figure("time [s]", "load [%]")
     for i, (name, values) in enumerate(found.items()):
-        look = {**curve(curve_style(i), name), "mode": "lines"}
+        look = {**curve(curve_style(i), link_in_words(name)), "mode": "lines"}
         figure.add_scatter(x=ends.tolist(), y=values.tolist(), hovertemplate="%{x:.4g} s: %{y:.0f} %", **look)
     figure.update_yaxes(rangemode="tozero")
     return figure

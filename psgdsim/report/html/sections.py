@@ -142,7 +142,7 @@ def _measure_in_words(found: Comparison) -> str:
 
 def _headline(found: Comparison, ranked: Sequence[Group], question: Question) -> Iterator[str]:
     """Yield the verdict with its numbers, or a table of them with one row for each value of `by`."""
-    names = [Group(without(group.settings, found.within), ()).name for group in ranked]
+    names = [setting_in_words(Group(without(group.settings, found.within), ()).name) for group in ranked]
     keys = [key for key in swept_keys(runs_of(ranked)) if key not in keys_in(question.best_of)]
     if len(found.parts) > 1:
         numbers = [

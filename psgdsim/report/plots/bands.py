@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.metrics import Quantity, require_epsilon
 from psgdsim.report.plots.colours import Style
-from psgdsim.report.plots.curves import finish, label_metric, new_axes
+from psgdsim.report.plots.curves import finish, label_logarithmic, label_metric, new_axes
 from psgdsim.report.plots.legends import legend_below
 from psgdsim.report.plots.text import as_label
 from psgdsim.report.series import AXIS_LABELS, Band, band
@@ -76,15 +76,8 @@ def _unit(x: Quantity, end: float) -> tuple[str, float]:
 
 
 def _make_logarithmic(axes: Axes, name: str, axis: Axis, metric: str) -> None:
-    """Use plain numbers as labels, and enough of them also within a factor of ten."""
-    from matplotlib.ticker import LogLocator, MaxNLocator, NullFormatter
-
     if not math.isfinite(axis.get_minpos()):
         raise PsgdsimError(f"log: expected positive numbers on the {name} axis of {metric}; there are none")
     axes.set(**{f"{name}scale": "log"})
     axes.autoscale_view()
-    low, high = axis.get_view_interval()
-    if high < 300 * low:
-        axis.set_major_locator(MaxNLocator(5) if high < 5 * low else LogLocator(subs=(1, 2, 5)))
-    axis.set_major_formatter("{x:g}")
-    axis.set_minor_formatter(NullFormatter())
+    label_logarithmic(axis)

@@ -44,7 +44,7 @@ def plot_breakdown(
     axes.set_yticks(range(len(results)), [as_label(name) for name in results])
     axes.set_ylim(len(results) - 0.4, -0.6)
     axes.set_xlim(0, 100)
-    axes.set_xlabel("part of a rank's time [%]")
+    axes.set_xlabel("share of a worker's time [%]")
     if ax is None:
         figure: Any = axes.figure
         figure.set_figheight(max(figure.get_figheight(), 1 + 0.22 * len(results)))  # room for every name
@@ -82,8 +82,8 @@ def plot_staleness(
             places, list(shares.values()), width, label=as_label(name), color=styles[name]["color"],
             hatch=_PATTERNS[[*styles].index(name) % len(_PATTERNS)], edgecolor="white", linewidth=0,
         )  # fmt: skip
-    axes.set_xlabel("age of a gradient [updates]")
-    axes.set_ylabel("of all gradients [%]")
+    axes.set_xlabel("staleness of a gradient [updates]")
+    axes.set_ylabel("share of the gradients [%]")
     if len(found) > 1:
         legend_below(axes, is_own=ax is None)
     return finish(axes, title)

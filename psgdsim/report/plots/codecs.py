@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from psgdsim.report.plots.colours import COLOURS, MARKERS
-from psgdsim.report.plots.curves import new_axes
-from psgdsim.report.plots.text import as_typed
+from psgdsim.report.plots.colours import method_styles
+from psgdsim.report.plots.curves import finish, new_axes
+from psgdsim.report.plots.legends import legend_below
+from psgdsim.report.plots.text import as_label
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -24,13 +25,13 @@ def plot_codecs(points: Mapping[str, tuple[float, float]], *, ax: Axes | None = 
     """
     axes = new_axes(ax)
     least = min([error for _, error in points.values() if error > 0], default=1e-3) / 3
-    for i, (name, (bits, error)) in enumerate(points.items()):
-        colour, marker = COLOURS[i % len(COLOURS)], MARKERS[i % len(MARKERS)]
-        axes.plot([bits], [max(error, least)], linestyle="none", color=colour, marker=marker, label=as_typed(name))
+    styles = method_styles(points)
+    for name, (bits, error) in points.items():
+        style = styles[name] | {"linestyle": "none", "markersize": 8}
+        axes.plot([bits], [max(error, least)], label=as_label(name), **style)
     axes.set_xscale("log", base=2)
     axes.set(yscale="log", xlabel="bits per value", ylabel="relative error")
     axes.xaxis.set_major_formatter("{x:g}")
     axes.yaxis.set_major_formatter("{x:g}")
-    axes.grid(visible=True, which="both", color="0.9")
-    axes.legend(loc="center left", bbox_to_anchor=(1, 0.5), fontsize="small", frameon=False)
-    return axes
+    legend_below(axes, is_own=ax is None)
+    return finish(axes, None)

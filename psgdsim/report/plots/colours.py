@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 from psgdsim.report.compare.differences import swept_settings
 from psgdsim.report.compare.groups import Group, Run, groups, runs_of
 from psgdsim.report.compare.ranking import RATE
+from psgdsim.report.plots.legends import is_unnamed
 from psgdsim.runs.sweeps.table import RECORD
 from psgdsim.scenario.schema import CONDITIONS
+from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.sweep import is_label
 
 if TYPE_CHECKING:
@@ -25,48 +27,100 @@ if TYPE_CHECKING:
 Style = dict[str, Any]
 """Keywords of matplotlib's `plot`."""
 
+_Curve = tuple[str, str]
+"""The text that names a curve's method, and the curve's label."""
+
 COLOURS: Final = ("#0072B2", "#D55E00", "#009E73", "#CC79A7", "#E69F00", "#56B4E9", "#000000", "#808080")
 MARKERS: Final = ("o", "s", "^", "D", "v", "P", "X", "*")
 STYLES: Final = ("-", "--", "-.", ":")
 
-_PALETTE: Final = (*COLOURS, "#332288", "#999933", "#882255", "#8C510A", "#9933FF", "#66CC00")
-_NUM_BRIGHT: Final = 6
-_KNOWN: Final = {
-    "all": 0, "ring": 0, "plain": 0, "localsgd": 1, "diloco": 2, "topk": 3, "powersgd": 4, "async": 5, "asgd": 5,
-    "float16": 6, "gossip": 7, "streamingdiloco": 8,
-}  # fmt: skip
-"""The colour of common methods, by the first letters and digits of their names."""
+_PALETTE: Final = (
+    *COLOURS, "#332288", "#999933", "#882255", "#8C510A", "#9933FF", "#66CC00", "#E6194B", "#00B5B8", "#1B5E20",
+    "#F032E6",
+)  # fmt: skip
+
+_METHODS: Final = {
+    "streaming DiLoCo": (8, "streaming"),
+    "SparseLoCo": (9, "sparse ?loco"),
+    "DiLoCo": (2, "diloco"),
+    "local SGD": (1, "local ?sgd"),
+    "DeMo": (12, "demo"),
+    "HSDP": (14, "hsdp"),
+    "FSDP": (15, "fsdp"),
+    "CCDC": (17, "ccdc"),
+    "gossip": (7, "gossip|sgp|a?d ?psgd"),
+    "asynchronous SGD": (5, "async|asynchronous|asgd"),
+    "parameter server": (11, "server|ssgd"),
+    "PowerSGD": (4, "power ?sgd"),
+    "top-k": (3, "top ?k"),
+    "sign": (13, "sign|sign ?sgd"),
+    "QSGD": (16, "qsgd"),
+    "16 bits": (6, "(b?float|fp|bf) ?16|16 ?bits?"),
+    "quantization": (10, r"quanti[sz]\w+|int[48]|\d ?bits?"),
+    "all-reduce": (0, "all ?reduce|ddp|ring|broadcast|plain|identity|uncompressed|float32|fp32|^all$"),
+}
+"""Common methods, each with its place in the palette and its spellings. The first that matches a name is its method.
+
+So the strategy decides ("DiLoCo with 8 bits" is DiLoCo), and in an all-reduce the codec does.
+"""
+
+_FOR_SETTINGS: Final = range(6)
+"""The places for curves that name no method, such as learning rates: the brightest colours."""
+
+_FOR_OTHERS: Final = (5, *range(8, len(_PALETTE)))
+"""The places for unknown methods: none is grey, or the colour of one of the five most common methods."""
+
+_SHADES: Final = (0, -0.5, 0.45, -0.8, 0.25)
+"""The share of white (positive) or black (negative) in the colours of one method's variants."""
 
 
 def method_styles(names: Iterable[str], results: Iterable[RunResult] = ()) -> dict[str, Style]:
     """Return the style of each curve of a figure. It follows from the curve's method, not from its position.
 
-    Curves of one method, such as `ring, period=4` and `ring, period=8`, share its colour and differ in marker and line.
-    Two methods whose names ask for the same colour are kept apart, alike in all figures of their sweep.
+    A common method has a fixed colour, however its name is spelled. Its variants, such as `top-k` and `top-k 1 %`,
+    differ in marker and line; in a figure without other methods, also in shade. Any other name gets a colour that is
+    free in all figures of its sweep.
 
     Args:
-        names: the labels of all curves; a label's method is its first part that is no `key=value`.
+        names: the labels of all curves.
         results: a run of each curve. The name that a sweep gave the run is its method, whatever the label says.
 
     Example:
         >>> method_styles(["DiLoCo", "all-reduce"])["DiLoCo"] == method_styles(["diloco, period 8"])["diloco, period 8"]
         True
     """
-    folders, methods = [result.folder for result in results], {name: _method_in(name) for name in names}
-    named, others = [_swept_name(folder) for folder in folders], set[str]()
-    if all(named) and len({*named}) >= min(2, len(methods)):
-        methods = dict(zip(methods, named, strict=True))
+    titles, absent = _titles([*dict.fromkeys(names)], [result.folder for result in results])
+    curves = [*((title, name) for name, title in titles.items()), *((title, title) for title in absent)]
+    styles = _styles(sorted(curves, key=lambda curve: [(len(text), text) for text in curve]))
+    return {name: styles[title, name] for name, title in titles.items()}
+
+
+def _titles(names: Sequence[str], folders: Sequence[Path]) -> tuple[dict[str, str], set[str]]:
+    """Return the text that names each curve's method, and the names that only other runs of their sweeps have."""
+    named = [_swept_name(folder) for folder in folders]
+    if named and all(named) and len({*named}) >= min(2, len(names)):
         sweeps = {folder.resolve().parent for folder in folders}
-        others = {_swept_name(record.parent) for sweep in sweeps for record in sweep.glob(f"*/{RECORD}")} - {""}
-    elif len({*methods.values()}) == 1 < len(methods):  # colour is better spent on the variants of the only method
-        methods = {name: name for name in methods}
-    every = {*methods.values(), *others}
-    places = _places(every if len(every) <= len(_PALETTE) else {*methods.values()})
-    styles, seen = {}, Counter[str]()
-    for name in sorted(methods):
-        styles[name] = curve_style(places[methods[name]], seen[methods[name]])
-        seen[methods[name]] += 1
-    return {name: styles[name] for name in methods}
+        every = {_swept_name(record.parent) for sweep in sweeps for record in sweep.glob(f"*/{RECORD}")} - {""}
+        has_room = len({*map(_method_in, every)}) <= len(_PALETTE)
+        return dict(zip(names, named, strict=True)), every - {*named} if has_room else set()
+    if is_unnamed(names) and folders:
+        return {names[0]: _parts_in(folders[0])}, set()
+    return {name: name for name in names}, set()
+
+
+def _styles(curves: Sequence[_Curve]) -> dict[_Curve, Style]:
+    """Return the styles of curves; the first of each method is drawn like the method itself."""
+    methods = {curve: _method_in(curve[0]) for curve in curves}
+    is_single = len({*methods.values()}) == 1
+    if is_single and _METHODS.keys().isdisjoint(methods.values()):  # it has no fixed colour, so its variants get some
+        methods = {curve: curve[1] for curve in curves} if len(curves) > 1 else methods
+    places, styles, seen = _places({*methods.values()}), {}, Counter[str]()
+    for curve, method in methods.items():
+        style = styles[curve] = curve_style(places[method], seen[method])
+        if is_single:
+            style["color"] = _shaded(style["color"], _SHADES[seen[method] % len(_SHADES)])
+        seen[method] += 1
+    return styles
 
 
 def styles_of(found: Sequence[Group], among: Sequence[Run] = ()) -> dict[str, Style]:
@@ -104,27 +158,55 @@ def _variation(style: Style, num: int) -> Style:
 
 
 def _method_in(name: str) -> str:
-    return next((part for part in name.split(", ") if not re.search("=|: ", part)), name)
+    """Return the common method that a name mentions outside its keys, or else its first part that is no setting."""
+    words = re.sub(r"[\W_]+", " ", re.sub(r"\w+(=|: )", "", name)).lower().strip()
+    common = (method for method, (_, spellings) in _METHODS.items() if re.search(rf"\b({spellings})\b", words))
+    own = (part for part in name.split(", ") if not _is_setting(part))
+    return next(common, None) or next(own, name)
+
+
+def _is_setting(text: str) -> bool:
+    return "=" in text or ": " in text
 
 
 def _swept_name(folder: Path) -> str:
     return next((value for key, value in (swept_settings(folder) or {}).items() if is_label(key)), "")
 
 
+def _parts_in(folder: Path) -> str:
+    """Return the kinds of a run's strategy and codec, for a curve that has no label."""
+    data = scenario_data(folder)
+    return " ".join([*_kinds(data.get("strategy")), *_kinds(data.get("codec"))]) or "all-reduce"
+
+
+def _kinds(part: Any) -> list[str]:
+    """Return the kind of a part, and those of the codecs that it wraps; `identity` says nothing of a method."""
+    if not isinstance(part, dict) or part.get("kind") in (None, "identity"):
+        return []
+    return [part["kind"], *_kinds(part.get("codec"))]
+
+
 def _places(methods: Collection[str]) -> dict[str, int]:
     """Give each method the colour that its name asks for, or else the first free one."""
-    wishes = {}
-    for method in methods:
-        word = re.sub(r"[\W_]", "", method.lower())
-        known = next((place for start, place in _KNOWN.items() if word.startswith(start)), None)
-        place = zlib.crc32(word.encode()) % _NUM_BRIGHT if known is None else known
-        wishes[method] = (known is None, len(word), method), place
     owners: dict[int, str] = {}
-    for method in sorted(methods, key=wishes.__getitem__):
-        owners.setdefault(wishes[method][1], method)
-    free = (place for place in range(len(methods)) if place not in owners)
-    rest = dict(zip(sorted({*methods} - {*owners.values()}), free, strict=False))
-    return {method: place for place, method in owners.items()} | rest
+    for method in sorted(methods, key=lambda method: (method not in _METHODS, len(method), method)):
+        owners.setdefault(_wish(method), method)
+    rest = sorted({*methods} - {*owners.values()})
+    first = _FOR_SETTINGS if all(map(_is_setting, rest)) else _FOR_OTHERS
+    free = (place for place in dict.fromkeys([*first, *range(len(_PALETTE) + len(methods))]) if place not in owners)
+    return {method: place for place, method in owners.items()} | dict(zip(rest, free, strict=False))
+
+
+def _wish(method: str) -> int:
+    if method in _METHODS:
+        return _METHODS[method][0]
+    choices = _FOR_SETTINGS if _is_setting(method) else _FOR_OTHERS
+    return choices[zlib.crc32(re.sub(r"[\W_]", "", method.lower()).encode()) % len(choices)]
+
+
+def _shaded(colour: str, share: float) -> str:
+    end = 255 if share > 0 else 0
+    return "#" + "".join(f"{round(level + abs(share) * (end - level)):02X}" for level in bytes.fromhex(colour[1:]))
 
 
 def curve_style(place: int, variant: int = 0) -> Style:

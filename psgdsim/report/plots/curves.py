@@ -33,6 +33,7 @@ from psgdsim.runs.results.provenance import version_mix
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
+    from matplotlib.axis import Axis
 
     from psgdsim.runs.results import RunResult
 
@@ -44,7 +45,9 @@ _GREY = "0.45"
 _MAX_NAMES = 5
 _MAX_NAMED_ROWS = 24
 _Curves = Mapping[str, Mapping[int, float]]
-_MEASURED: dict[str, Any] = {"linestyle": "", "marker": "o", "markersize": 11, "fillstyle": "none", "zorder": 4}
+MEASURED: dict[str, Any] = {"linestyle": "", "marker": "o", "markersize": 11, "fillstyle": "none", "zorder": 4}
+"""The rings that mark the results of real runs."""
+
 _DISTURBANCE: dict[str, Any] = {"facecolor": "#fbe3e0", "edgecolor": "#8B0000", "hatch": "////", "linewidth": 0.6}
 
 
@@ -105,9 +108,9 @@ def _draw_measured(axes: Axes, measured: _Curves, curves: _Curves, styles: Mappi
     """Draw the points of real runs; only those without a simulated curve get their own entry in the legend."""
     for name, points in measured.items():
         label = None if name in curves else f"{as_label(name)}, real"
-        axes.plot(list(points), list(points.values()), color=styles[name]["color"], label=label, **_MEASURED)
+        axes.plot(list(points), list(points.values()), color=styles[name]["color"], label=label, **MEASURED)
     if measured:
-        axes.plot([], [], color="black", label="measured in real mode", **_MEASURED)
+        axes.plot([], [], color="black", label="measured in real mode", **MEASURED)
 
 
 def _cut_bands(axes: Axes, curves: _Curves, margins: _Curves, colours: Mapping[str, str]) -> None:
@@ -207,6 +210,17 @@ def label_metric(axes: Axes, metric: str, runs: Sequence[RunResult]) -> None:
     axes.set_ylabel(as_typed(in_words(label_of(metric, runs))))
     if metric == "test_accuracy":
         axes.yaxis.set_major_formatter(lambda share, _: f"{100 * share:.4g}%")
+
+
+def label_logarithmic(axis: Axis) -> None:
+    """Label a logarithmic axis with plain numbers, and with enough of them also within a factor of ten."""
+    from matplotlib.ticker import LogLocator, MaxNLocator, NullFormatter
+
+    low, high = axis.get_view_interval()
+    if high < 300 * low:
+        axis.set_major_locator(MaxNLocator(5) if high < 5 * low else LogLocator(subs=(1, 2, 5)))
+    axis.set_major_formatter("{x:g}")
+    axis.set_minor_formatter(NullFormatter())
 
 
 def plot_timeline(

@@ -85,7 +85,7 @@ def plot(
             `speedup` draws the real ones as points on the simulated curves.
         target: a test accuracy, or a value of `y`. `accuracy` and `bytes` have a line at it.
         over: the key of a setting such as `topology.bandwidth`, over whose values `target` and `throughput` are drawn;
-            by default the number of ranks.
+            by default the number of ranks. Without a `kind` and a `target`, it draws the time to the scenario's target.
         title: above the axes.
         ax: where to draw; by default on a new figure.
         y: a column of `evals.csv` or `steps.csv`, drawn instead of the accuracy or the loss.
@@ -118,6 +118,7 @@ def plot(
     check_target(target, y)
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
     reading = read_named(given).announced()
+    y, target = _with_own_target(reading.runs, kind, over, y, target)
     is_default = kind is None
     kind = kind or default_kind(reading.runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
     options = {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv}
@@ -156,6 +157,16 @@ def _seconds(until: float | str | None) -> float | None:
         return TIME.parse(until) if isinstance(until, str) else until
     except ValueError as error:
         raise PsgdsimError(f"until: {error}") from None
+
+
+def _with_own_target(
+    runs: Sequence[Run], kind: str | None, over: str | None, y: str | None, target: float | None
+) -> tuple[str | None, float | None]:
+    """Return the metric and the target; a plot over a setting takes those of the scenario, unless it has others."""
+    if kind not in (None, "target") or over is None or target is not None:
+        return y, target
+    own = own_target(run.result for run in runs)
+    return own if own is not None and y in (None, own[0]) else (y, None)
 
 
 def _have_one_evaluation(runs: Sequence[Run]) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
@@ -67,6 +68,7 @@ def _fit(place: Callable[..., Legend], entries: Mapping[str, Any], width: float)
         labels = [textwrap.fill(label, letters, break_long_words=False, break_on_hyphens=False) for label in labels]
     while columns < len(labels) and needed(labels, columns + 1) <= width:
         columns += 1
+    columns = math.ceil(len(labels) / math.ceil(len(labels) / columns)) if labels else 1  # rows of equal length
     legend = place(entries.values(), labels, ncols=columns, **_LOOK)
     return float(legend.get_window_extent().height / legend.figure.dpi)
 

@@ -11,7 +11,7 @@ from psgdsim.report.compare.differences import SEED
 from psgdsim.report.compare.groups import SIZE, Run, groups
 from psgdsim.report.compare.statistics import Interval, interval, rate
 from psgdsim.report.plots.colours import styles_of
-from psgdsim.report.plots.curves import finish, new_axes
+from psgdsim.report.plots.curves import finish, label_logarithmic, new_axes
 from psgdsim.report.plots.legends import legend_below, mark_cuts
 from psgdsim.report.plots.text import as_label, as_typed, in_words
 from psgdsim.report.units import magnitude
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 ENDED: Final[dict[str, Any]] = {"linestyle": "", "markerfacecolor": "white", "markersize": 7, "zorder": 4}
 """The marker style of runs that ended before reaching the target."""
+
+_MAX_ROOMY: Final = 4
+"""More values on the x axis get a smaller font."""
 
 _WIDE: Final = 8
 """Numbers are drawn on a logarithmic scale if the largest is this many times the smallest."""
@@ -108,7 +111,7 @@ def _draw(axes: Axes, curve: Mapping[float, Reach], name: str, style: Mapping[st
     means = [reach.mean.mean for reach in curve.values()]
     spreads = [reach.mean.spread for reach in curve.values()]
     axes.plot([*curve], means, label=as_label(name), **style)
-    axes.errorbar([*curve], means, spreads, capsize=4, fmt="none", ecolor=style["color"], elinewidth=1)
+    axes.errorbar([*curve], means, spreads, capsize=3, fmt="none", ecolor=style["color"], elinewidth=1, alpha=0.5)
     late = [(place, time) for place, reach in curve.items() for time in reach.ended]
     axes.plot([place for place, _ in late], [time for _, time in late], marker="^", color=style["color"], **ENDED)
 
@@ -117,13 +120,14 @@ def _scale(axes: Axes, places: Mapping[str, float], numbers: Sequence[float]) ->
     """Use log scales for wide ranges. The limits ignore error bars, which may be huge with few seeds."""
     if is_wide(places.values()):
         axes.set_xscale("log")
-    axes.set_xticks([*places.values()], [as_typed(value) for value in places], fontsize="small")
+    size = "small" if len(places) > _MAX_ROOMY else None
+    axes.set_xticks([*places.values()], [as_typed(value) for value in places], fontsize=size)
     axes.set_xticks([], minor=True)
     low, high = min(numbers, default=0), max(numbers, default=0)
     if is_wide(numbers):
         axes.set_yscale("log")
-        axes.yaxis.set_major_formatter("{x:g}")
         axes.set_ylim(low / 1.5, high * 1.5)
+        label_logarithmic(axes.yaxis)
     else:
         axes.set_ylim(0, 1.2 * high or None)
 

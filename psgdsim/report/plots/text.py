@@ -12,7 +12,24 @@ from psgdsim.report.units import rounded
 _WORDS: Final = {
     **METRICS, "world_size": "number of workers", "optimizer.learning_rate": "learning rate",
     "topology.bandwidth": "bandwidth", "topology.latency": "latency", "max_steps": "number of steps",
+    "topology.bottleneck_bandwidth": "bottleneck bandwidth", "f1": "F1", "auc": "AUC",
 }  # fmt: skip
+
+_KINDS: Final = {
+    "all_reduce": "all-reduce", "local_sgd": "local SGD", "diloco": "DiLoCo", "streaming_diloco": "streaming DiLoCo",
+    "async_diloco": "asynchronous DiLoCo", "decoupled_diloco": "decoupled DiLoCo", "sparse_loco": "SparseLoCo",
+    "no_loco": "NoLoCo", "des_loc": "DES-LOC", "demo": "DeMo", "slow_mo": "SlowMo", "easgd": "EASGD", "sgp": "SGP",
+    "d_psgd": "D-PSGD", "ad_psgd": "AD-PSGD", "choco_sgd": "CHOCO-SGD", "one_bit_adam": "1-bit Adam",
+    "parameter_server": "parameter server", "ssgd": "synchronous SGD", "asgd": "asynchronous SGD",
+    "coded_shuffle": "coded shuffle", "gradient_coding": "gradient coding", "fedavg": "FedAvg", "fedbuff": "FedBuff",
+    "fedasync": "FedAsync", "identity": "uncompressed", "top_k": "top-k", "random_k": "random-k",
+    "power_sgd": "PowerSGD", "qsgd": "QSGD", "terngrad": "TernGrad", "scaled_sign": "scaled sign",
+    "block_quantize": "block quantization", "count_sketch": "count sketch", "dgc": "DGC", "ef21": "EF21",
+    "one_bit": "1-bit SGD", "error_feedback": "error feedback",
+}  # fmt: skip
+"""The names of common strategies and codecs in their papers."""
+
+_PART: Final = re.compile(r"\{kind: (\w+)(?:, ([^{}]*))?\}")
 
 
 def in_words(name: str) -> str:
@@ -34,13 +51,53 @@ def in_words(name: str) -> str:
 
 
 def setting_in_words(name: str) -> str:
-    """Return the name of a setting with its keys in words; typed values and the user's own names stay as they are.
+    """Return the name of a setting with its keys and parts in words; the user's own names stay as they are.
 
     Example:
         >>> setting_in_words("my_method, world_size=4")
         'my_method, number of workers = 4'
+        >>> setting_in_words("error_feedback, codec: {kind: top_k, ratio: 0.01}")
+        'top-k (ratio = 0.01) with error feedback'
+        >>> setting_in_words("{kind: cast, dtype: bfloat16}")
+        'bfloat16'
     """
-    return re.sub(r"(^|, )(\w+)=", lambda match: f"{match[1]}{in_words(match[2])} = ", rounded(name))
+    text = rounded(name)
+    while _PART.search(text):  # the innermost parts first
+        text = _PART.sub(_part_in_words, text)
+    return _pairs_in_words(_without_wrapper(text))
+
+
+def _part_in_words(part: re.Match[str]) -> str:
+    kind, parameters = part.groups()
+    whole = f"{kind}, {parameters}"
+    if (short := _without_wrapper(whole)) != whole:
+        return short
+    if not parameters:
+        return _KINDS.get(kind, kind)
+    return _pairs_in_words(whole).replace(", ", " (", 1) + ")"
+
+
+def _without_wrapper(text: str) -> str:
+    """Name error feedback after the codec that it wraps, and a cast by its type."""
+    text = re.sub(r"\berror_feedback, codec: ([^,(]+(\(.*\))?)", r"\1 with error feedback", text)
+    return re.sub(r"\bcast, dtype: ", "", text)
+
+
+def _pairs_in_words(text: str) -> str:
+    """Put the keys and the kinds of a list into words."""
+    text = re.sub(r"(^|, )(\w+)=", lambda match: f"{match[1]}{in_words(match[2])} = ", text)
+    text = re.sub(r", ([a-z_\d]+): ", lambda match: f", {in_words(match[1])} = ", text)
+    return ", ".join(_KINDS.get(item, item) for item in text.split(", "))
+
+
+def link_in_words(name: str) -> str:
+    """Return the name of a link with its direction in words.
+
+    Example:
+        >>> link_in_words("host4.up"), link_in_words("medium")
+        ('host4 uplink', 'medium')
+    """
+    return re.sub(r"\.(up|down)$", r" \1link", name)
 
 
 def with_ranges(name: str) -> str:

@@ -21,6 +21,7 @@ MAX_LABELLED = 80
 """Hosts and switches of a larger network are drawn without their names."""
 
 _MAX_KINDS = 12
+_MAX_SPACIOUS = 12
 _GREY = "0.45"
 _HOST = "#F0E442"
 _PAPER = {"boxstyle": "square,pad=0.1", "facecolor": "white", "edgecolor": "none"}
@@ -104,7 +105,7 @@ def plot_topology(
     axes.set_axis_off()
     axes.margins(0.12)
     axes.set_title(title or "", loc="left", fontsize="medium")
-    axes.legend(loc="upper center", bbox_to_anchor=(0.5, 0.0), fontsize=9, frameon=False, ncols=2)
+    axes.legend(loc="upper center", bbox_to_anchor=(0.5, 0.0), fontsize=max(9, _font(points)), frameon=False, ncols=3)
     return axes
 
 
@@ -131,7 +132,8 @@ def _draw_cables(axes: Axes, topology: Topology, points: Mapping[str, Point]) ->
         if len(group) == 1 and len(points) <= MAX_LABELLED:
             _label_cable(axes, group[0], points, style["color"])
         elif i < _MAX_KINDS:
-            axes.plot([], [], linewidth=1.8, label=f"{properties(*kind)}  ({len(group)} x)", **style)
+            links = f"{len(group)} link{'s' * (len(group) > 1)}"
+            axes.plot([], [], linewidth=1.8, label=f"{links}: {_link_text(*kind)}", **style)
         bent = [cable for cable in group if cable.is_one_way or cable.lane or _hides(points, cable)]
         straight = [(points[cable.src], points[cable.dst]) for cable in group if cable not in bent]
         axes.add_collection(LineCollection(straight, linewidths=_pen(points), zorder=1, **style))
@@ -149,8 +151,19 @@ def _label_cable(axes: Axes, cable: Cable, points: Mapping[str, Point], colour: 
     (x0, y0), (x1, y1) = points[cable.src], points[cable.dst]
     aside = 0.47 * _bend(cable) if cable.is_one_way or cable.lane else 0.0  # where the arc is by then
     middle = (0.62 * x0 + 0.38 * x1 + aside * (y1 - y0), 0.62 * y0 + 0.38 * y1 - aside * (x1 - x0))
-    text = properties(cable.bandwidth, cable.latency)
-    axes.annotate(text, middle, ha="center", va="center", fontsize=7, color=colour, zorder=3, bbox=_PAPER)
+    text = _link_text(cable.bandwidth, cable.latency)
+    axes.annotate(text, middle, ha="center", va="center", fontsize=_font(points), color=colour, zorder=3, bbox=_PAPER)
+
+
+def _link_text(bandwidth: float, latency: float) -> str:
+    """Return a link's bandwidth, and its latency if it has any."""
+    rate, _, delay = properties(bandwidth, latency).partition(", ")
+    return f"{rate}, latency {delay}" if latency else rate
+
+
+def _font(points: Mapping[str, Point]) -> int:
+    """Return the size of names, large where there is room [pt]."""
+    return 11 if len(points) <= _MAX_SPACIOUS else 7
 
 
 def _pen(points: Mapping[str, Point]) -> float:
@@ -196,7 +209,7 @@ def _draw_medium(axes: Axes, topology: Topology, name: str, points: Mapping[str,
     ends = [points[host] for host in topology.hosts]
     left, right = min(end[0] for end in ends), max(end[0] for end in ends)
     link = next(link for link in topology.links if link.src == name)
-    label = f"{properties(link.bandwidth, link.latency)}, shared by all"
+    label = f"shared medium: {_link_text(link.bandwidth, link.latency)}"
     axes.plot([left - 0.4, right + 0.4], [y, y], color=COLOURS[0], linewidth=5, solid_capstyle="round", label=label)
     for end in ends:
         axes.plot([end[0], end[0]], [end[1], y], color=COLOURS[0], linewidth=1.4, zorder=1)
@@ -227,7 +240,7 @@ def _label_switch(axes: Axes, topology: Topology, name: str, points: Mapping[str
         textcoords="offset points",
         ha="center" if abs(right) < 0.3 else "left" if right < 0 else "right",
         va="bottom" if up < 0.2 else "top",
-        fontsize=7,
+        fontsize=_font(points),
         color=_GREY,
         zorder=4,
         bbox=_PAPER,
@@ -245,15 +258,19 @@ def _draw_hosts(axes: Axes, topology: Topology, points: Mapping[str, Point], num
     is_labelled = len(points) <= MAX_LABELLED
     for i, (speed, hosts) in enumerate(sorted(by_speed.items(), reverse=True)):
         across, up = zip(*(points[name] for name in hosts), strict=True)
-        label = f"host with its ranks{'' if len(by_speed) == 1 else f', speed {speed:g}'}"
+        label = (
+            "host" + " (the number is its rank)" * (is_labelled and i == 0) + f", speed {speed:g}" * (len(by_speed) > 1)
+        )
         colour = _HOST if i == 0 else str(max(0.45, 0.95 - 0.15 * i))
-        size = 230 if is_labelled else 12
+        size = 33 * _font(points) if is_labelled else 12
         axes.scatter(
             across, up, size, colour, marker="s", edgecolors="black", linewidths=_pen(points), zorder=2, label=label
         )
     for i, host in enumerate(topology.hosts if is_labelled else ()):
         text = _span(ranks[i])
-        axes.annotate(text, points[host], ha="center", va="center", fontsize=7 if len(text) < 4 else 5, zorder=3)
+        axes.annotate(
+            text, points[host], ha="center", va="center", fontsize=_font(points) - 2 * (len(text) > 3), zorder=3
+        )
 
 
 def _span(ranks: Sequence[int]) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.plots.colours import COLOURS
 from psgdsim.report.plots.curves import new_axes
-from psgdsim.report.plots.text import as_typed
+from psgdsim.report.plots.text import as_typed, link_in_words
 from psgdsim.report.series import link_utilisation
 from psgdsim.report.units import axis_time_unit
 
@@ -49,7 +49,7 @@ def plot_utilisation(
     edges, names, used = link_utilisation(result)
     mean = (edges[1:] - edges[:-1]) @ used / edges[-1]
     order = sorted(range(len(names)), key=lambda link: -round(float(mean[link]), 9))  # rounding must not order links
-    rows = [(names[link], used[:, link], float(mean[link]), COLOURS[0]) for link in order[:num_links]]
+    rows = [(link_in_words(names[link]), used[:, link], float(mean[link]), COLOURS[0]) for link in order[:num_links]]
     if others := order[num_links:]:
         rows.append((f"mean of {len(others)} others", used[:, others].mean(1), float(mean[others].mean()), _GREY))
     end = edges[-1] if until is None else until
@@ -66,6 +66,7 @@ def plot_utilisation(
     axes.set_ylim(len(rows) - 0.5, -0.5)
     axes.set_xlim(0, end / scale)
     axes.set_xlabel(f"time [{unit}]")
+    axes.set_ylabel("link utilisation (a full row is 100 %)")
     axes.set_title(title or "", loc="left", fontsize="medium")
     axes.spines[["top", "right", "left"]].set_visible(False)
     axes.tick_params(axis="y", length=0)

@@ -486,8 +486,14 @@ def test_methods_in_libraries_are_ranked_with_their_own_algorithms():
 
 @pytest.mark.parametrize(("second", "is_close"), [(1.02, True), (2, False)])
 def test_the_plot_greys_the_losers_and_shades_a_close_crossover(second, is_close):
-    rest = {"c": (5,), "all-reduce": (9,)}
+    rest = {"c": (5,), "d": (6,), "e": (7,), "all-reduce": (9,)}
     axes = plan_of({"a": (1,), "b": (3,)} | rest, {"b": (1,), "a": (second,)} | rest).plot()
-    assert [line.get_label() for line in axes.lines if line.get_color() == "0.72"] == ["c"]
-    assert [text.get_text() for text in axes.texts] == ["9.2 Mbit/s?" if is_close else "2.5 Mbit/s"]
+    assert [line.get_ydata()[0] for line in axes.lines if line.get_color() == "0.72"] == [5, 6, 7]
+    assert [text.get_text() for text in axes.get_legend().get_texts()][:4] == [
+        "a",
+        "b",
+        "all-reduce",
+        "3 other methods",
+    ]
+    assert [text.get_text() for text in axes.texts] == ["about 9.2 Mbit/s" if is_close else "2.5 Mbit/s"]
     assert len(axes.patches) == is_close

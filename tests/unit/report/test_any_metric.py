@@ -60,7 +60,7 @@ def test_a_value_that_only_the_server_records_is_compared_plotted_and_tracked(ru
 def test_plots_draw_the_values_of_the_tables(runs):
     run = runs["fast"]
     axes = plot(run.folder, runs["plain"].folder, y="f1", kind="bytes")
-    assert (axes.get_ylabel(), axes.lines[0].get_xdata()[0]) == ("f1", 0)
+    assert (axes.get_ylabel(), axes.lines[0].get_xdata()[0]) == ("F1", 0)
     assert axes.lines[0].get_ydata().tolist() == run.evals["f1"].tolist()
     *workers, mean, worst = (line.get_ydata() for line in plot(run.folder, y="f1", kind="workers").lines)
     assert np.transpose(workers).ravel().tolist() == run.worker_evals["f1"].tolist()
@@ -90,11 +90,11 @@ def test_only_an_accuracy_must_be_a_fraction(runs, capsys):
 
 def test_reports_show_every_metric(runs):
     page = page_text([runs["fast"].folder])
-    for heading in ("f1", "gradient norm", "F1 of each worker"):
+    for heading in ("F1", "gradient norm", "F1 of each worker"):
         assert f"<h2>{heading}</h2>" in page
     assert "<h2>clients</h2>" not in page  # two in every round
     page = page_text([run.folder for run in runs.values()], Question(0.3, "f1"))
-    for text in ("<dt>to f1 0.3</dt>", "<h3>f1 over bytes</h3>", "<h3>f1 worst tenth over time</h3>"):
+    for text in ("<dt>to f1 0.3</dt>", "<h3>F1 over bytes</h3>", "<h3>f1 worst tenth over time</h3>"):
         assert text in page
     assert "<h3>clients over time</h3>" not in page
 

@@ -24,7 +24,7 @@ from psgdsim.report.html.page import page_text
 from psgdsim.report.html.question import Question
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.dispatch import plot
-from psgdsim.report.plots.text import in_words
+from psgdsim.report.plots.text import in_words, setting_in_words
 from psgdsim.runs.results.summary import EVAL_COLUMNS
 from psgdsim.runs.sweeps.table import Record
 
@@ -179,8 +179,8 @@ def test_a_report_names_only_a_winner_that_the_seeds_support(tmp_path, paces, ve
 
 def test_a_report_crowns_no_network_and_plots_over_it(grid):
     page = page_text(grid, Question(0.9)).partition("</head>")[2]
-    assert "<td>10 Mbit/s</td><td>The best is b&amp;c, learning_rate=1.0.</td>" in page
-    assert "<td>1 Gbit/s</td><td>The best is a_1, learning_rate=0.3.</td>" in page
+    assert "<td>10 Mbit/s</td><td>The best is b&amp;c, learning rate = 1.0.</td>" in page
+    assert "<td>1 Gbit/s</td><td>The best is a_1, learning rate = 0.3.</td>" in page
     figure = json.loads(re.search("<h3>Over the bandwidth</h3>.*?json'>(.*?)</script>", page)[1])
     assert {each["name"]: each["y"] for each in figure["data"]}["a_1"] == pytest.approx([3 * 8.005, 3 * 1.005])
     assert "One method, over bandwidth." in page_text([*grid[:2], *grid[6:8]])
@@ -307,6 +307,71 @@ def test_a_method_has_one_colour_and_marker_in_all_plots_of_a_report(grid):
             looks[each["name"].partition(",")[0]].add((each["line"]["color"], each["marker"]["symbol"]))
         assert len({(*each["line"].values(), each["marker"]["symbol"]) for each in curves}) == len(curves)
     assert [len(each) for each in looks.values()] == [1, 1]
+
+
+SPELLINGS = [
+    ["all-reduce", "all_reduce", "Ring All-Reduce", "DDP", "identity", "uncompressed", "elastic all-reduce"],
+    ["top-k", "top-k 1 %", "TopK", "all_reduce, top_k", "error_feedback, codec: {kind: top_k, ratio: 0.01}"],
+    ["DiLoCo", "diloco, period: 16", "DiLoCo with 8 bits", "elastic DiLoCo"],
+    ["streaming DiLoCo", "4-bit streaming DiLoCo", "streaming_diloco"],
+    ["local SGD", "local-sgd", "LocalSGD, period=8"],
+    ["PowerSGD", "power_sgd, rank: 4"],
+    ["float16", "DDP, 16 bits", "fp16 all-reduce", "{kind: cast, dtype: bfloat16}"],
+    ["8-bit all-reduce", "block_quantize, bits: 8"],
+    ["asynchronous server", "parameter_server, sync: async"],
+]
+
+
+def test_a_method_has_one_colour_however_it_is_spelled_and_whatever_is_beside_it():
+    every = method_styles([*(name for names in SPELLINGS for name in names), "mine", "string"])
+    colours = [{every[name]["color"] for name in names} for names in SPELLINGS]
+    assert colours == [{method_styles([name])[name]["color"] for name in names} for names in SPELLINGS]
+    assert [len(each) for each in colours] == [1] * len(SPELLINGS)
+    assert len({style["color"] for style in every.values()}) == len(SPELLINGS) + 2
+    assert len({tuple(style.values()) for style in every.values()}) == len(every)
+
+
+def test_sweeps_and_reports_colour_a_method_alike(tmp_path):
+    expected = method_styles(["top-k"])["top-k"]["color"]
+    for number, names in enumerate([["top-k 1 %", "all-reduce"], ["TopK", "mine", "DiLoCo"]]):
+        (top := tmp_path / str(number)).mkdir()
+        folders = [made(top, name, 0, 1) for name in names]
+        assert plot(*folders, x="time").lines[0].get_color() == expected
+        assert f"value='{names[0]}'><span style=\"color:{expected}" in page_text(folders)
+
+
+def test_a_single_run_has_the_colour_of_its_method(tmp_path):
+    folder = write_run(tmp_path / "run")
+    (folder / "scenario.yaml").write_text(SCENARIO.replace("all_reduce", "diloco"))
+    assert plot(folder, kind="loss").lines[0].get_color() == method_styles(["DiLoCo"])["DiLoCo"]["color"]
+
+
+def test_the_variants_of_the_only_method_get_shades_of_its_colour():
+    styles = method_styles(["DiLoCo 16", "DiLoCo 4", "DiLoCo 64"])
+    assert styles["DiLoCo 4"] == method_styles(["DiLoCo"])["DiLoCo"]
+    assert len({style["color"] for style in styles.values()}) == 3
+
+
+@pytest.mark.parametrize(
+    ("name", "label"),
+    [
+        ("local_sgd, period: 4, learning_rate=0.1", "local SGD, period = 4, learning rate = 0.1"),
+        ("{kind: error_feedback, codec: {kind: scaled_sign}}", "scaled sign with error feedback"),
+        ("all_reduce, error_feedback, codec: {kind: top_k}, seed=1", "all-reduce, top-k with error feedback, seed = 1"),
+        ("{kind: qsgd, levels: 7, bucket_size: 64}", "QSGD (levels = 7, bucket size = 64)"),
+        ("my_codec: fast", "my_codec: fast"),
+    ],
+)
+def test_unnamed_settings_are_labelled_in_words(name, label):
+    assert setting_in_words(name) == label
+
+
+def test_a_plot_over_a_setting_takes_the_target_of_the_scenario(tmp_path):
+    folders = [made(tmp_path, "a", 0, pace, settings={BANDWIDTH: f"{pace} Mbit/s"}) for pace in (1, 2)]
+    for folder in folders:
+        (folder / "scenario.yaml").write_text(SCENARIO + "target: {metric: test_loss, value: 0.5}\n")
+    axes = plot(*folders, over=BANDWIDTH)
+    assert (axes.get_ylabel(), [*axes.lines[0].get_ydata()]) == ("time to a test loss of 0.5 [s]", [2, 4])
 
 
 def test_fourteen_methods_have_fourteen_colours():

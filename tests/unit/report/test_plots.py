@@ -163,7 +163,7 @@ def test_ratios_are_labelled_as_they_are_spoken() -> None:
 
 
 @pytest.mark.parametrize(
-    ("x", "label"), [("step", "step"), ("time", "time [s]"), ("bytes", "bytes sent, all ranks [MB]")]
+    ("x", "label"), [("step", "step"), ("time", "time [s]"), ("bytes", "total bytes sent [MB]")]
 )
 def test_accuracy_picture_is_the_evaluations(
     tiny: dict[str, Any], tmp_path: Path, x: metrics.Quantity, label: str

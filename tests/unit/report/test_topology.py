@@ -102,10 +102,10 @@ def test_loopbacks_are_not_drawn_and_ranks_share_a_square():
     assert {"0-1", "2-3", "4"} <= {text.get_text() for text in axes.texts}
     legend = [text.get_text() for text in axes.get_legend().get_texts()]
     assert legend == [
-        "1 Gbit/s, 500 us  (3 x)",
+        "3 links: 1 Gbit/s, latency 500 us",
         "switch",
-        "host with its ranks, speed 1",
-        "host with its ranks, speed 0.5",
+        "host (the number is its rank), speed 1",
+        "host, speed 0.5",
     ]
 
 
