@@ -9,11 +9,16 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-import numpy as np
+from make_pictures import store_figure
+from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from scipy.optimize import newton
 
 import psgdsim
+from psgdsim.report.metrics import Quantity, metric_over
+from psgdsim.report.plots.colours import method_styles
+from psgdsim.report.plots.curves import MEASURED
+from psgdsim.report.plots.legends import merge_legends
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.sweep import as_overrides, combinations
@@ -23,23 +28,27 @@ DOCS = Path(__file__).parent
 SCENARIO = DOCS.parent / "scenarios" / "diloco_bandwidth_2nodes.yaml"
 
 
-def draw(sweeps: list[str]) -> None:
+def draw(simulated: str, emulated: str | None = None) -> None:
     """Draw the test loss of each run against seconds and against bytes: simulations as lines, real runs as rings."""
     figure = Figure(figsize=(9, 3.6), layout="constrained")
-    by_time, by_bytes = figure.subplots(1, 2, sharey=True)
-    colours: dict[str, str] = {}
-    for summary in (file for sweep in sweeps for file in sorted(Path(sweep).rglob("summary.json"))):
-        run = psgdsim.load_run(summary.parent)
-        sent = [np.sum(run.steps["bytes"][run.steps["step"] == step]) / 1e6 for step in run.evals["step"]]
-        kind, is_real = load(summary.parent / "scenario.yaml").strategy.kind, run.summary["mode"] == "real"
-        style = colours.setdefault(kind, f"C{len(colours)}") + ("o" if is_real else ".-")
-        fill = "none" if is_real else "full"
-        by_time.plot(run.evals["time"], run.evals["test_loss"], style, fillstyle=fill, label=None if is_real else kind)
-        by_bytes.plot(sent, run.evals["test_loss"], style, fillstyle=fill)
-    by_time.set(xlabel="time [s]", ylabel="test loss per token [nat]", xlim=(0, None))
-    by_bytes.set(xlabel="sent by all ranks [MB]", xscale="log")
-    by_time.legend(frameon=False, title="lines: simulated; rings: real" if sweeps[1:] else None)
-    figure.savefig(DOCS / "images" / f"diloco_gpt{'_emulated' if sweeps[1:] else ''}.png", dpi=100)
+    for axes, x in zip(figure.subplots(1, 2, sharey=True), ("time", "bytes"), strict=True):
+        psgdsim.plot(simulated, y="test_loss", x=x, log="x" if x == "bytes" else None, ax=axes)
+        if emulated:
+            add_rings(axes, emulated, x)
+        axes.set_ylabel("test loss per token [nat]")
+        axes.label_outer()
+    merge_legends(figure)
+    store_figure(figure, "diloco_gpt_emulated" if emulated else "diloco_gpt")
+
+
+def add_rings(axes: Axes, emulated: str, x: Quantity) -> None:
+    """Draw the evaluations of a sweep's real runs."""
+    sweep = psgdsim.load_sweep(emulated)
+    styles = method_styles(sweep.table["name"])
+    for name, run in zip(sweep.table["name"], sweep.runs, strict=True):
+        axes.plot(*metric_over(run, "test_loss", x), color=styles[name]["color"], **MEASURED)
+    axes.plot([], [], color="black", label="measured in real mode", **MEASURED)
+    axes.legend()
 
 
 def bandwidth(setting: list[str], utilisation: float) -> float:
@@ -57,7 +66,7 @@ def bandwidth(setting: list[str], utilisation: float) -> float:
 def main() -> None:
     """Draw the picture if a sweep is named, else print the table."""
     if sys.argv[1:]:
-        draw(sys.argv[1:])
+        draw(*sys.argv[1:])
         return
     sweep = load(SCENARIO).sweep
     assert sweep is not None

@@ -6,16 +6,16 @@ python docs/make_speedup.py [user|kernel]
 from __future__ import annotations
 
 import sys
-from pathlib import Path
 from typing import Any
 
 import matplotlib.pyplot as plt
+from make_pictures import store_figure
 
 from psgdsim.fidelity.pairs import compare
 from psgdsim.fidelity.suite import Cell
 from psgdsim.real.launch import kept_template
-from psgdsim.report.plots.colours import curve_style
-from psgdsim.report.plots.curves import finish
+from psgdsim.report.plots.colours import method_styles
+from psgdsim.report.plots.curves import MEASURED, finish
 
 WORKERS = (1, 2, 4, 6, 8)
 WAYS = {
@@ -23,7 +23,7 @@ WAYS = {
     "ring all-reduce": ("ring", []),
     "parameter server": ("server-sync", []),
 }
-HOW = {"user": "links emulated in user space", "kernel": "links shaped by the kernel"}
+HOW = {"user": "emulated in user space", "kernel": "shaped by the kernel"}
 
 
 def speedups(strategy: str, changes: list[str], emulate: Any) -> tuple[list[float], list[float]]:
@@ -39,20 +39,20 @@ def speedups(strategy: str, changes: list[str], emulate: Any) -> tuple[list[floa
 
 def main(emulate: str = "user") -> None:
     """Run all, print the numbers and draw them."""
-    title = f"100 Mbit/s, 400 ms a gradient; all processes on one machine, {HOW[emulate]}"
+    title = f"100 Mbit/s links ({HOW[emulate]}), 400 ms per gradient, all processes on one machine"
     figure, axes = plt.subplots(figsize=(8, 4.2), layout="constrained")
-    axes.plot(WORKERS, WORKERS, ":", color="0.7")
-    for place, (name, way) in enumerate(WAYS.items()):
-        simulated, real = speedups(*way, emulate)
-        style = curve_style(place)
-        axes.plot(WORKERS, simulated, color=style["color"], label=f"{name}: simulated")
-        axes.plot(WORKERS, real, style["marker"], color=style["color"], label="real, over TCP")
+    axes.plot(WORKERS, WORKERS, color="0.6", linewidth=1, label="ideal")
+    for name, style in method_styles(WAYS).items():
+        simulated, real = speedups(*WAYS[name], emulate)
+        axes.plot(WORKERS, simulated, label=name, **style)
+        axes.plot(WORKERS, real, color=style["color"], **MEASURED)
         pairs = (f"{num}: {one:.2f} / {other:.2f}" for num, one, other in zip(WORKERS, simulated, real, strict=True))
         sys.stdout.write(f"{name:20} simulated / real  {'   '.join(pairs)}\n")
-    axes.set(xlabel="workers", ylabel="speed-up in samples per second", ylim=(0, None))
+    axes.plot([], [], color="black", label="measured in real mode", **MEASURED)
+    axes.set(xlabel="number of workers", ylabel="speed-up in samples per second", ylim=(0, None))
     axes.legend(frameon=False)
     finish(axes, title)
-    figure.savefig(Path(__file__).parent / "images" / "emulated_speedup.png", dpi=100)
+    store_figure(figure, "emulated_speedup")
 
 
 if __name__ == "__main__":

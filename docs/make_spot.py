@@ -10,10 +10,12 @@ import sys
 from pathlib import Path
 
 import numpy as np
+from make_pictures import store_figure
 from matplotlib.figure import Figure
 
 import psgdsim
 from psgdsim.report import plot_timeline
+from psgdsim.report.plots.legends import merge_legends
 from psgdsim.runs.sweeps.run import SweepResult
 
 METHODS = ("all-reduce with restarts", "elastic all-reduce", "elastic DiLoCo")
@@ -33,6 +35,7 @@ def methods(sweep: Path) -> Figure:
         print(
             name, round(rate), summary["efficiency"], len(summary["restarts"]), summary["lost_steps"], summary["wall_s"]
         )
+    merge_legends(figure)
     return figure
 
 
@@ -63,4 +66,4 @@ def intervals(sweep: Path) -> Figure:
 if __name__ == "__main__":
     kind, folder = sys.argv[1:]
     drawn = {"methods": methods, "intervals": intervals}[kind](Path(folder))
-    drawn.savefig(Path(__file__).parent / "images" / f"spot_{kind}.png", dpi=100)
+    store_figure(drawn, f"spot_{kind}")

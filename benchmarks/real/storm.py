@@ -68,13 +68,14 @@ def draw(runs: dict[str, psgdsim.RunResult], step_time: float, file: Path) -> No
     """Draw the steps of each rank over time, the simulation above the real run."""
     import matplotlib.pyplot as plt
 
+    titles = {"sim": "simulated", "real": "real processes"}
     figure, panels = plt.subplots(len(runs), sharex=True, figsize=(9, 4.5), layout="constrained")
     for axes, (mode, run) in zip(panels, runs.items(), strict=True):
         steps, num_workers = run.steps, run.summary["world_size"]
         for rank in range(num_workers):
             own = steps["time"][steps["rank"] == rank]
             axes.broken_barh([(end - step_time, 1.1 * step_time) for end in own], (rank - 0.35, 0.7), linewidth=0)
-        axes.set_title(f"{mode}: efficiency {run.summary['membership']['efficiency']:.2f}", loc="left")
+        axes.set_title(f"{titles[mode]}: efficiency {run.summary['membership']['efficiency']:.2f}", loc="left")
         axes.set(ylabel="rank", yticks=range(num_workers), ylim=(num_workers - 0.5, -0.5))
         axes.set_xlim(0, run.summary["time_s"])
     panels[-1].set_xlabel("time [s]; a bar is a rank that trains")
