@@ -1,4 +1,4 @@
-"""docs/parallel_sgd.md: every scenario on it, and every part of one, runs."""
+"""docs/details/parallel_sgd.md: every scenario on it, and every part of one, runs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.strategies.base import strategies
 from psgdsim.testing.training import run_scenario
 
-PAGE = (Path(__file__).parents[2] / "docs" / "parallel_sgd.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "details" / "parallel_sgd.md").read_text(encoding="utf-8")
 SCENARIOS = re.findall(r"^```yaml\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 PARTS = re.findall(r"`((?:strategy|codec): \{.*?\})`", PAGE)
 STEPS = 2

@@ -18,11 +18,14 @@ from psgdsim.scenario.spec import PartSpec
 from psgdsim.strategies.base import strategies
 
 DOCS = Path(__file__).parents[2] / "docs"
+HEADINGS = {"codecs": "Bits and error of each codec", "strategies": "Bytes of each strategy"}
 
 
 @pytest.mark.parametrize(("folder", "family"), [("codecs", codecs), ("strategies", strategies)])
 def test_every_built_in_part_has_a_row(folder, family):
-    rows = [line for line in (DOCS / f"{folder}.md").read_text(encoding="utf-8").splitlines() if line.startswith("| `")]
+    sections = (DOCS / "details" / "methods.md").read_text(encoding="utf-8").split("\n## ")
+    [section] = [each for each in sections if each.startswith(HEADINGS[folder])]
+    rows = [line for line in section.splitlines() if line.startswith("| `")]
     named = {name for row in rows for name in re.findall(r"`(\w+)`", row)}
     built_in = {part.name for part in family if part.module.startswith(f"psgdsim.{folder}.")}
     assert built_in <= named
