@@ -43,10 +43,11 @@ demo: $(VENV)/core.stamp  ## run the main scenario in the simulator, then for re
 	rm -rf $(RUNS)/demo
 	$(BIN)/psgdsim run scenarios/ccdc_8nodes.yaml --mode sim --out $(RUNS)/demo/sim
 	$(BIN)/psgdsim run scenarios/ccdc_8nodes.yaml --mode real --out $(RUNS)/demo/real
-	@grep -H -e params_sha256 -e '"total"' $(RUNS)/demo/sim/summary.json $(RUNS)/demo/real/summary.json
+	@for mode in sim real; do sed -n "s/.*params_sha256\": \"\(.\{16\}\).*/hash of the parameters, $$mode: \1/p" $(RUNS)/demo/$$mode/summary.json; done
 	@test "$$(grep params_sha256 $(RUNS)/demo/sim/summary.json)" = "$$(grep params_sha256 $(RUNS)/demo/real/summary.json)"
 	@echo "the same parameters in both modes, bit for bit"
-	@echo "The timelines open in https://ui.perfetto.dev: $(RUNS)/demo/sim/trace.json, $(RUNS)/demo/real/trace.json"
+	@echo "to see each worker's timeline, open these files in https://ui.perfetto.dev:"
+	@echo "  $(RUNS)/demo/sim/trace.json  $(RUNS)/demo/real/trace.json"
 
 test: $(VENV)/dev.stamp  ## run the quick tests
 	$(PYTEST) -m "not slow" --ignore=tests/external

@@ -3,8 +3,20 @@
 from __future__ import annotations
 
 import html
+import sys
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
+
+from psgdsim.base.terminal import FILE, Page, Style, page_of
+from psgdsim.base.text_tables import Table, Verbatim, style_of
+from psgdsim.base.wrapping import COMMAND, wrap
+
+__all__ = ["Block", "Displayed", "Table", "as_code", "as_html", "as_lines", "as_text", "page_of_str"]
+
+_HANGING: Final = "  "
+"""The indent of a paragraph's further lines, which shows where the next message begins."""
+
+_LABELS: Final[dict[str, Style]] = {"warning": "warning", "note": "warning", "error": "error"}
 
 _NO_FORMULAS: Final = "tex2jax_ignore mathjax_ignore"
 """The classes that keep MathJax 2 and 3 from typesetting a label such as `$1 to $2`."""
@@ -14,37 +26,11 @@ _LINE: Final = "margin: 0.3em 0; white-space: pre-wrap"
 _NEW_PART: Final = "border-top: 1px solid gray"
 
 
-class Table(NamedTuple):
-    """Cells of text.
-
-    Attributes:
-        head: the names of the columns; empty if the first cell of each row names that row.
-        rows: the cells of each row.
-        breaks: the indices of the rows that begin a new part.
-    """
-
-    head: Sequence[str]
-    rows: Sequence[Sequence[str]]
-    breaks: Sequence[int] = ()
-
-    def lines(self) -> list[str]:
-        """Return the table as aligned lines, without its empty columns."""
-        rows = [self.head, *self.rows] if self.head else self.rows
-        columns = [column for column in zip(*rows, strict=True) if any(column)]
-        padded = [_padded(column) for column in columns]
-        return ["  ".join(row).rstrip() for row in zip(*padded, strict=True)]
-
-
-def _padded(column: Sequence[str]) -> list[str]:
-    width = max(map(len, column))
-    return [cell.ljust(width) for cell in column]
-
-
 Block = str | Table
 """A line of text, or a table."""
 
 
-def as_lines(blocks: Iterable[Block]) -> list[str]:
+def as_lines(blocks: Iterable[Block], page: Page = FILE) -> list[str]:
     """Return blocks as lines of text.
 
     Example:
@@ -53,8 +39,40 @@ def as_lines(blocks: Iterable[Block]) -> list[str]:
     """
     lines: list[str] = []
     for block in blocks:
-        lines += block.lines() if isinstance(block, Table) else [block]
+        lines += block.lines(page) if isinstance(block, Table) else _prose(block, page)
     return lines
+
+
+def as_text(blocks: Iterable[Block], page: Page = FILE) -> str:
+    """Return blocks as one text, without a final line break."""
+    return "\n".join(as_lines(blocks, page))
+
+
+def page_of_str() -> Page:
+    """Return the layout of `str(result)`. It is usually printed, but may go anywhere, so it has no colour."""
+    return page_of(sys.stdout)._replace(has_colour=False)
+
+
+def _prose(text: str, page: Page) -> list[str]:
+    if not page.is_terminal or isinstance(text, Verbatim):
+        return [page.painted(text, style_of(text))]
+    lines: list[str] = []
+    for line in text.split("\n"):
+        # An indented line is quoted: from a scenario with a caret below it, from a traceback, or to be copied.
+        is_quoted = line.startswith(" ") or not line
+        lines += [line] if is_quoted else _painted(wrap(line, page.width, _HANGING), style_of(text), page)
+    return lines
+
+
+def _painted(lines: Sequence[str], style: Style | None, page: Page) -> list[str]:
+    """Colour the commands in a paragraph, and its label: `warning`, or the place of an error."""
+    if style not in (None, "error"):
+        return [page.painted(line, style) for line in lines]
+    label, colon, rest = lines[0].partition(": ")
+    if style is None and colon:
+        style = _LABELS.get(label.partition(" ")[0])
+    paragraph = "\n".join([page.painted(label, style) + colon + rest, *lines[1:]])
+    return COMMAND.sub(lambda command: page.painted(command[0], "command"), paragraph).split("\n")
 
 
 def as_html(blocks: Iterable[Block]) -> str:
@@ -92,8 +110,12 @@ class Displayed:
     def _blocks(self) -> Iterable[Block]:
         raise NotImplementedError
 
+    def text(self, page: Page) -> str:
+        """Return the result as text for a terminal or a file."""
+        return as_text(self._blocks(), page)
+
     def __str__(self) -> str:
-        return "\n".join(as_lines(self._blocks()))
+        return self.text(page_of_str())
 
     def __repr__(self) -> str:
         return str(self)

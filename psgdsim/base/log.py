@@ -15,6 +15,9 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
+from psgdsim.base.display import as_text
+from psgdsim.base.terminal import page_of
+
 Listener = Callable[[str], None]
 
 
@@ -58,7 +61,7 @@ def log_progress(line: str) -> None:
 def print_message(line: str) -> None:
     """Print a message to standard error, which keeps standard output for results."""
     if sys.stderr is not None:
-        sys.stderr.write(f"{line}\n")
+        sys.stderr.write(f"{as_text([line], page_of(sys.stderr))}\n")
         sys.stderr.flush()
 
 

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.wrapping import wrap
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import File, Overrides
 
@@ -43,10 +44,18 @@ def calibrate(
         if steps is None
         else fit_steps(file, steps, overrides=overrides or [])
     )
-    typer.echo(str(found), nl=False)
+    _print_yaml(str(found))
     if out is not None:
         try:
             write_text(out, str(found))
         except OSError as error:
             raise PsgdsimError(f"cannot write to {out}: {error.strerror}") from None
-        typer.echo(f"wrote {out}; to use it, end a scenario with the line `include: {out}`", err=True)
+        output.show(f"wrote {out}; to use it, end a scenario with the line `include: {out}`", err=True)
+
+
+def _print_yaml(text: str) -> None:
+    """Print a file for scenarios to include. On a terminal its comments are wrapped, and stay comments."""
+    page = output.page()
+    for line in text.splitlines():
+        is_prose = page.is_terminal and line.startswith("# ")
+        typer.echo("\n".join(wrap(line, page.width, "# ")) if is_prose else line)

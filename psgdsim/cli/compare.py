@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, Folders, Metric
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ def compare(
         Literal["text", "markdown", "latex", "csv"], typer.Option("--format", help="The format of the table.")
     ] = "text",
     wide: Annotated[
-        bool, typer.Option("--wide", help="Show all measures, not only those that fit 100 columns.")
+        bool, typer.Option("--wide", help="Show all measures and settings, not only the main ones.")
     ] = False,
     as_json: AsJson = False,
 ) -> None:
@@ -41,22 +42,21 @@ def compare(
 
     Runs that differ only in their seed form one row, with a 95 % confidence interval, or the range of two seeds.
     """
-    from psgdsim.cli.output import check_target, print_json
     from psgdsim.report.compare.formats import as_table
     from psgdsim.report.compare.groups import read
     from psgdsim.report.compare.table import compare_runs
     from psgdsim.runs.results.summary import finite
 
-    check_target(target, metric, "--metric")
+    output.check_target(target, metric, "--metric")
     if as_json and form != "text":
         raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
     found = compare_runs(read(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
     for warning in found.remarks:
-        typer.echo(f"note: {warning}", err=True)
+        output.print_message(f"note: {warning}")
     if as_json:
-        print_json(finite(_plain(found)))
+        output.print_json(finite(_plain(found)))
         return
-    typer.echo(as_table(found, form, is_wide=wide))
+    typer.echo(as_table(found, form, is_wide=wide, page=output.page()))
 
 
 def _plain(found: Comparison) -> list[dict[str, object]]:

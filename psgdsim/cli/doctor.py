@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from psgdsim.base.display import Table
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.text_tables import Styled
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
 
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
 MAX_PAIRS: Final = 30
 """The maximum number of machine pairs to print; `--json` has all."""
 
-NAME_WIDTH: Final = 28
+NAME_WIDTH: Final = 26
 """The width of the column with the names of `--gpu`'s checks, which are printed one by one."""
 
 
@@ -67,7 +69,7 @@ def _check_machines(file: Path | None, hosts: Path | None, overrides: Sequence[s
     place = ("127.0.0.1", 0) if resolved is None else (resolved.real.host, resolved.real.ports[0])
     machines = [Host(name="localhost", address="localhost")] if hosts is None else find_hosts(hosts).hosts
     if hosts is not None:
-        typer.echo(f"looking at {len(machines)} machines, for about ten seconds", err=True)
+        output.show(f"looking at {len(machines)} machines, for about ten seconds", err=True)
     patients, here = examine(machines, place, "" if resolved is None else scenario.dump(resolved)), look_around()
     found = findings(patients, here, place[1])
     if as_json:
@@ -87,13 +89,15 @@ def _check_gpus(*, as_json: bool) -> None:
             "this machine has no NVIDIA GPU that this process may use, so nothing was checked; if it should have one, "
             "see nvidia-smi and CUDA_VISIBLE_DEVICES"
         )
-    typer.echo(f"training small models on {num_gpus} GPU{'s' * (num_gpus > 1)}, for about a minute", err=True)
+    output.show(f"training small models on {num_gpus} GPU{'s' * (num_gpus > 1)}, for about a minute", err=True)
     verdicts = []
+    table = output.GrowingTable((), (NAME_WIDTH, 7, max(20, output.page().width - NAME_WIDTH - 11)))
     for verdict in chain([checks.check_packages()], checks.check_trials(checks.trials_on("cuda", "nccl"), num_gpus)):
         verdicts.append(verdict)
         if not as_json:
             fix = f"; fix: {verdict.advice}" if verdict.advice else ""
-            typer.echo(f"{verdict.name:<{NAME_WIDTH}}{verdict.status:<9}{verdict.detail}{fix}")
+            status = Styled(verdict.status, "error" if verdict.is_problem else None)
+            table.add(verdict.name, status, verdict.detail + fix)
     if as_json:
         output.print_json({"checks": [verdict._asdict() for verdict in verdicts]})
     _fail_if_any(sum(verdict.is_problem for verdict in verdicts))
@@ -114,24 +118,17 @@ def _document(patients: Sequence[HostReport], found: Sequence[Finding]) -> dict[
 
 
 def _print(patients: Sequence[HostReport], found: Sequence[Finding]) -> None:
-    rows = [("machine", "psgdsim", "Python", "jax", "cores", "GPUs", "clock", "data files")]
-    _print_table([*rows, *(_row(patient) for patient in patients)])
-    pairs = list(_pairs(patients))
-    if pairs:
-        typer.echo()
-        _print_table([("from", "to", "round trip", "bandwidth"), *pairs[:MAX_PAIRS]])
-        if len(pairs) > MAX_PAIRS:
-            typer.echo(f"... {len(pairs) - MAX_PAIRS} more; --json shows all")
+    head = ("machine", "psgdsim", "Python", "jax", "cores", "GPUs", "clock", "data files")
+    output.show(Table(head, [_row(patient) for patient in patients]))
+    if pairs := list(_pairs(patients)):
+        output.show("", Table(("from", "to", "round trip", "bandwidth"), pairs[:MAX_PAIRS], num_keys=2))
+    if len(pairs) > MAX_PAIRS:
+        output.show(f"... {len(pairs) - MAX_PAIRS} more; --json shows all")
     for finding in found:
-        typer.echo(f"\n{finding.where}: {finding.what}\n  {finding.advice}")
+        problem = Styled(f"{finding.where}: {finding.what}", "error" if finding.is_serious else None)
+        output.show("", problem, f"fix: {finding.advice}")
     if not found:
-        typer.echo("\nnothing is wrong")
-
-
-def _print_table(rows: Sequence[Sequence[str]]) -> None:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        typer.echo("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+        output.show("", Styled("nothing is wrong", "good"))
 
 
 def _row(patient: HostReport) -> tuple[str, ...]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from psgdsim.base.terminal import page_of
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import Overrides
 
@@ -78,6 +80,6 @@ def estimate(
     )
     if is_json:
         output.print_json(found.to_list())
-        typer.echo(found.remarks(), err=True)
+        typer.echo(found.remarks(page_of(sys.stderr)), err=True)
     else:
-        typer.echo(found)
+        output.show_result(found)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
 if TYPE_CHECKING:
@@ -32,15 +33,15 @@ def explain(
 
     Also marks it on the run's timeline, trace.json, which https://ui.perfetto.dev opens.
     """
-    from psgdsim.cli.output import print_json
     from psgdsim.report import explain as explanations
 
     if what_if:
         found = explanations.what_if(run, what_if)
         if as_json:
-            print_json(found._asdict() | {"explanation": _plain(found.explanation)})
+            output.print_json(found._asdict() | {"explanation": _plain(found.explanation)})
             return
-        typer.echo(f"with {', '.join(what_if)}, simulated:\n{found}")
+        output.show(f"with {', '.join(what_if)}, simulated:")
+        typer.echo(found.text(output.page()))
         return
     from psgdsim.report.explain.timeline import mark
 
@@ -48,9 +49,9 @@ def explain(
     with suppress(OSError):  # the run folder may be read-only
         mark(run, explanation.marks)
     if as_json:
-        print_json(_plain(explanation))
+        output.print_json(_plain(explanation))
         return
-    typer.echo(explanation)
+    output.show_result(explanation)
 
 
 def _plain(explanation: Explanation | None) -> dict[str, Any] | None:

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 import typer
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.cli import output
 from psgdsim.cli.scenarios import Folders
 
 TRACKERS: Final = "tensorboard|mlflow|wandb"
@@ -42,8 +43,8 @@ def export(
     if out is not None or best or client is not None or set(to) & set(FORMATS.split("|")):
         if out is None or len(folders) > 1 or len(to) > 1:
             raise ScenarioError("to save a model, expected one run folder, one format and --out")
-        save_model(folders[0], out, to[0], best=best, client=client, announce=typer.echo)
-        typer.echo(f"wrote {out}")
+        save_model(folders[0], out, to[0], best=best, client=client, announce=output.show)
+        output.show(f"wrote {out}")
         return
     for folder in folders:
-        export_run(folder, to, announce=typer.echo)
+        export_run(folder, to, announce=output.show)

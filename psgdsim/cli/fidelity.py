@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import math
 import statistics
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
+from psgdsim.base.display import Table
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.cli.output import print_json, print_message
+from psgdsim.cli.output import GrowingTable, print_json, print_message, show
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
 
 if TYPE_CHECKING:
@@ -19,6 +22,10 @@ if TYPE_CHECKING:
     from psgdsim.report.fidelity.suite import Cell
 
 _HOW = {"none": "on the machines as they are", "user": "emulated in user space", "kernel": "on the kernel's links"}
+
+_SUITE = {"strategy, workers, network": 18, "simulated": 9, "real": 9}
+_SUITE |= dict.fromkeys(("error", "spread", "time", "loss", "bytes"), 6)
+"""The columns of the suite's table, and their widths."""
 
 
 def fidelity(
@@ -85,9 +92,14 @@ def _number(value: float, unit: str) -> str:
     return f"{value:{',.0f' if value >= 1000 else '.4g'}} {unit}".rstrip()
 
 
-def _columns(quantity: Quantity, width: int) -> str:
+def _cells(quantity: Quantity) -> tuple[str, str, str, str]:
+    """Return the simulated and the real value, the error, and the spread of the real runs."""
     predicted, measured = (_number(value, quantity.unit) for value in (quantity.predicted, quantity.measured))
-    return f"{predicted:>{width}}{measured:>{width}}{_percent(quantity.error, '+'):>9}"
+    return predicted, measured, _percent(quantity.error, "+"), _percent(quantity.spread)
+
+
+def _numbers(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
+    return Table(head, rows, right=range(1, len(head)))
 
 
 def _bytes(found: Comparison) -> str:
@@ -97,20 +109,19 @@ def _bytes(found: Comparison) -> str:
 
 def _print_comparison(found: Comparison) -> None:
     num = len(found.quantities["time"].measurements)
-    typer.echo(f"a simulation beside {num} real run{'s' * (num > 1)}, {_HOW[found.emulation]}\n")
-    typer.echo(f"{'':22}{'simulated':>17}{'real':>17}{'error':>9}{'spread':>8}")
-    for name, quantity in found.quantities.items():
-        verdict = f"  {_bytes(found)}" if name == "bytes" else ""
-        typer.echo(f"{name:22}{_columns(quantity, 17)}{_percent(quantity.spread):>8}{verdict}")
+    rows = [(name, *_cells(each), _bytes(found) * (name == "bytes")) for name, each in found.quantities.items()]
+    show(f"a simulation beside {num} real run{'s' * (num > 1)}, {_HOW[found.emulation]}", "")
+    show(_numbers(("", "simulated", "real", "error", "spread", ""), rows))
     if _bytes(found) != "equal" and not found.is_lock_step:
-        typer.echo("ranks run freely here: how many messages there are depends on who comes first")
-    typer.echo(f"\n{'distance':22}{'to simulation':>17}{'among real':>17}")
-    for name, distance in found.distances.items():
-        typer.echo(f"{name:22}{_percent(distance.simulated):>17}{_percent(distance.repeated):>17}")
-    typer.echo("\nseconds, simulated / real\nrank" + "".join(f"{name:>19}" for name in found.ranks[0]))
-    for rank, seconds in enumerate(found.ranks):
-        pairs = (f"{each.predicted:.3f} / {each.measured:.3f}" for each in seconds.values())
-        typer.echo(f"{rank:4}" + "".join(f"{pair:>19}" for pair in pairs))
+        show("ranks run freely here: how many messages there are depends on who comes first")
+    distances = [(name, _percent(each.simulated), _percent(each.repeated)) for name, each in found.distances.items()]
+    show("", _numbers(("distance", "to simulation", "among real"), distances))
+    ranks = [(str(rank), *map(_pair, seconds.values())) for rank, seconds in enumerate(found.ranks)]
+    show("", "seconds, simulated / real", _numbers(("rank", *found.ranks[0]), ranks))
+
+
+def _pair(seconds: Quantity) -> str:
+    return f"{seconds.predicted:.3f} / {seconds.measured:.3f}"
 
 
 def _plain_quantity(quantity: Quantity) -> Any:
@@ -138,32 +149,33 @@ def _suite(emulate: Emulation | None, repeat: int, out: Path | None, *, as_json:
     from psgdsim.report.fidelity import suite
     from psgdsim.report.fidelity.calibration import this_machine, today
 
-    show, how = print_message if as_json else typer.echo, emulate or "user"
-    show(f"{today()}, {this_machine()}; the median step, the error of the whole time, the area between loss curves")
-    show(f"{'strategy, workers, network':32}{'simulated':>11}{'real':>11}    error  spread    time   loss  bytes")
+    say, how = partial(show, err=as_json), emulate or "user"
+    say(f"{today()}, {this_machine()}; the median step, the error of the whole time, the area between loss curves")
+    table = GrowingTable(list(_SUITE), list(_SUITE.values()), right=range(1, len(_SUITE)), err=as_json)
     errors: dict[str, list[float]] = {}
     rows = []
     for cell, found in suite.compare_cells(suite.cells(emulate), how, repeat, out):
-        show(_row(cell, found))
+        table.add(*_row(cell, found))
         errors.setdefault(cell.group, []).append(abs(found.quantities["step, median"].error))
         rows.append({"name": cell.name, **cell._asdict(), **_plain_comparison(found)})
-    show("")
+    say("")
     medians = {group: statistics.median(each) for group, each in errors.items()}
     for group, each in errors.items():
-        show(f"{group}: median error {medians[group]:.1%}, largest {max(each):.1%}, of {len(each)}")
+        say(f"{group}: median error {medians[group]:.1%}, largest {max(each):.1%}, of {len(each)}")
     plain: dict[str, Any] = {"cells": rows, "median_errors": medians}
     if how != "none":
         checked = suite.check_what_if(how)
-        show(f"what if ring-4-star had {suite.WHAT_IF}: predicted, real, error:{_columns(checked, 9)}")
+        predicted, measured, error, _ = _cells(checked)
+        say(f"what if ring-4-star had {suite.WHAT_IF}: predicted {predicted}, real {measured}, error {error}")
         plain["what_if"] = _plain_quantity(checked)
     if as_json:
         print_json(plain)
 
 
-def _row(cell: Cell, found: Comparison) -> str:
+def _row(cell: Cell, found: Comparison) -> tuple[str, ...]:
     step, time = found.quantities["step, median"], _percent(found.quantities["time"].error, "+")
     loss = _percent(found.distances["loss against seconds"].simulated)
-    return f"{cell.name:32}{_columns(step, 11)}{_percent(step.spread):>8}{time:>8}{loss:>7}  {_bytes(found)}"
+    return cell.name, *_cells(step), time, loss, _bytes(found)
 
 
 # --- what others have measured --------------------------------------------------------------------------------
@@ -176,24 +188,27 @@ def _published(*, as_json: bool) -> None:
     if as_json:
         print_json([_plain(each) for each in outcomes])
         return
-    typer.echo(f"{'measured':>9}{'simulated':>11}{'error':>8}{'perfect':>9}  what")
     sources: dict[str, list[Outcome]] = {}
     for each in outcomes:
-        measurement, perfect = each.measurement, "-" if each.perfect_error is None else f"{each.perfect_error:+.1%}"
-        times = f"{measurement.seconds:7.3f} s{each.simulated:9.3f} s"
-        typer.echo(f"{times}{each.error:+8.1%}{perfect:>9}  {measurement.what}")
-        sources.setdefault(measurement.source, []).append(each)
-    typer.echo("\nAbsolute errors by source. `perfect` assumes perfect scaling, where communication is free.")
-    typer.echo(f"{'rows':>5}{'median':>8}{'largest':>9}{'perfect, median':>17}")
-    for source, found in sources.items():
-        typer.echo(f"{_summary(found)}  measured by {source}")
+        sources.setdefault(each.measurement.source, []).append(each)
+    head = ("measured", "simulated", "error", "perfect", "what")
+    show(Table(head, [_published_row(each) for each in outcomes], right=range(4)))
+    show("", "Absolute errors by source. `perfect` assumes perfect scaling, where communication is free.")
+    head = ("rows", "median", "largest", "perfect, median", "measured by")
+    show(Table(head, [(*_summary(found), source) for source, found in sources.items()], right=range(4)))
 
 
-def _summary(outcomes: list[Outcome]) -> str:
+def _published_row(outcome: Outcome) -> tuple[str, ...]:
+    perfect = "-" if outcome.perfect_error is None else f"{outcome.perfect_error:+.1%}"
+    times = (f"{seconds:.3f} s" for seconds in (outcome.measurement.seconds, outcome.simulated))
+    return *times, f"{outcome.error:+.1%}", perfect, outcome.measurement.what
+
+
+def _summary(outcomes: list[Outcome]) -> tuple[str, ...]:
     ours = [abs(each.error) for each in outcomes]
     perfect = [abs(each.perfect_error) for each in outcomes if each.perfect_error is not None]
     baseline = _percent(statistics.median(perfect or [math.nan]))
-    return f"{len(ours):5}{statistics.median(ours):8.1%}{max(ours):9.1%}{baseline:>17}"
+    return str(len(ours)), f"{statistics.median(ours):.1%}", f"{max(ours):.1%}", baseline
 
 
 def _plain(outcome: Outcome) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from pathlib import Path
 import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.cli import output
 from psgdsim.compat.folders import is_killed_without_status
 
 
@@ -48,8 +49,8 @@ def is_to_resume(out: Path | None, file: Path | None = None, changes: Sequence[s
         out.resolve().rename(aside)
     except OSError as error:
         raise PsgdsimError(f"{out}: cannot move the earlier attempt to {aside}: {error.strerror}") from None
-    typer.echo(
-        f"{out}: the earlier attempt has no checkpoint; it is now in {aside}, and the run begins again", err=True
+    output.print_message(
+        f"{out}: the earlier attempt has no checkpoint; it is now in {aside}, and the run begins again"
     )
     return False
 

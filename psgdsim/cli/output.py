@@ -7,17 +7,20 @@ import json
 import math
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, TextIO
 
 import typer
 
+from psgdsim.base.display import Block, Displayed, Table, as_text
 from psgdsim.base.errors import notes_of
 from psgdsim.base.io.atomic import occupy_standard_streams
+from psgdsim.base.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
+from psgdsim.base.terminal import Page, page_of
+from psgdsim.base.text_tables import Styled
 from psgdsim.core.run_checkpoints import saved_steps
 
 if TYPE_CHECKING:
-    from psgdsim.cli.verify.checks import Check
     from psgdsim.runs.results import RunResult
 
 
@@ -37,14 +40,36 @@ def print_json(value: Any) -> None:
     typer.echo(json.dumps(value, indent=2, ensure_ascii=False))
 
 
-def print_summary(summary: Mapping[str, Any], folder: object) -> None:
-    """Print the key numbers of a run."""
-    from psgdsim.report.summary import summary_rows
+def page() -> Page:
+    """Return the layout of standard output."""
+    return page_of(sys.stdout)
 
-    rows = summary_rows(summary, folder)
-    width = max(14, *map(len, rows))
-    for name, value in rows.items():
-        typer.echo(f"{name:<{width}} {value}")
+
+def show(*blocks: Block, err: bool = False) -> None:
+    """Print lines and tables so that they fit standard output, or standard error with `err`."""
+    layout = page_of(sys.stderr if err else sys.stdout)
+    typer.echo(as_text(blocks, layout), err=err, color=layout.has_colour)
+
+
+def show_result(result: Displayed) -> None:
+    """Print a result as Python does, but with colour."""
+    typer.echo(result.text(page()))
+
+
+class GrowingTable:
+    """A table whose rows take long to come, so that each is printed at once. The head is printed first."""
+
+    def __init__(
+        self, head: Sequence[str], widths: Sequence[int], right: Sequence[int] = (), *, err: bool = False
+    ) -> None:
+        self._layout = Table((), (), right=right, widths=widths)
+        self._err = err
+        if head:
+            show(self._layout._replace(head=head), err=err)
+
+    def add(self, *cells: str) -> None:
+        """Print a row."""
+        show(self._layout._replace(rows=[cells]), err=self._err)
 
 
 def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
@@ -52,18 +77,15 @@ def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
     if is_json:
         print_json(result.summary if is_named else {**result.summary, "folder": str(result.folder)})
     else:
-        print_summary(result.summary, result.folder)
+        from psgdsim.report.summary import summary_blocks
+
+        show(*summary_blocks(result.summary, result.folder))
     if result.error is not None:
         result.error.add_note(f"partial results are in {result.folder}")
         if steps := saved_steps(result.folder):
             later = " or a later one" * (result.summary["mode"] == "real")  # ranks may have saved by themselves
             result.error.add_note(f"to continue after step {steps[-1]}{later}: psgdsim resume {result.folder}")
         raise result.error
-
-
-def print_message(line: str) -> None:
-    """Print a message to standard error, which keeps standard output for results."""
-    typer.echo(line, err=True)
 
 
 def check_target(target: float | None, metric: str | None, flag: str) -> None:
@@ -73,14 +95,6 @@ def check_target(target: float | None, metric: str | None, flag: str) -> None:
     if target is not None and metric in (None, "test_accuracy") and not 0 <= target <= 1:
         expected = f"expected a test accuracy from 0 to 1, or another metric with {flag}"
         raise typer.BadParameter(f"{expected}; got {target:g}", param_hint="'--target'")
-
-
-def print_check(check: Check) -> None:
-    """Print one line of a verification."""
-    verdict = "ok  " if check.is_right else "FAIL"
-    error = "exact" if check.error is None else f"{check.error:.1e} of {check.tolerance:.1e}"
-    numbers = f"expected {check.expected:<14} got {check.got:<14} error {error:<18}"
-    typer.echo(f"{verdict}  {check.name:<48} {numbers} {check.source}")
 
 
 def give_up_stdout(error: OSError) -> None:
@@ -94,4 +108,4 @@ def give_up_stdout(error: OSError) -> None:
 
 def print_error(error: Exception) -> None:
     """Print an error's message and its notes to standard error."""
-    typer.echo("\n".join([str(error), *notes_of(error)]), err=True)
+    show(Styled(str(error), "error"), *notes_of(error), err=True)

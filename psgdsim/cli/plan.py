@@ -66,6 +66,6 @@ def plan(
         recompute_old=recompute_old,
         announce=output.print_message,
     )
-    typer.echo(found)
+    output.show_result(found)
     if not any(found.points):
         raise PsgdsimError("no method reaches the target: choose an easier one, or allow more steps")

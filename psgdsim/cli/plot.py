@@ -16,10 +16,10 @@ def plot(
     kind: Annotated[
         str | None,
         typer.Option(
-            metavar="speedup|accuracy|bytes|loss|loss-bytes|target|throughput|breakdown|staleness|timeline|utilisation"
-            "|workers",
-            help="What to draw (default: speedup if a method has several sizes; else, or with --x, --y or "
-            "--best-of, a metric; with --target but no --x, or for a plan, target).",
+            metavar="NAME",
+            help="What to draw: speedup, accuracy, bytes, loss, loss-bytes, target, throughput, breakdown, staleness, "
+            "timeline, utilisation or workers (default: speedup if a method has several sizes; else, or with --x, "
+            "--y or --best-of, a metric; with --target but no --x, or for a plan, target).",
         ),
     ] = None,
     target: Annotated[float | None, typer.Option(help="A test accuracy or value of --y, as in compare.")] = None,

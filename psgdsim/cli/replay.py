@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from psgdsim.base.display import Table
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
@@ -48,21 +49,19 @@ def _print_facts(found: Replay) -> None:
         "train loss": ", ".join(f"{row['train_loss']:.6g}" for row in found.metrics if row["train_loss"] is not None),
         "parameters": f"sha256 {found.params_sha256[:16]}" + ", those of the run, bit for bit" * found.is_complete,
     }
-    for name, value in rows.items():
-        if value:
-            typer.echo(f"{name:<11} {value}")
+    output.show(Table((), [(name, value) for name, value in rows.items() if value]))
 
 
 def _print_processes(found: Replay) -> None:
-    typer.echo()
+    output.show()
     for each in found.processes:
         again = f" (incarnation {each.incarnation})" if each.incarnation > 1 else ""
         waits = [f"{wait.call} at {wait.place}" if wait.place else wait.call for wait in each.waits]
         what = "; ".join(waits) if waits and each.status == "running" else each.status
-        typer.echo(f"rank {each.rank}{again}, after its step {each.step}: {what}")
+        output.show(f"rank {each.rank}{again}, after its step {each.step}: {what}")
     for rank, messages in found.unread.items():
         if messages:
-            typer.echo(f"not received by rank {rank}: " + ", ".join(f"{m.tag!r} of rank {m.src}" for m in messages))
+            output.show(f"not received by rank {rank}: " + ", ".join(f"{m.tag!r} of rank {m.src}" for m in messages))
 
 
 def _plain(found: Replay) -> Any:

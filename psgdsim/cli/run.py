@@ -18,7 +18,7 @@ Emulate = Annotated[
     Literal["user", "kernel"] | None,
     typer.Option(help="Run in real mode, with the scenario's links, compute times and faults; kernel needs root."),
 ]
-Out = Annotated[Path | None, typer.Option(metavar="DIR", help="The run folder (default: runs/NAME-MODE-TIME).")]
+Out = Annotated[Path | None, typer.Option(metavar="DIR", help="The run folder (default: a new one in runs/).")]
 Seed = Annotated[int | None, typer.Option(min=0, help="Override the scenario's seed.")]
 Track = Annotated[
     list[str] | None, typer.Option(metavar=export.TRACKERS, help="Log the run to an experiment tracker; repeatable.")

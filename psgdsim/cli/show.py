@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from psgdsim.base.display import Table
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, File
@@ -57,18 +58,23 @@ def topology(
     total = ranks * (ranks - 1) if src is None else ranks - 1
     shown = routes(built, (pair for pair, _ in zip(pairs, range(MAX_ROUTES if src is None else total), strict=False)))
     plot_file = out or Path(f"{scenario.name}-topology.png")
-    title = f"{scenario.name}: {scenario.topology.kind}, {ranks} ranks"
+    title = f"{scenario.topology.kind.replace('_', ' ')} network with {ranks} ranks"
     save_plot(plot_topology(built, ranks, title=title), plot_file)
     if as_json:
         output.print_json(_document(scenario.topology.kind, built, shown, plot_file))
         return
     sizes = f"{len(built.by_host.hosts)} hosts, {len(built.links)} links"
-    typer.echo(f"{scenario.topology.kind}: {ranks} ranks; {sizes}, multicast {built.multicast}")
-    for row in shown:
-        typer.echo(f"  {row}")
+    output.show(f"{scenario.topology.kind}: {ranks} ranks; {sizes}, multicast {built.multicast}")
+    output.show(Table(("ranks", "route", "bandwidth, latency"), [_cells(row) for row in shown]))
     if total > len(shown):
-        typer.echo(f"  ... {total - len(shown)} more; see those from one rank with --from RANK")
-    typer.echo(f"plot: {plot_file}")
+        output.show(f"... {total - len(shown)} more; see those from one rank with --from RANK")
+    output.show(f"plot: {plot_file}")
+
+
+def _cells(row: RouteRow) -> tuple[str, str, str]:
+    from psgdsim.report.plots.topology import properties
+
+    return f"{row.src} -> {row.dst}", " > ".join(row.path), properties(row.bandwidth, row.latency)
 
 
 def _read(file: Path, overrides: list[str]) -> Scenario:

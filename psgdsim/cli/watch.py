@@ -10,7 +10,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from psgdsim.base.display import Table
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.text_tables import Verbatim
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
@@ -31,6 +33,7 @@ def status(
 ) -> None:
     """Show the progress of one run or a folder of runs."""
     from psgdsim.report.html import index as folders
+    from psgdsim.report.summary import styled_status, summary_blocks
     from psgdsim.runs.results import load_run
 
     found = folders.find(folder)
@@ -39,9 +42,7 @@ def status(
         if as_json:
             output.print_json(summary)
             return
-        output.print_summary(summary, folder)
-        for line in _running_lines(summary, folders.state(folder).left):
-            typer.echo(line)
+        output.show(*summary_blocks(summary, folder, dict(_running_rows(summary, folders.state(folder).left))))
         return
     if not found:
         raise PsgdsimError(f"{folder}: no run here, nor in the folders below it")
@@ -49,9 +50,9 @@ def status(
     if as_json:
         output.print_json({name: state._asdict() for name, state in states.items()})
         return
-    width = max(map(len, states))
-    for name, state in sorted(states.items(), key=lambda item: (item[1].status != "running", -item[1].changed)):
-        typer.echo("  ".join([name.ljust(width), state.status.ljust(10), *_details(state)]).rstrip())
+    ordered = sorted(states.items(), key=lambda item: (item[1].status != "running", -item[1].changed))
+    rows = [(Verbatim(name), styled_status(state.status), "  ".join(_details(state))) for name, state in ordered]
+    output.show(Table((), rows))
 
 
 def _details(state: Any) -> Iterator[str]:
@@ -66,17 +67,17 @@ def _details(state: Any) -> Iterator[str]:
         yield state.detail.partition("\n")[0]
 
 
-def _running_lines(summary: Mapping[str, Any], left: float | None) -> Iterator[str]:
-    """Yield the lines that apply only to an active run."""
+def _running_rows(summary: Mapping[str, Any], left: float | None) -> Iterator[tuple[str, str]]:
+    """Yield the rows that apply only to an active run."""
     if summary["status"] != "running":
         return
-    yield f"{'now':<14} {summary.get('stage', 'starting')}"
+    yield "now", summary.get("stage", "starting")
     if summary.get("last_step"):
-        yield f"{'last step':<14} {summary['last_step']:.0f}"
+        yield "last step", f"{summary['last_step']:.0f}"
     if left is not None and not summary.get("stage", "").startswith("paused"):
-        yield f"{'time left':<14} {_duration(left)}"
+        yield "time left", _duration(left)
     for rank, trouble in summary.get("trouble", {}).items():
-        yield f"{f'rank {rank}':<14} {trouble}: {summary['machines'][int(rank)]}"
+        yield f"rank {rank}", f"{trouble}: {summary['machines'][int(rank)]}"
 
 
 def _duration(seconds: float) -> str:
@@ -95,7 +96,7 @@ def stop(run: Run) -> None:
         if folders.state(run).status == "running":
             _ask_to_end(run, json.loads((run / LOCK).read_text(encoding="utf-8") or "null"))
             _await_end(run, lambda: folders.state(run).status)
-        typer.echo(f"{run}: ended: {folders.state(run).detail or 'all runs'}")
+        output.show(f"{run}: ended: {folders.state(run).detail or 'all runs'}")
         return
     summary = load_run(run).summary
     if summary["status"] == "running":
@@ -103,7 +104,7 @@ def stop(run: Run) -> None:
             _ask_to_end(run, summary.get("process"))
         _await_end(run, lambda: load_run(run).summary["status"])
         summary = load_run(run).summary
-    typer.echo(f"{run}: {summary['status']} after step {summary['steps']}")
+    output.show(f"{run}: {summary['status']} after step {summary['steps']}")
 
 
 def _ask_to_end(run: Path, process: Mapping[str, Any] | None) -> None:

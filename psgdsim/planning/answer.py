@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
-from psgdsim.base.display import Block, Displayed
+from psgdsim.base.display import Block, Displayed, as_text
+from psgdsim.base.terminal import Page
 from psgdsim.planning import figure, text
 from psgdsim.planning.large_models import compression_of
 from psgdsim.planning.libraries import library_of
@@ -51,8 +52,9 @@ class Plan(Standings, Displayed):
         """Draw each method's time or bytes to the target over the setting, with the crossovers."""
         return figure.draw(self, ax)
 
-    def __str__(self) -> str:
-        return "\n".join(text.lines(self))
+    def text(self, page: Page) -> str:
+        """Return the answer as text for a terminal or a file; `plan.txt` has the notes that do not fit a screen."""
+        return as_text(text.brief_blocks(self), page)
 
     def _blocks(self) -> Iterable[Block]:
         return text.blocks(self)

@@ -42,8 +42,8 @@ def table(plan: Standings) -> list[list[str]]:
 def caption(plan: Standings) -> str:
     """Say what the table has."""
     return (
-        f"guessed from small models: the steps, over those of {plan.baseline}; known: the {plan.objective} of a step, "
-        "and (the steps at which it breaks even)"
+        f"steps: guessed from small models, relative to those of {plan.baseline}; further columns: the simulated "
+        f"{plan.objective} of a step, and in brackets the relative steps at which the candidate breaks even"
     )
 
 

@@ -52,7 +52,7 @@ def _algorithms(search: Search) -> Iterator[str]:
     for variant in _named(search):
         names = [trials.exchange(variant, index).name for index in search.indices]
         own = trials.scenario(variant, 0)
-        why = " as written" if not is_open(variant, own) else ", to encode only once," * needs_broadcast(own)
+        why = " (from the scenario)" if not is_open(variant, own) else ", to encode only once," * needs_broadcast(own)
         if all(names):
             choices.setdefault(variant.method, {})[variant.detail] = _over(trials.axis, names) + why
     users: dict[str, list[str]] = {}
@@ -61,7 +61,8 @@ def _algorithms(search: Search) -> Iterator[str]:
         for detail, choice in alike.items():
             users.setdefault(choice, []).append(f"{method} ({detail})" if detail else method)
     if users:
-        yield f"algorithms: {'; '.join(f'{choice} for ' + ', '.join(names) for choice, names in users.items())}"
+        uses = (f"{choice} for {', '.join(names)}" for choice, names in users.items())
+        yield f"all-reduce algorithms: {'; '.join(uses)}"
 
 
 def _named(search: Search) -> list[Variant]:

@@ -126,7 +126,7 @@ def omissions(plan: Plan, search: Search, candidates: Candidates) -> Iterator[st
     ahead = {trial.arm.variant.method: search.trials[trial].steps for trial in search.ahead()}
     ahead = {method: steps for method, steps in ahead.items() if search.was_late or method not in arrived}
     if slow := [method for method in ended if method not in arrived and method not in ahead]:
-        yield f"not at the target{' when the winner is' * bool(arrived)}: {', '.join(slow)}"
+        yield f"not at the target{' by the time of the winner' * bool(arrived)}: {', '.join(slow)}"
     if ahead:
         why = "by the budget" if search.was_late else "for improving too slowly"
         names = ", ".join(f"{method} after {steps:,} steps" for method, steps in ahead.items())

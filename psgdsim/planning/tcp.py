@@ -11,7 +11,7 @@ from psgdsim.planning.search import Search
 from psgdsim.planning.trials import Trials
 from psgdsim.scenario.warnings.long_links import REMEDY, SHARE, lacks_tcp
 
-_CHOICE: Final = "the plan keeps the scenario's network, which has no TCP on its long links"
+_CHOICE: Final = "the plan keeps the scenario's network, which ignores how TCP slows down long links"
 
 
 class _Slowdown(NamedTuple):
@@ -45,7 +45,7 @@ def _warning(search: Search, indices: list[int]) -> str:
     worst = max(notable)
     where = search.trials.axis.at([worst.place])
     effect = f"a steady step of {worst.method} takes {worst.factor:.3g} times as long{where}"
-    return f"warning: {_CHOICE}. With Linux's, {effect}; {REMEDY}"
+    return f"warning: {_CHOICE}. With Linux's TCP, {effect}; {REMEDY}"
 
 
 def _deciding(search: Search, index: int) -> list[Variant]:

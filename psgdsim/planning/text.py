@@ -4,27 +4,31 @@ from __future__ import annotations
 
 import itertools
 import math
+import re
 from collections.abc import Iterator
 from statistics import fmean
 from typing import Any, Final
 
 from psgdsim.base.display import Block, Table, as_lines
+from psgdsim.base.text_tables import Styled
 from psgdsim.planning import factors
 from psgdsim.planning.standings import Standings
 from psgdsim.report.compare.plans import ANSWER
 from psgdsim.report.units import bytes_text, time_text
 
 MAX_LINES: Final = 20
+"""The most entries of a printed answer: a range is one, although two tables have a row for it."""
+
 PLOTS: Final = ("plan.svg", "plan.pdf")
 
 
-def lines(plan: Standings) -> list[str]:
-    """Return the answer; what does not fit is only in `plan.txt`. That of a large model is never cut short."""
-    every = all_lines(plan)
-    if len(every) <= MAX_LINES or plan.is_timed:
-        return every
-    num = max(MAX_LINES - 2, 2 + len(_spans(plan)))
-    return [*every[:num], f"more in {plan.folder / ANSWER}", every[-1]]
+def brief_blocks(plan: Standings) -> list[Block]:
+    """Return the answer; the notes that do not fit are only in `plan.txt`. That of a large model is never cut short."""
+    answer, details = list(_answer(plan)), list(_details(plan))
+    room = MAX_LINES - 2 - len(_spans(plan))
+    if len(details) >= room and not plan.is_timed:
+        details = [*details[: max(0, room - 2)], f"more in {plan.folder / ANSWER}"]
+    return [*answer, *details, _files(plan)]
 
 
 def all_lines(plan: Standings) -> list[str]:
@@ -32,11 +36,26 @@ def all_lines(plan: Standings) -> list[str]:
     return as_lines(blocks(plan))
 
 
-def blocks(plan: Standings) -> Iterator[Block]:
-    """Yield the target, the winner of each range, the close calls, the notes and the files."""
+def blocks(plan: Standings) -> list[Block]:
+    """Return the target, the winner of each range, the close calls, the notes and the files."""
+    return [*_answer(plan), *_details(plan), _files(plan)]
+
+
+def _answer(plan: Standings) -> Iterator[Block]:
+    """Yield the target, a table of the winners, and one of their costs."""
+    spans = _spans(plan)
     yield f"target: {plan.target}"
-    header = [plan.axis.key, "winner", "time", "sent", f"against {plan.baseline}"]
-    yield Table(header, [_row(plan, *pair) for pair in _spans(plan).items()])
+    yield Table([plan.axis.key, "winner"], [[where, _winner_cell(plan, span[0])] for span, where in spans.items()])
+    # A range is described by the scenario's own value, or else by the one in its middle.
+    indices = [plan.own if plan.own in span else span[len(span) // 2] for span in spans]
+    if rows := [_costs(plan, index) for index in indices if _is_decided(plan, index)]:
+        at = plan.axis.key if len(plan.axis.values) > 1 else ""
+        against = f"against {plan.baseline}" if any(row[-1] for row in rows) else ""
+        yield from ("", Table([at, "winner's time", "sent", against], rows))
+    yield ""
+
+
+def _details(plan: Standings) -> Iterator[Block]:
     yield from _libraries(plan)
     yield from _close_calls(plan)
     if plan.is_timed and (cells := factors.table(plan)):
@@ -44,8 +63,29 @@ def blocks(plan: Standings) -> Iterator[Block]:
         yield Table(cells[0], cells[1:])
         yield from ("", *factors.sentences(plan))
     yield from plan.notes
+
+
+def _files(plan: Standings) -> str:
     files = ", ".join(name for name in ("winner.yaml", *PLOTS, "plan.csv") if (plan.folder / name).exists())
-    yield f"in {plan.folder}: {files}"
+    return f"in {plan.folder}: {files}"
+
+
+def spelled_out(name: str) -> str:
+    """Return the name of a candidate for readers; files and attributes keep the short one.
+
+    Example:
+        >>> spelled_out("DiLoCo, period 8, rate 0.03, outer rate 0.4")
+        'DiLoCo, period 8, learning rate 0.03, outer learning rate 0.4'
+    """
+    return re.sub(r"(?<=, )((?:outer |server )?)rate (?=\d)", r"\1learning rate ", name)
+
+
+def _is_decided(plan: Standings, index: int) -> bool:
+    return bool(plan.points[index]) and not plan.undecided(index)
+
+
+def _winner_cell(plan: Standings, index: int) -> str:
+    return Styled(spelled_out(_winner(plan, index)), "good" if _is_decided(plan, index) else None)
 
 
 def winners(plan: Standings) -> list[str]:
@@ -76,22 +116,19 @@ def _spans(plan: Standings) -> dict[range, str]:
     return {span: " to ".join(dict.fromkeys(pair)) for span, pair in zip(spans, ends, strict=True)}
 
 
-def _row(plan: Standings, span: range, where: str) -> list[str]:
-    """Describe a range by the scenario's own value, or else by the one in its middle."""
-    index = plan.own if plan.own in span else span[len(span) // 2]
-    if not plan.points[index] or plan.undecided(index):
-        return [where, _winner(plan, index), "", "", ""]
+def _costs(plan: Standings, index: int) -> list[str]:
+    """Return a value of the setting, and what its winner spends: in all, and as a share of the baseline's cost."""
     point, baseline = next(iter(plan.points[index].values())), plan.points[index].get(plan.baseline)
     # A cost is never quite 0, so that it can divide.
     time = round(plan.cost(point, index, "time"), 15)
     nbytes = round(plan.cost(point, index, "bytes"))
-    against = "which misses the target" if baseline is None else ""
+    against = f"{plan.baseline} misses the target" if baseline is None else ""
     if baseline is not None and baseline is not point:
         against = (
             f"{_share(time, fmean(baseline.times))} of the time, {_share(nbytes, fmean(baseline.nbytes))} of the bytes"
         )
-    at = f" at {plan.axis.values[index]}" if len(plan.axis.values) > 1 else ""
-    return [where, point.name, time_text(time) + at, bytes_text(nbytes), against]
+    at = plan.axis.values[index] if len(plan.axis.values) > 1 else ""
+    return [at, time_text(time), bytes_text(nbytes), against]
 
 
 def _share(own: float, other: float) -> str:
@@ -111,7 +148,7 @@ def _libraries(plan: Standings) -> Iterator[str]:
         where = plan.axis.at(indices)
         if plan.axis.numbers and len(indices) > 2:
             where = f" from {plan.axis.values[indices[0]]} to {plan.axis.values[indices[-1]]}"
-        yield f"best in a library{where}: {best}{_behind(plan, indices)}"
+        yield f"best library method{where}: {best}{_behind(plan, indices)}"
 
 
 def _behind(plan: Standings, indices: list[int]) -> str:
@@ -122,7 +159,7 @@ def _behind(plan: Standings, indices: list[int]) -> str:
     span = " to ".join(dict.fromkeys(f"{each:.3g}" for each in (min(ratios), max(ratios))))
     algorithm = " or ".join(sorted({point.library_algorithm for point in points.values()} - {""}))
     how = f" using the library's algorithm ({algorithm})" if algorithm else ""
-    return f", with {span} times the best {plan.objective}{how}"
+    return f", with {span} times the winner's {plan.objective}{how}"
 
 
 def _close_calls(plan: Standings) -> Iterator[str]:

@@ -46,8 +46,8 @@ def waits_of(summary: Mapping[str, Any]) -> tuple[Wait, ...]:
 
 def waits_table(waits: tuple[Wait, ...]) -> Table:
     """Return the first of some waits as cells of text."""
-    rows = [(f"{100 * each.part:9.0f} %", each.op, each.place, _shortened(each.text)) for each in waits[:MAX_ROWS]]
-    return Table((f"{'waited':>11}", "for", "at", "code"), rows)
+    rows = [(f"{100 * each.part:.0f} %", each.op, each.place, _shortened(each.text)) for each in waits[:MAX_ROWS]]
+    return Table(("waited", "for", "at", "code"), rows, right=(0,))
 
 
 def _shortened(text: str) -> str:

@@ -5,40 +5,78 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.display import Block, Table
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.terminal import Style
+from psgdsim.base.text_tables import Styled, Verbatim
 from psgdsim.core.views.rules import listed
 from psgdsim.report.large_models import model_rows
+from psgdsim.report.next_step import BATCH_TIME, next_step
+from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
 from psgdsim.report.units import bytes_text, number_text
+from psgdsim.scenario.stored import scenario_data
 
 MAX_SPANS: Final = 4
 """With more ranges of ranks, the summary only counts the devices."""
 
+_ENGINES: Final = {
+    "event-driven": "simulation of every computation and message",
+    "vectorized": "simulation of all workers at once (vectorized)",
+    "arrivals first": "simulation of the times, then of the training (arrivals first)",
+    "time only": "simulation of the time only, without training",
+}
 
-def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
-    """Return the key numbers that a run has, by their names."""
+_STYLES: Final[dict[str, Style]] = {"completed": "good", "stopped": "warning", "failed": "error", "killed": "error"}
+
+
+def summary_blocks(summary: Mapping[str, Any], folder: Path, more: Mapping[str, str] | None = None) -> Iterator[Block]:
+    """Yield the key numbers of a run, `more` rows, and the command to try next."""
+    scenario = _stored_scenario(folder)
+    rows = {**summary_rows(summary, scenario), **(more or {}), "folder": Verbatim(str(folder))}
+    yield Table((), list(rows.items()))
+    if line := next_step(summary, folder, has_free_gradients="compute" in rows):
+        yield line
+
+
+def _stored_scenario(folder: Path) -> Mapping[str, Any]:
+    try:
+        return scenario_data(folder)
+    except (OSError, UnicodeError, PsgdsimError):  # the numbers of a damaged folder are still worth showing
+        return {}
+
+
+def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dict[str, str]:
+    """Return the key numbers that a run has, by their names; `scenario` is the plain data of its scenario."""
     final = summary.get("final") or {}
     sent = summary.get("bytes") or {}
+    status = summary.get("status")
+    is_real = summary.get("mode") == "real"
+    has_own_clock = is_real and (scenario.get("real") or {}).get("emulate", "none") == "none"
     rows = {
-        "status": summary.get("status"),
-        "mode": summary.get("mode"),
-        "engine": None if "script" in summary else summary.get("engine"),
-        "devices": _devices(summary.get("devices") or [], is_by_rank=summary.get("mode") == "real"),
-        "time": _seconds(summary.get("time_s")),
-        "wall time": _seconds(summary.get("wall_s")),
-        "steps": summary.get("steps"),
+        "status": status and styled_status(status),
+        "mode": _mode(summary, is_emulated=is_real and not has_own_clock),
+        "method": _method(scenario),
+        **script_rows(summary),
+        "workers": _workers(summary),
+        "network": _network(summary, scenario, has_own_clock=has_own_clock),
+        "compute": None if has_own_clock else _free_gradients(scenario),
+        "devices": _devices(summary.get("devices") or [], is_by_rank=is_real),
+        "steps": _steps(summary),
+        "measured time" if is_real else "simulated time": _seconds(summary.get("time_s")),
+        "wall time": _wall_time(summary.get("wall_s"), is_real=is_real),
         "per step": _step(summary),
         "models": _models(summary.get("num_models")),
-        "ended by": summary.get("ended_by"),
         "resumed": "; ".join(map(_resumed, summary.get("resumed", ()))) or None,
         "restarts": _restarts(summary.get("restarts")),
         **_membership(summary.get("membership")),
         "ranks out": _ranks_out(summary),
         **_efficiency(summary),
         **model_rows(summary),
-        **script_rows(summary),
         "per device": _memory(summary.get("device_memory")),
         "test accuracy": _number(final.get("test_accuracy"), ".4f"),
         "test loss": _number(final.get("test_loss"), ".6g"),
@@ -48,9 +86,63 @@ def summary_rows(summary: Mapping[str, Any], folder: object) -> dict[str, str]:
         **_privacy(summary.get("privacy")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _nbytes(sent.get("total")),
-        "folder": folder,
     }
-    return {name: str(value) for name, value in rows.items() if value is not None}
+    return {name: value for name, value in rows.items() if value is not None}
+
+
+def styled_status(status: str) -> str:
+    """Return the status of a run in its colour."""
+    return Styled(status, _STYLES.get(status))
+
+
+def _mode(summary: Mapping[str, Any], *, is_emulated: bool) -> str | None:
+    if summary.get("mode") == "real":
+        return "real processes, with emulated links and compute times" if is_emulated else "real processes"
+    if "script" in summary:
+        return "simulation of the script's computations and messages"
+    return summary.get("mode") and _ENGINES.get(summary.get("engine", ""), "simulation")
+
+
+def _method(scenario: Mapping[str, Any]) -> str | None:
+    if scenario.get("script") or not scenario.get("strategy"):
+        return None
+    return method_name(scenario["strategy"], scenario.get("codec") or {"kind": "identity"})
+
+
+def _workers(summary: Mapping[str, Any]) -> str | None:
+    if "world_size" not in summary:
+        return None
+    num = summary.get("num_servers", 0)
+    return f"{summary['world_size']:,}" + f", and {num} server{'s' * (num > 1)}" * bool(num)
+
+
+def _network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own_clock: bool) -> str | None:
+    if not scenario.get("topology"):
+        return None
+    if not has_own_clock:
+        return network_name(scenario["topology"])
+    is_local = len({machine.partition(", process ")[0] for machine in summary.get("machines", ())}) == 1
+    return f"{'loopback on one machine' if is_local else 'that of the machines'}, not the scenario's topology"
+
+
+def _free_gradients(scenario: Mapping[str, Any]) -> str | None:
+    if not has_free_gradients(scenario):
+        return None
+    return (
+        f"gradients take no time; to change that, add compute: {{kind: constant, time: {BATCH_TIME}}}"
+    )
+
+
+def _steps(summary: Mapping[str, Any]) -> str | None:
+    if summary.get("steps") is None:
+        return None
+    return f"{summary['steps']}, ended by {summary['ended_by']}" if "ended_by" in summary else str(summary["steps"])
+
+
+def _wall_time(seconds: float | None, *, is_real: bool) -> str | None:
+    if seconds is None:
+        return None
+    return f"{number_text(seconds)} s, {'with the start-up' if is_real else 'measured: what the simulation took'}"
 
 
 def _step(summary: Mapping[str, Any]) -> str | None:
@@ -63,7 +155,7 @@ def _step(summary: Mapping[str, Any]) -> str | None:
 def _nbytes(nbytes: int | None) -> str | None:
     if nbytes is None:
         return None
-    return f"{nbytes:,d}" if nbytes < 10**15 else f"{nbytes:,d} ({bytes_text(nbytes)})"
+    return f"{nbytes:,d}" if nbytes < 1000 else f"{nbytes:,d} ({bytes_text(nbytes)})"
 
 
 def _models(num: int | None) -> str | None:
@@ -79,8 +171,10 @@ def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
         >>> _devices([f"gpu {rank % 8} (A100)" for rank in range(64)], is_by_rank=True)
         'gpu (A100): 64 ranks'
     """
+    if {*names} <= {"cpu"}:  # nothing to tell
+        return None
     if len(names) < 2:
-        return names[0] if names else None
+        return names[0]
     spans: dict[str, list[str]] = {}
     for name, group in itertools.groupby(range(len(names)), key=names.__getitem__):
         first, *others = group
@@ -102,9 +196,10 @@ def _privacy(found: Mapping[str, Any] | None) -> dict[str, str]:
 def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:
     if found is None or not found["steps_committed"]:
         return {}
+    num_changes = len(found["views"]) - 1
     return {
-        "workers": f"{number_text(found['mean_workers'])} on average; changes of membership: {len(found['views']) - 1}",
-        "steps repeated": found["steps_repeated"],
+        "active workers": f"{number_text(found['mean_workers'])} on average; changes of membership: {num_changes}",
+        "steps repeated": str(found["steps_repeated"]),
         "time lost": f"{number_text(found['detect_s'])} s detecting, {number_text(found['recover_s'])} s recovering",
     }
 

@@ -16,7 +16,7 @@ from psgdsim.report.compare.steps import STEP, STEP_MEASURES, UTILISATION
 from psgdsim.report.explain import explain
 from psgdsim.report.metrics import value_of
 from psgdsim.report.plots.dispatch import plot
-from psgdsim.report.summary import summary_rows
+from psgdsim.report.summary import summary_blocks
 from psgdsim.report.units import rounded
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.progress import num_models
@@ -43,8 +43,8 @@ _HEADERS: Final = {
 
 def of_run(run: RunResult) -> Iterator[Block]:
     """Yield the summary that `psgdsim run` prints, and the run's error."""
-    rows = {"scenario": run.summary.get("scenario"), **summary_rows(run.summary, run.folder)}
-    yield Table((), [(name, value) for name, value in rows.items() if value is not None])
+    name = run.summary.get("scenario")
+    yield from summary_blocks(run.summary, run.folder, {"scenario": name} if name else {})
     if error := run.summary.get("error"):
         yield f"error: {error['message']}"
 
@@ -69,7 +69,7 @@ def of_sweep(sweep: SweepResult) -> Iterator[Block]:
     head, *rows = zip(*columns, *results, strict=True)
     if is_cut:
         rows.insert(MAX_ROWS // 2, ("...",) * len(head))
-    yield Table(head, rows)
+    yield Table(head, rows, num_keys=len(keys) or 1)
     if is_cut:
         yield f"{len(names) - MAX_ROWS} more rows are in to_pandas()"
     if resumed := [folder.name for folder in resumed_runs(sweep)]:

@@ -21,7 +21,7 @@ def test_a_wrong_check_is_printed_and_ends_with_an_error(monkeypatch, capsys):
     with pytest.raises(SystemExit, match="1"):
         cli.main(["verify", "network"])
     lines, error = capsys.readouterr()
-    assert [line.split()[0] for line in lines.splitlines()] == ["ok", "FAIL"]
+    assert [line.split()[0] for line in lines.splitlines()[1:3]] == ["ok", "FAIL"]
     assert error.strip() == "1 of 2 checks failed"
     with pytest.raises(SystemExit, match="1"):
         cli.main(["verify", "--json"])

@@ -78,7 +78,7 @@ def test_the_command_tells_measured_simulated_error_and_source(monkeypatch: pyte
     monkeypatch.setattr("psgdsim.report.fidelity.simulate", lambda rows: [Outcome(rows[0], 0.333)])
     out = CliRunner().invoke(app, ["fidelity", "--published"]).output
     assert re.search(r"0\.329 s +0\.333 s +\+1\.2% +-  nccl all-reduce, 4 nodes, 128 MiB", out)
-    assert "measured by github.com/BinhangYuan/tc_cluster_setting" in out
+    assert "  github.com/BinhangYuan/tc_cluster_setting" in out
     (row,) = json.loads(CliRunner().invoke(app, ["fidelity", "--published", "--json"]).output)
     assert row["error"] == pytest.approx(row["simulated_s"] / row["measured_s"] - 1)
     assert row["scenario"]["world_size"] == 4
@@ -89,4 +89,4 @@ def test_the_command_sums_up_each_source_beside_perfect_scaling(monkeypatch: pyt
     monkeypatch.setattr("psgdsim.report.fidelity.simulate", lambda _rows: outcomes)
     out = CliRunner().invoke(app, ["fidelity", "--published"]).output
     assert re.search(r"1\.800 s +-10\.0% +-50\.0%  a step", out)
-    assert re.search(r" 3 +10\.0% +50\.0% +50\.0%  measured by a paper", out)
+    assert re.search(r" 3 +10\.0% +50\.0% +50\.0%  a paper", out)

@@ -8,25 +8,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from psgdsim.base.display import Table
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.cli import output
 
 if TYPE_CHECKING:
     from psgdsim.cli.codecs.bench import Measurement
 
 app = typer.Typer(help="Measure codecs on this machine.", no_args_is_help=True)
 
-_HEADER = (
-    "codec",
-    "bits/value",
-    "error",
-    "bias",
-    "encode GB/s",
-    "of copy",
-    "decode GB/s",
-    "of copy",
-    "on link",
-    "below",
-)
+_OF_SIZE = ("codec", "bits/value", "error", "bias")
+_OF_SPEED = ("codec", "encode GB/s", "of copy", "decode GB/s", "of copy", "on link", "faster below")
 
 
 @app.callback()
@@ -55,10 +47,12 @@ def bench(
         Path | None, typer.Option(metavar="FILE", help="Draw errors against bits: .png, .svg or .pdf.")
     ] = None,
 ) -> None:
-    """Measure size, error and speed of codecs on a Gaussian vector, or a matrix for codecs that use shapes.
+    """Measure size, error and speed of codecs.
+
+    The input is a Gaussian vector, or a matrix for codecs that use shapes.
 
     Throughput is in GB/s of float32 input; `of copy`: relative to a memory copy. `on link`: speed-up of a message over
-    uncompressed values, with encoding and decoding. `below`: the codec is faster on all links slower than this.
+    uncompressed values, with encoding and decoding. `faster below`: the codec pays on links slower than this.
     """
     from psgdsim.base.units import BANDWIDTH
     from psgdsim.cli.codecs.bench import built_in, measure_all, read_codec
@@ -71,12 +65,12 @@ def bench(
     for module in plugins or ():
         import_plugin(module)
     chosen = {spec: read_codec(spec) for spec in (specs or built_in())}
-    typer.echo(f"{_HEADER[0]:<40}" + "".join(f"{name:>12}" for name in _HEADER[1:]))
+    sizes = output.GrowingTable(_OF_SIZE, (min(40, max(map(len, ["codec", *chosen]))), 10, 10, 10), right=(1, 2, 3))
     rows = []
     for row in measure_all(chosen, dim):
         rows.append(row)
-        limit = BANDWIDTH.format(float(f"{row.break_even:.3g}")) if row.break_even else "never"
-        typer.echo(f"{row.codec:<40}" + "".join(f"{cell:>12}" for cell in (*_cells(row, bandwidth), limit)))
+        sizes.add(row.codec, f"{row.bits:.4g}", f"{row.error:.3g}", f"{row.bias:.2g}")
+    output.show("", Table(_OF_SPEED, [_speeds(row, bandwidth) for row in rows], right=range(1, len(_OF_SPEED))))
     if json_file is not None:
         _write(json_file, json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n")
     if picture is not None:
@@ -86,16 +80,17 @@ def bench(
         save_plot(plot_codecs({row.codec: (row.bits, row.error) for row in rows}), picture)
 
 
-def _cells(row: Measurement, bandwidth: float) -> tuple[str, ...]:
+def _speeds(row: Measurement, bandwidth: float) -> tuple[str, ...]:
+    from psgdsim.base.units import BANDWIDTH
+
     return (
-        f"{row.bits:.4g}",
-        f"{row.error:.3g}",
-        f"{row.bias:.2g}",
+        row.codec,
         f"{row.encode_rate / 1e9:.3g}",
         f"{row.copy_time / row.encode_time:.2g}",
         f"{row.decode_rate / 1e9:.3g}",
         f"{row.copy_time / row.decode_time:.2g}",
         f"{row.speedup(bandwidth):.3g} x",
+        BANDWIDTH.format(float(f"{row.break_even:.3g}")) if row.break_even else "never",
     )
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from psgdsim.base.display import Table
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
+from psgdsim.base.text_tables import Styled
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, Overrides
 
@@ -23,11 +26,13 @@ PAPERS = "papers"
 NUM_SCHEDULES = 20
 NUM_UPDATES = 16_000
 
+_HEAD = ("", "check [source]", "expected", "got", "error", "allowed")
+
 
 def verify(
     subjects: Annotated[
         list[str] | None,
-        typer.Argument(metavar=f"[{'|'.join(SUBJECTS)}|{PAPERS}]...", help="Subjects (default: all but papers)."),
+        typer.Argument(metavar="SUBJECT", help=f"{', '.join(SUBJECTS)} or {PAPERS} (default: all but papers)."),
     ] = None,
     schedules: Annotated[
         int, typer.Option(min=1, metavar="N", help="Number of random schedules per strategy.")
@@ -47,16 +52,29 @@ def verify(
     """Compare psgdsim with closed forms and published numbers."""
     if (only or seeds or overrides) and PAPERS not in (subjects or ()):
         raise ScenarioError(f"--only, --seeds and --set are for `psgdsim verify {PAPERS}`")
-    checks = []
-    for check in run_checks(subjects or [], schedules, updates, (only or [], seeds, overrides or [])):
-        checks.append(check)
-        if not as_json:
-            output.print_check(check)
+    found = run_checks(subjects or [], schedules, updates, (only or [], seeds, overrides or []))
+    checks = list(found if as_json else _printed(found))
     if as_json:
         output.print_json([{**check._asdict(), "is_right": check.is_right} for check in checks])
     wrong = sum(not check.is_right for check in checks)
     if wrong:
         raise PsgdsimError(f"{wrong} of {len(checks)} checks failed")
+
+
+def _printed(checks: Iterable[Check]) -> Iterator[Check]:
+    """Print each check as it comes, and at the end the sources of the expected values."""
+    checks = iter(checks)
+    first = list(islice(checks, 1))  # wrong arguments are refused before the head is printed
+    name_width = max(18, min(54, output.page().width - 52))
+    table = output.GrowingTable(_HEAD, (4, name_width, 12, 12, 7, 7))
+    marks: dict[str, str] = {}
+    for check in chain(first, checks):
+        mark = marks.setdefault(check.source, f"[{len(marks) + 1}]")
+        verdict = Styled("ok", "good") if check.is_right else Styled("FAIL", "error")
+        errors = ("exact", "") if check.error is None else (f"{check.error:.1e}", f"{check.tolerance:.1e}")
+        table.add(verdict, f"{check.name} {mark}", check.expected, check.got, *errors)
+        yield check
+    output.show("", Table(("", "source"), [(mark, source) for source, mark in marks.items()]))
 
 
 def run_checks(

@@ -42,7 +42,7 @@ def notes(job: Job, experiment: Experiment, rows: Sequence[Row], axis: Axis) -> 
 def _of_break_even(rows: Sequence[Row]) -> str:
     if (baseline := baseline_of(rows)) is None:
         return ""
-    return f"A method beats {baseline.method} if it needs fewer than break-even times its steps."
+    return f"With a break-even of 2, a method beats {baseline.method} unless it needs twice as many steps."
 
 
 def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
@@ -50,8 +50,8 @@ def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
     is_limited = any(row.max_utilisation is not None for row in rows)
     if links is None or not (is_limited or any(row.bandwidth_for_90 is not None for row in rows)):
         return ""
-    never = " Where latency, other links or the codec prevent that, the brackets have the most that it can give."
-    return f'"90 % at" is the {next(iter(links.keys))} that makes it 90 %.' + never * is_limited
+    never = ' "Never" means that latency, other links or the codec set a lower limit.'
+    return f"The second table has the {next(iter(links.keys))} at which it reaches 90 %." + never * is_limited
 
 
 def omissions(reasons: Mapping[str, str]) -> Iterator[str]:
@@ -91,6 +91,6 @@ def _compute(job: Job, experiment: Experiment) -> str:
 
 def _memory(experiment: Experiment) -> str:
     device = experiment.compute.device
-    of_device = f", of {bytes_text(device.memory)}" if device and device.memory else ""
+    of_device = f"; a GPU has {bytes_text(device.memory)}" if device and device.memory else ""
     state = f"the state of {experiment.scenario.optimizer.kind} and of the method"
     return f"Parameters, gradients, and {state}{of_device}. Activations need more."

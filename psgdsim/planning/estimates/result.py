@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import textwrap
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base.display import Block, Displayed, Table
+from psgdsim.base.display import Block, Displayed, Table, as_text
 from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.terminal import FILE, Page
+from psgdsim.base.text_tables import Styled
 from psgdsim.base.units import BANDWIDTH
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.estimates import figure
@@ -23,7 +24,11 @@ if TYPE_CHECKING:
     import pandas as pd
     from matplotlib.axes import Axes
 
-WIDTH: Final = 100
+NEED: Final = "90 % utilisation at"
+
+_OF_A_STEP: Final = ("step", "utilisation", "tokens/s", "days", "memory", "fits")
+_OF_A_CHOICE: Final = ("break-even", NEED, "library")
+"""The columns of the two tables of a terminal; a notebook has room for one."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -74,27 +79,30 @@ class Estimate(Displayed):
             raise PsgdsimError('plot: expected an estimate with a range, such as over="1 Gbit/s..1 Tbit/s"')
         return figure.draw(self.title, self.rows, self.axis, ax)
 
-    def remarks(self) -> str:
-        """Return the text below the table."""
-        notes = [textwrap.fill(note, WIDTH, break_on_hyphens=False, break_long_words=False) for note in self.notes]
-        return "\n".join([*notes, "", "Assumed:", *(_item(*each) for each in self.assumptions.items())])
+    def remarks(self, page: Page = FILE) -> str:
+        """Return the text below the tables."""
+        return as_text([*self.notes, "", *self._assumed()], page)
 
-    def __str__(self) -> str:
-        return "\n".join([self.title, *self._table().lines(), "", self.remarks()])
+    def text(self, page: Page) -> str:
+        """Return the estimate as text for a terminal or a file."""
+        tables = as_text([self.title, self._table(_OF_A_STEP), "", self._table(_OF_A_CHOICE)], page)
+        return f"{tables}\n\n{self.remarks(page)}"
 
     def _blocks(self) -> list[Block]:
-        return [self.title, self._table(), *self.notes, "Assumed:", Table((), list(self.assumptions.items()))]
+        return [self.title, self._table(_OF_A_STEP + _OF_A_CHOICE), *self.notes, *self._assumed()]
 
-    def _table(self) -> Table:
+    def _assumed(self) -> list[Block]:
+        return [Styled("Assumed:", "head"), Table((), list(self.assumptions.items()))]
+
+    def _table(self, names: Collection[str]) -> Table:
+        """Return some columns beside the methods, of which the fastest that fits is marked."""
         rows = [_cells(row) for row in self.rows]
-        head = [name for name in rows[0] if any(row[name] for row in rows)]
+        fitting = [i for i, row in enumerate(self.rows) if row.fits is not False]
+        if len(rows) > 1 and fitting:
+            fastest = rows[min(fitting, key=lambda i: self.rows[i].seconds_per_step)]
+            fastest["method"] = Styled(fastest["method"], "good")
+        head = ["method", *(name for name in rows[0] if name in names and any(row[name] for row in rows))]
         return Table(head, [[row[name] for name in head] for row in rows])
-
-
-def _item(topic: str, text: str) -> str:
-    first = f"  {topic:<9} "
-    indent = " " * len(first)
-    return textwrap.fill(text, WIDTH, initial_indent=first, subsequent_indent=indent, break_on_hyphens=False)
 
 
 def _cells(row: Row) -> dict[str, str]:
@@ -106,7 +114,7 @@ def _cells(row: Row) -> dict[str, str]:
         "days": "" if row.days is None else number_text(row.days),
         "memory": bytes_text(row.memory),
         "fits": {None: "", True: "yes", False: "no"}[row.fits],
-        "90 % at": _need(row),
+        NEED: _need(row),
         "break-even": "" if row.break_even is None else number_text(row.break_even),
         "library": row.library or "research code",
     }
@@ -118,7 +126,7 @@ def _percent(share: float) -> str:
 
 def _need(row: Row) -> str:
     if row.max_utilisation is not None:
-        return f"never ({_percent(min(row.max_utilisation, 0.89))})"  # it must not round to the goal
+        return f"never (at most {_percent(min(row.max_utilisation, 0.89))})"  # it must not round to the goal
     if row.bandwidth_for_90 is None:
         return ""
     return BANDWIDTH.format(float(f"{row.bandwidth_for_90:.2g}")) if row.bandwidth_for_90 else "any"

@@ -5,14 +5,15 @@ from __future__ import annotations
 import itertools
 import math
 import re
-import textwrap
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 from typing import Final, Literal
 
-from psgdsim.base.display import Block, Table
+from psgdsim.base.display import Block, Table, as_text
 from psgdsim.base.io.csv_files import table_text
+from psgdsim.base.terminal import FILE, Page
+from psgdsim.base.text_tables import Styled
 from psgdsim.report.compare.brief import brief_rows
 from psgdsim.report.compare.groups import short_value
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
@@ -24,6 +25,7 @@ Format = Literal["text", "markdown", "latex", "csv"]
 Cells = list[list[str]]
 
 WIDTH: Final = 100
+"""The measures that are shown by default would fill a line of this length; a narrower page gets a second table."""
 
 _HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
 _OF_STEPS: Final = (STEP, UTILISATION, STEADY_RATE)
@@ -31,7 +33,6 @@ _FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up"
 _LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
 _NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "efficiency", "lost steps", *_LAST)
 _PERCENT: Final = ("test accuracy", "test_accuracy_mean", "efficiency", UTILISATION, "waiting", "busiest link")
-_NARROWEST: Final = 12
 _EXACT_DIGITS: Final = 9
 _NOTES: Final = {
     f"mean ± half-width of its {100 * CONFIDENCE:g} % confidence interval over seeds": "±",
@@ -45,26 +46,35 @@ _LATEX: Final = {
 }  # fmt: skip
 
 
-def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False) -> str:
-    """Return a comparison as a table; unless `is_wide`, with the measures that fit into `WIDTH` columns of text."""
+def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False, page: Page = FILE) -> str:
+    """Return a comparison as a table, with all measures if `is_wide`; `page` is the layout of plain text."""
     if form == "csv":
         owner = {"metrics_of": found.metrics_of} if found.metrics_of else {}
         return table_text([], [without_nan(row) | owner for row in found.records("p-value")]).rstrip("\n")
-    omitted = ""
-    if form == "text" and not is_wide and _is_crowded(found):
-        found, omitted = brief_rows(found)
+    if form == "text":
+        return as_text(_text(found, None if is_wide else max(WIDTH, page.width)), page)
     head, *cells = as_cells(found, None if is_wide else WIDTH, has_units_in_header=form == "latex")
     parts = [[cells[i] for i in part] for part in found.parts]
-    if form == "text":
-        lines = _text(head, parts, footnote(found), math.inf if is_wide else WIDTH)
-        return "\n".join([*lines, *textwrap.wrap(omitted, WIDTH, break_on_hyphens=False)])
     return "\n".join((_markdown if form == "markdown" else _latex)(head, parts, footnote(found)))
 
 
-def _is_crowded(found: Comparison) -> bool:
+def _text(found: Comparison, width: int | None) -> Iterator[Block]:
+    omitted = ""
+    if width and _is_crowded(found, width):
+        found, omitted = brief_rows(found)
+    head, *cells = as_cells(found, width)
+    num_keys = head.index(MODELS if MODELS in head else "runs")
+    for part in found.parts:
+        if len(part) > 1 and found.rows[part[0]].measures[found.by].num:
+            cells[part[0]][:num_keys] = [Styled(cell, "good") for cell in cells[part[0]][:num_keys]]
+    yield Table(head, cells, [part[0] for part in found.parts[1:]], num_keys=num_keys)
+    yield from filter(None, [footnote(found), omitted])
+
+
+def _is_crowded(found: Comparison, width: int) -> bool:
     """Whether the settings are too wide to stand beside even one measure."""
-    columns = zip(*as_cells(found, WIDTH), strict=True)
-    return _length([max(map(len, column)) for column in columns]) > WIDTH
+    columns = zip(*as_cells(found, width), strict=True)
+    return _length([max(map(len, column)) for column in columns]) > width
 
 
 def as_blocks(found: Comparison) -> Iterator[Block]:
@@ -219,19 +229,6 @@ def _p_value(chance: float) -> str:
 
 def _length(widths: Sequence[int]) -> int:
     return sum(widths) + 2 * (len(widths) - 1)
-
-
-def _text(head: list[str], parts: Sequence[Cells], note: str, width: float) -> Iterator[str]:
-    """Yield aligned lines; where the settings alone are too wide, the longest cells continue on the next line."""
-    widths = [max(map(len, column)) for column in zip(head, *itertools.chain(*parts), strict=True)]
-    while _length(widths) > width and max(widths) > _NARROWEST:
-        widths[widths.index(max(widths))] -= 1
-    for i, part in enumerate(parts):
-        for row in [head if not i else [""] * len(head), *part]:
-            pieces = [textwrap.wrap(cell, max(1, size)) or [""] for cell, size in zip(row, widths, strict=True)]
-            for line in itertools.zip_longest(*pieces, fillvalue=""):
-                yield "  ".join(cell.ljust(size) for cell, size in zip(line, widths, strict=True)).rstrip()
-    yield from [note] * bool(note)
 
 
 def _markdown(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:

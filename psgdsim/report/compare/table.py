@@ -10,8 +10,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from psgdsim.base.display import Block, Displayed
+from psgdsim.base.display import Block, Displayed, as_lines
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.terminal import Page
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
@@ -121,10 +122,11 @@ class Comparison(Displayed):
             raise PsgdsimError(f"expected one folder; got a comparison of {len(self.sources)}")
         return os.fspath(self.sources[0])
 
-    def __str__(self) -> str:
+    def text(self, page: Page) -> str:
+        """Return the table and the notes as text for a terminal or a file."""
         from psgdsim.report.compare.formats import as_table
 
-        return "\n".join([as_table(self), *self.notes()])
+        return "\n".join([as_table(self, page=page), *as_lines(self.notes(), page)])
 
     def _blocks(self) -> Iterator[Block]:
         from psgdsim.report.compare.formats import as_blocks

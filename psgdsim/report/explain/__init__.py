@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from psgdsim.base.display import Block, as_html, as_lines
+from psgdsim.base.display import Block, as_html, as_text, page_of_str
+from psgdsim.base.terminal import Page
 from psgdsim.models.base import Model
 from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation
@@ -45,7 +46,7 @@ class WhatIf(NamedTuple):
         change = f" ({100 * (step / before - 1):+.0f} %)" if before else ""
         yield f"a step takes {step:.4g} s instead of {before:.4g} s{change}"
         whole, whole_before = (number_text(each, 4) for each in (self.seconds, self.seconds_before))
-        yield f"{self.steps} steps take {whole} s; {self.steps_before} took {whole_before} s"
+        yield f"{self.steps} steps take {whole} s; before, {self.steps_before} took {whole_before} s"
         if (explanation := self.explanation) is None:
             return
         if explanation.later_rounds:
@@ -54,8 +55,12 @@ class WhatIf(NamedTuple):
             yield explanation.table()
         yield from explanation.caveats()
 
+    def text(self, page: Page) -> str:
+        """Return the result as text for a terminal or a file."""
+        return as_text(self._blocks(), page)
+
     def __repr__(self) -> str:
-        return "\n".join(as_lines(self._blocks()))
+        return self.text(page_of_str())
 
     def _repr_html_(self) -> str:
         return as_html(self._blocks())

@@ -63,6 +63,8 @@ FEW: Final = 3
 MAX_ROWS: Final = 5
 """The number of bottlenecks listed individually; the rest are summed."""
 
+IN_TURN: Final = "in turn"
+
 _GOALS: Final = {
     GRADIENTS: SKIP_STRAGGLERS,
     LINK: SEND_LESS,
@@ -177,6 +179,8 @@ class Explanation(Displayed):
         length = self.extent() if self.later_rounds else f"{self.rounds} steps in {self.seconds:.4g} s"
         yield f"{self.subject}: {length}" if self.subject else length
         yield from self.tables()
+        if any(IN_TURN in bound.what for bound in self.bounds[:MAX_ROWS]):
+            yield f'"{IN_TURN.capitalize()}" means that different steps wait for different ranks.'
         yield from self.caveats()
         if self.limit is not None:
             yield self.limit.advice
@@ -220,8 +224,8 @@ class Explanation(Displayed):
         bounds, rest = list(self.bounds[:MAX_ROWS]), self.bounds[MAX_ROWS:]
         if rest:
             bounds.append(Bound("others", sum(each.part for each in rest), sum(each.rounds for each in rest)))
-        rows = [(f"{100 * each.part:9.0f} %", f"{each.rounds:>15}", each.what) for each in bounds]
-        return Table((f"{'share':>11}", "steps dominated", "cause"), rows)
+        rows = [(f"{100 * each.part:.0f} %", str(each.rounds), each.what) for each in bounds]
+        return Table(("share", "steps dominated", "cause"), rows, right=(0, 1))
 
     @property
     def limit(self) -> Bound | None:
@@ -370,7 +374,7 @@ def _name(kind: str, owners: Sequence[str]) -> str:
         names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
         return f"{what}{'s' * (len(names) > 1)} {_listed(names)}"
     ranks = sorted((owner.removeprefix("rank ") for owner in owners), key=int)
-    who = f"rank{'s' * (len(ranks) > 1)} {_listed(ranks)}" if len(ranks) <= FEW else f"{len(ranks)} ranks in turn"
+    who = f"rank{'s' * (len(ranks) > 1)} {_listed(ranks)}" if len(ranks) <= FEW else f"{len(ranks)} ranks {IN_TURN}"
     return f"{what} {'from' if kind == MESSAGES else 'of'} {who}"
 
 

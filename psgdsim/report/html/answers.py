@@ -100,14 +100,14 @@ def _of_one_seed(found: Comparison, part: Sequence[int], names: Sequence[str]) -
     equal = [names[i] for i in part if math.isclose(means[i], means[part[0]])]
     if len(equal) > 1:
         return f"Equal with one seed: {some_settings(equal)}."
-    return f"The first is {names[part[0]]}, but with one seed that may be chance."
+    return f"The best result is that of {names[part[0]]}, but with only one seed its lead may be chance."
 
 
 def _of_seeds(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
     first, name = found.rows[part[0]], names[part[0]]
     num = first.measures[found.by].num
     if num < first.num:
-        return f"No clear winner: the first is {name}, but only {num} of its {first.num} seeds have a result."
+        return f"No clear winner: {name} ranks first, but only {num} of its {first.num} seeds have a result."
     if better := [names[i] for i in part if _is_better_but_unfinished(found, i)]:
         return f"No clear winner: {name} is worse than {some_settings(better)}, of which some runs have not finished."
     close = [names[i] for i in finalists(found, part)]

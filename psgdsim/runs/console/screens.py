@@ -29,7 +29,8 @@ class Terminal:
 
         # rich would move what is printed to standard error, also if standard output is a file.
         redirects = sys.stdout is not None and sys.stdout.isatty()
-        self._live = Live(console=Console(stderr=True), transient=True, auto_refresh=False, redirect_stdout=redirects)
+        console = Console(stderr=True, soft_wrap=True)  # messages come wrapped, and rich would break their paths
+        self._live = Live(console=console, transient=True, auto_refresh=False, redirect_stdout=redirects)
         self._live.start()
 
     def write(self, line: str) -> None:

@@ -120,6 +120,7 @@ def sweep(
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
         for setting, why in refused:
             log_progress(f"left out: {outcome.as_words(setting)}: {why}")
+        whole.say_readings()
         for note in whole.notes:
             logger.info(note)
         chosen = fitting(place, whole.objects, [job.resolved for job in planned], mode, jobs)
@@ -296,7 +297,8 @@ def _run_missing(
     if kept:
         say(f"{len(kept)} of {len(jobs)} runs are there already")
     if num_others := sum(each.error is None and each.folder.name not in kept for each in read_records(folder)):
-        say(f"runs with other settings, code, data, mode or device are kept, but not in {TABLE}: {num_others}")
+        why = "with other settings, code, data, mode or device"
+        say(f"{TABLE} leaves out {num_others} earlier run{'s' * (num_others > 1)} {why}; nothing is deleted")
     for name in [RUNNING, *(job.name for job in missing)]:
         if (folder / name).is_dir():  # `find` gives a job no folder that holds anything of value
             shutil.rmtree(folder / name, ignore_errors=name == RUNNING)

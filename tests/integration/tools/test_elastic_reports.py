@@ -28,7 +28,7 @@ def run(folder, on_peer_loss, faults, **changes):
 )
 def test_the_summary_names_the_ranks_that_were_out(tmp_path, on_peer_loss, faults, expected):
     summary = run(tmp_path / "run", on_peer_loss, faults).summary
-    assert summary_rows(summary, None).get("ranks out") == expected
+    assert summary_rows(summary, {}).get("ranks out") == expected
 
 
 def test_headlines_have_the_efficiency(tmp_path):

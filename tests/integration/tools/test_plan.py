@@ -82,10 +82,14 @@ def test_a_plan_fits_its_baseline_to_two_sites(tiny, tmp_path, monkeypatch):
     found = psgdsim.plan(settings, target_loss=9, seeds=1, out=tmp_path, jobs=1, announce=said.append)
     # A step computes for 5 ms, and must cross the long link once.
     assert found.points[0]["all-reduce"].per_step("time") == pytest.approx(0.045, rel=0.01)
-    assert "the network has 2 sites of 2 workers\nalgorithms: recursive_doubling for all-reduce" in str(found)
-    assert "no TCP on its long links" in str(found)
+    assert "the network has 2 sites of 2 workers\nall-reduce algorithms: recursive_doubling for all-reduce" in str(
+        found
+    )
+    assert "how TCP slows down long links" in str(found)
     # NCCL's tree crosses that link twice.
-    assert f"(PyTorch DDP), with {85 / 45:.3g} times the best time using the library's algorithm (tree)" in str(found)
+    assert f"(PyTorch DDP), with {85 / 45:.3g} times the winner's time using the library's algorithm (tree)" in str(
+        found
+    )
     tree = psgdsim.run(tmp_path / "winner.yaml", overrides=["strategy.algorithm=tree"], out=tmp_path / "tree")
     assert found.library_cost(found.shipped(0), 0) == pytest.approx(tree.summary["time_s"], rel=0.01)
     assert "runs: 0; timing the algorithms of all-reduce (1 of 1)" in said

@@ -64,7 +64,7 @@ def test_unlike_scenarios_are_listed_by_name(runs: list[RunResult], tmp_path: Pa
     assert note == "the runs also differ in topology, network, max_steps; compare(...).to_pandas() shows how"
     assert [*found.rows[0].settings] == ["topology", "network.tcp", "max_steps"]
     assert str(psgdsim.compare(runs, other)).split()[:3] == ["scenario", "strategy", "runs"]
-    assert "The first is job" in report(runs[0], other, out=tmp_path / "report.html").read_text()
+    assert "The best result is that of job" in report(runs[0], other, out=tmp_path / "report.html").read_text()
     assert [label.get_text() for label in psgdsim.plot(runs[0], other).get_yticklabels()] == ["job", "far"]
 
 

@@ -71,8 +71,9 @@ def test_the_command(tmp_path, capsys):
     with pytest.raises(SystemExit) as ended:
         main(["codecs", "bench", "--dim", "2000", *chosen, "--json", str(table), "--picture", str(picture)])
     assert not ended.value.code
-    lines = capsys.readouterr().out.splitlines()
-    assert [line.split("  ")[0] for line in lines] == ["codec", *specs]
+    sizes, speeds = capsys.readouterr().out.split("\n\n")
+    for table_text in (sizes, speeds):
+        assert " ".join(line.split("  ")[0] for line in table_text.splitlines()).strip() == " ".join(["codec", *specs])
     rows = json.loads(table.read_text(encoding="utf-8"))
     assert [row["codec"] for row in rows] == list(specs)
     assert rows[0]["bits_per_value"] < 4

@@ -65,12 +65,13 @@ def test_a_run_is_watched_and_stopped_from_outside(
             time.sleep(0.1)
         call("status", str(folder))
         said = capsys.readouterr().out
-        assert said.startswith("status         running\nmode           sim\n")
-        assert "last step      100000000\ntime left " in said
         call("status", str(tmp_path))
-        assert capsys.readouterr().out.startswith("long  running     0 %  ")
+        listed = capsys.readouterr().out
         call("stop", str(folder))
         assert running.wait(60) == 128 + signal.SIGTERM
+    assert said.startswith("status          running\nmode            simulation\n")
+    assert "last step       100000000\ntime left " in said
+    assert listed.startswith("long  running  0 %  ")
     summary = psgdsim.load_run(folder).summary
     assert (summary["status"], summary["error"]["message"]) == ("stopped", "interrupted by SIGTERM")
     for _ in range(2):  # it can be stopped only once

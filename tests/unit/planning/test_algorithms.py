@@ -152,7 +152,7 @@ def test_a_plan_warns_of_slow_start_on_a_link_that_no_window_limits(changes, fac
     search = Search(trials_of(job | changes, Axis(), tmp_path), 1, "time", bool)
     search.admit([Variant("all-reduce")])
     said = "".join(about_tcp(search))
-    assert ("no TCP on its long links" in said) == (factor is not None)
+    assert ("how TCP slows down long links" in said) == (factor is not None)
     found = [float(each) for each in re.findall(r"^warning: .* takes (\S+) times as long", said)]
     assert found == pytest.approx([factor] if (factor or 1) > 1 else [], rel=0.05)
 

@@ -336,7 +336,7 @@ def test_a_winner_may_have_sent_nothing():
 
 def test_a_crossover_is_where_the_curves_meet():
     plan = plan_of({"rare": (100,), "all-reduce": (800,)}, {"all-reduce": (40,), "rare": (80,)})
-    assert "\n1 Mbit/s to 6.7 Mbit/s   rare, rate 1 " in str(plan)
+    assert "\n1 Mbit/s to 6.7 Mbit/s   rare, learning rate 1\n" in str(plan)
     assert "12 % of the time, 100 % of the bytes" in str(plan)
 
 
@@ -369,10 +369,10 @@ def test_seeds_are_paired_to_tell_a_rival_from_the_winner(other, is_close):
     assert plan_of({"first": (10, 20, 30), "other": other}).rivals(0) == ["other"] * is_close
 
 
-def test_the_answer_has_at_most_20_lines_and_names_values_without_a_winner():
+def test_the_answer_has_no_room_for_many_notes_and_names_values_without_a_winner():
     plan = plan_of({}, *({f"method {i}": (1,), "close": (1,)} for i in range(12)))
     lines = str(plan).splitlines()
-    assert (len(lines), lines[-2]) == (20, f"more in {Path('runs/plan.txt')}")
+    assert (str(plan).count("too close to call"), lines[-2]) == (2, f"more in {Path('runs/plan.txt')}")
     assert "no method reaches the target" in lines[2]
 
 
@@ -387,8 +387,8 @@ def test_each_range_names_the_candidate_that_wins_in_all_of_it():
         "1 Mbit/s to 7.8 Mbit/s local SGD, period",
         "7.8 Mbit/s to 10 Mbit/s local SGD, period",
     ]
-    assert "period 16  10 s at 1 Mbit/s" in str(plan)
-    assert "period 4   1 s at 10 Mbit/s" in str(plan)
+    assert [line.split()[-1] for line in str(plan).splitlines()[2:4]] == ["16", "4"]
+    assert [" ".join(line.split()[:4]) for line in str(plan).splitlines()[6:8]] == ["1 Mbit/s 10 s", "10 Mbit/s 1 s"]
 
 
 def timed_plan(seconds, wider):
@@ -404,7 +404,7 @@ def test_a_large_models_answer_has_both_factors_and_the_break_even():
     plan = timed_plan(1.0, 190)
     assert (plan.band("PowerSGD", 0), plan.break_even("PowerSGD", 0)) == (pytest.approx((130, 190)), pytest.approx(3.1))
     lines = [" ".join(line.split()) for line in str(plan).splitlines()]
-    assert lines[2].startswith("1 Mbit/s PowerSGD, rank 4, rate 1")
+    assert lines[2].startswith("1 Mbit/s PowerSGD, rank 4, learning rate 1")
     assert "PowerSGD, rank 4 1.30 to 1.90 short run 1 s (3.1)" in lines
     assert (
         "PowerSGD beats all-reduce if it needs fewer than 3.1 times its steps; the small models needed 1.30 to 1.90"
@@ -470,9 +470,9 @@ def test_the_best_method_in_a_library_is_named_beside_the_winner():
     plan = plan_of({"new": (1,), "all-reduce": (8,)}, {"new": (1,), "all-reduce": (2,)}, {"new": (1,)})
     for points in plan.points[:2]:
         points["all-reduce"] = points["all-reduce"]._replace(library="DDP")
-    assert str(plan).splitlines()[3:5] == [
-        "best in a library at 1 Mbit/s, 10 Mbit/s: all-reduce (DDP), with 2 to 8 times the best time",
-        "best in a library at 100 Mbit/s: none reaches the target",
+    assert str(plan).splitlines()[-3:-1] == [
+        "best library method at 1 Mbit/s, 10 Mbit/s: all-reduce (DDP), with 2 to 8 times the winner's time",
+        "best library method at 100 Mbit/s: none reaches the target",
     ]
 
 
@@ -481,7 +481,7 @@ def test_methods_in_libraries_are_ranked_with_their_own_algorithms():
     points = plan.points[0]
     points["local SGD"] = points["local SGD"]._replace(library="torchft", library_algorithm="ring", library_factor=8)
     points["all-reduce"] = points["all-reduce"]._replace(library="DDP", library_algorithm="ring", library_factor=3)
-    assert "all-reduce (DDP), with 6 times the best time using the library's algorithm (ring)" in str(plan)
+    assert "all-reduce (DDP), with 6 times the winner's time using the library's algorithm (ring)" in str(plan)
 
 
 @pytest.mark.parametrize(("second", "is_close"), [(1.02, True), (2, False)])

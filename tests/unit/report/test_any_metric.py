@@ -83,7 +83,7 @@ def test_only_an_accuracy_must_be_a_fraction(runs, capsys):
     arguments = ["compare", str(runs["fast"].folder), "--target", "5"]
     with pytest.raises(SystemExit, match="0"):
         main([*arguments, "--metric", "gradient_norm"])
-    assert "time to gradient_norm 5" in capsys.readouterr().out
+    assert "sent to gradient_norm 5" in capsys.readouterr().out
     with pytest.raises(SystemExit, match="2"):
         main(arguments)
 

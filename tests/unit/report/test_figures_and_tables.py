@@ -106,7 +106,7 @@ def test_text_fits_100_columns_and_every_table_names_the_small_model(tmp_path):
     found = psgdsim.compare(
         made(tmp_path, "very long " * 15, 0, 7200, **more), made(tmp_path, "b", 0, 1, metrics_of="the small model")
     )
-    assert max(map(len, as_table(found).splitlines())) <= 100
+    assert max(map(len, as_table(found).splitlines())) <= 80
     assert as_table(found).count("long") == 15
     assert re.search(r"6 h +139 GB", as_table(found, is_wide=True))
     assert all("the small model" in as_table(found, form) for form in ("text", "markdown", "latex", "csv"))
@@ -169,7 +169,7 @@ def test_a_method_keeps_its_colour(tmp_path):
         ({"a": (1, 1.1, 1.2), "b": (2, 2.2, 2.1)}, "The best is a."),
         ({"a": (1, 2, 3), "b": (3, 1.5, 2), "c": (9, 9, 9)}, "Too close to call: a; b."),
         ({"a": (1,), "b": (1,)}, "Equal with one seed: a; b."),
-        ({"a": (1,), "b": (9,)}, "The first is a, but with one seed that may be chance."),
+        ({"a": (1,), "b": (9,)}, "The best result is that of a, but with only one seed its lead may be chance."),
     ],
 )
 def test_a_report_names_only_a_winner_that_the_seeds_support(tmp_path, paces, verdict):

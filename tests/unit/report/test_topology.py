@@ -157,8 +157,9 @@ def test_show_prints_routes_and_writes_a_picture(show, tmp_path):
     assert (code, err) == (0, "")
     assert out.splitlines() == [
         "star: 3 ranks; 3 hosts, 6 links, multicast native",
-        "  2 -> 0: host2 > switch > host0  (100 Mbit/s, 200 us)",
-        "  2 -> 1: host2 > switch > host1  (100 Mbit/s, 200 us)",
+        "ranks   route                   bandwidth, latency",
+        "2 -> 0  host2 > switch > host0  100 Mbit/s, 200 us",
+        "2 -> 1  host2 > switch > host1  100 Mbit/s, 200 us",
         f"plot: {tmp_path / 'net.png'}",
     ]
     assert (tmp_path / "net.png").read_bytes().startswith(b"\x89PNG")

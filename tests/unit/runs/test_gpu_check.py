@@ -51,7 +51,7 @@ def statuses(result):
 def test_with_one_gpu_nccl_is_skipped(doctor):
     result = doctor("0")
     works = "works    on gpu 0 (stand-in), within 0 of the CPU"
-    skipped = "skipped  NCCL needs a GPU for each of 2 ranks; there is 1"
+    skipped = "skipped  NCCL needs a GPU for each of 2 ranks; there"
     assert result.exit_code == 0
     assert result.stdout.splitlines() == [
         "CUDA packages               works    none overwrites another",
@@ -60,7 +60,9 @@ def test_with_one_gpu_nccl_is_skipped(doctor):
         f"jax, real mode              {works}",
         f"PyTorch, real mode          {works}",
         f"jax, real mode on nccl      {skipped}",
+        f"{'':37}is 1",
         f"PyTorch, real mode on nccl  {skipped}",
+        f"{'':37}is 1",
     ]
 
 

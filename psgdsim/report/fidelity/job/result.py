@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from psgdsim.base.display import Table
 from psgdsim.scenario.yaml.writer import write_flow
 
 
@@ -52,12 +53,13 @@ class StepFit:
     notes: Sequence[str]
 
     def __str__(self) -> str:
-        head = f"{'workers':>7}{'measured':>12}{'fitted':>12}{'error':>9}  error if left out"
-        comments = [f"Scenario {self.name}, fitted to measured step times.", head, *map(_line, self.rows), *self.notes]
+        head = ("workers", "measured", "fitted", "error", "error if left out")
+        table = Table(head, [_cells(row) for row in self.rows], right=range(len(head)))
+        comments = [f"Scenario {self.name}, fitted to measured step times.", *table.lines(), *self.notes]
         keys = (f"{key}: {write_flow(value)}" for key, value in self.settings.items())
         return "\n".join([*(f"# {line}" for line in comments), "", *keys, ""])
 
 
-def _line(row: FittedRow) -> str:
+def _cells(row: FittedRow) -> tuple[str, ...]:
     left_out = "-" if row.left_out_error is None else f"{row.left_out_error:+z.1%}"
-    return f"{row.workers:7}{row.measured:#10.4g} s{row.fitted:#10.4g} s{row.error:+z9.1%}{left_out:>19}"
+    return str(row.workers), f"{row.measured:#.4g} s", f"{row.fitted:#.4g} s", f"{row.error:+z.1%}", left_out

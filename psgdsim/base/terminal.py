@@ -1,0 +1,48 @@
+"""The width and the colours of the place that text is written to."""
+
+from __future__ import annotations
+
+import os
+from typing import Final, Literal, NamedTuple, TextIO
+
+WIDTH: Final = 80
+"""The width of tables in pipes and files [characters]."""
+
+Style = Literal["head", "command", "good", "warning", "error"]
+
+# Yellow and cyan are hard to read on a light background, and blue on a dark one.
+_CODES: Final[dict[Style, str]] = {"head": "1", "command": "1", "good": "32", "warning": "35", "error": "1;31"}
+
+
+class Page(NamedTuple):
+    """How text is laid out. The defaults are those of a pipe or a file.
+
+    Attributes:
+        width: the room for tables [characters].
+        is_terminal: whether prose is wrapped, too. Elsewhere a message is one line, so that programs can find it.
+        has_colour: whether styles are shown.
+    """
+
+    width: int = WIDTH
+    is_terminal: bool = False
+    has_colour: bool = False
+
+    def painted(self, text: str, style: Style | None) -> str:
+        """Return a text with the escape codes of a style, if this page has colour."""
+        return f"\x1b[{_CODES[style]}m{text}\x1b[0m" if self.has_colour and style and text else text
+
+
+FILE: Final = Page()
+
+
+def page_of(stream: TextIO | None) -> Page:
+    """Return the layout for a stream. Colour needs a terminal, and follows https://no-color.org."""
+    stream = getattr(stream, "rich_proxied_file", stream)  # rich replaces the stream while it shows progress
+    try:
+        if stream is None or not stream.isatty():
+            return FILE
+        width = os.get_terminal_size(stream.fileno()).columns
+    except (AttributeError, OSError, ValueError):  # a closed stream, or an object that can only write
+        return FILE
+    has_colour = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+    return Page(width or WIDTH, is_terminal=True, has_colour=has_colour)

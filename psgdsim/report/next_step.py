@@ -1,0 +1,62 @@
+"""The one command that a run's summary suggests."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from psgdsim.base.wording import for_caller
+from psgdsim.core.run_checkpoints import saved_steps
+
+BATCH_TIME: Final = "20 ms"
+"""The time of a gradient in the advice for a scenario that has none."""
+
+_EVENT: Final = re.compile(rb'"cat": ?"(?:compute|send)"')
+_HEAD_NBYTES: Final = 2**20
+
+
+def next_step(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: bool) -> str | None:
+    """Return a line with the command that suits a run; None if it has only an error to show."""
+    status, is_script = summary.get("status"), "script" in summary
+    if status == "running":
+        return _line("watch it", _call("dashboard", folder, function="load_run"))
+    if status != "completed" and not is_script and saved_steps(folder):
+        return _line("continue it", _call("resume", folder))
+    if status == "killed" and not is_script:
+        return _line("start it again", _call("resume", folder))
+    if status in ("failed", "killed") or not summary.get("steps"):
+        return None
+    return _about_results(folder, is_script=is_script, has_free_gradients=has_free_gradients)
+
+
+def _about_results(folder: Path, *, is_script: bool, has_free_gradients: bool) -> str:
+    if has_free_gradients:
+        option = f" --what-if compute.time={BATCH_TIME.replace(' ', '')}"
+        changes = f", {{'compute.time': '{BATCH_TIME}'}}"
+        return _line(f"try {BATCH_TIME} per gradient", _call("explain", folder, option, changes, "what_if"))
+    if is_script or _has_timeline(folder):
+        return _line("see where the time went", _call("explain", folder))
+    return _line("see plots of it", _call("report", folder))
+
+
+def _line(purpose: str, command: str) -> str:
+    return f"next, {purpose}: {command}"
+
+
+def _call(command: str, folder: Path, options: str = "", arguments: str = "", function: str = "") -> str:
+    return for_caller(
+        f"psgdsim {command} {shlex.quote(str(folder))}{options}",
+        f"psgdsim.{function or command}({str(folder)!r}{arguments})",
+    )
+
+
+def _has_timeline(folder: Path) -> bool:
+    """Whether `explain` has events to read. The file may have hundreds of megabytes, so its beginning decides."""
+    try:
+        with (folder / "trace.json").open("rb") as file:
+            return _EVENT.search(file.read(_HEAD_NBYTES)) is not None
+    except OSError:
+        return False

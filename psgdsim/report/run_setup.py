@@ -1,0 +1,68 @@
+"""The method, the workers and the network of a run, in words.
+
+They come from the plain data of its `scenario.yaml`, so that neither its plugins nor its release matter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from psgdsim.scenario.yaml.writer import as_yaml
+
+Spec = Mapping[str, Any]
+
+_TELLING: Final = ("code", "k", "backup", "staleness_bound")
+"""The settings that are named if they have a value, besides the first one of a part."""
+
+_OF_LINKS: Final = {
+    "bandwidth": "{}",
+    "latency": "latency {}",
+    "bottleneck_bandwidth": "bottleneck {}",
+}
+
+
+def method_name(strategy: Spec, codec: Spec) -> str:
+    """Return a strategy and a codec, each with its essential settings.
+
+    Example:
+        >>> method_name({"kind": "diloco", "period": 50, "nesterov": True}, {"kind": "identity"})
+        'diloco (period: 50), no codec'
+        >>> method_name({"kind": "ssgd"}, {"kind": "ef21", "codec": {"kind": "top_k", "ratio": 0.01, "k": None}})
+        'ssgd, codec ef21 of top_k (ratio: 0.01)'
+    """
+    coding = "no codec" if codec["kind"] == "identity" else f"codec {_part_name(codec)}"
+    return f"{_part_name(strategy)}, {coding}"
+
+
+def _part_name(spec: Spec) -> str:
+    given = spec.get("codecs") or spec.get("codec")
+    if inner := [each for each in (given if isinstance(given, list) else [given]) if isinstance(each, Mapping)]:
+        return f"{spec['kind']} of {' and '.join(map(_part_name, inner))}"
+    settings = ", ".join(f"{name}: {as_yaml(spec[name])}" for name in _essential(spec))
+    return f"{spec['kind']} ({settings})" if settings else str(spec["kind"])
+
+
+def _essential(spec: Spec) -> list[str]:
+    """Return the names of a part's essential settings. Factories begin with the one that matters most."""
+    first = [name for name in spec if name not in ("kind", "accumulation")][:1]
+    names = [name for name in dict.fromkeys([*first, *_TELLING]) if isinstance(spec.get(name), str | int | float)]
+    return [name for name in names if not (name == "ratio" and "k" in names)]  # `k` replaces it
+
+
+def network_name(topology: Spec) -> str:
+    """Return a topology with the speed of its links.
+
+    Example:
+        >>> network_name({"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms", "multicast": "native"})
+        'star, 1 Gbit/s, latency 1 ms'
+    """
+    values = {name: topology[name] or "unlimited bandwidth" for name in _OF_LINKS if name in topology}
+    links = [_OF_LINKS[name].format(value) for name, value in values.items() if isinstance(value, str)]
+    return ", ".join([topology["kind"], *links])
+
+
+def has_free_gradients(scenario: Spec) -> bool:
+    """Whether a scenario's gradients take no time, as they do without the key `compute`."""
+    compute = scenario.get("compute") or {}
+    return compute.get("kind") == "constant" and compute.get("time") == "0 s"
