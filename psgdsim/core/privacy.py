@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import np
 from psgdsim.base.meaning import Stage
 
@@ -123,7 +124,7 @@ def _library() -> Iterator[Any]:
     try:
         import dp_accounting
     except ImportError:
-        raise ValueError('needs dp-accounting: pip install -e ".[privacy]"') from None
+        raise ValueError(f"needs dp-accounting: {install_command('privacy')}") from None
     logger, handler = logging.getLogger("absl"), logging.NullHandler()
     level = logger.level
     logger.setLevel(logging.ERROR)

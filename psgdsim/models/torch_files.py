@@ -13,6 +13,7 @@ from pathlib import Path, PosixPath
 from typing import Any, Final
 
 from psgdsim.base.errors import listed
+from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import np
 from psgdsim.base.tensors import to_numpy
 from psgdsim.models.pytorch.tensors import torch
@@ -36,7 +37,7 @@ def read(file: Path) -> tuple[dict[str, Any], list[str]]:
         ValueError: PyTorch is missing, or the file is damaged or holds something else.
     """
     if importlib.util.find_spec("torch") is None or torch.__version__ < SAFE_FROM:
-        raise ValueError(f'needs PyTorch {SAFE_FROM} or later: pip install -e ".[torch]"')
+        raise ValueError(f"needs PyTorch {SAFE_FROM} or later: {install_command('torch')}")
     saved = _load(file)
     key = _key_of_weights(saved)
     tensors = saved if key is None else saved[key]

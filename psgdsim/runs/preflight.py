@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Literal
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.extras import install_command
 from psgdsim.base.wording import for_caller, for_real_mode, for_resuming, for_simulation, setting_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.real.net.tls import CERTS_VARIABLE
@@ -152,7 +153,7 @@ def check_collectives(resolved: Scenario) -> None:
                 f"real.collectives: expected tcp beside {key}; got {real.collectives}, whose messages cannot be {lack}"
             )
     if importlib.util.find_spec("torch") is None:
-        raise ScenarioError(f'real.collectives: {real.collectives} needs PyTorch: pip install -e ".[torch]"')
+        raise ScenarioError(f"real.collectives: {real.collectives} needs PyTorch: {install_command('torch')}")
 
 
 def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> Path:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError, closest
+from psgdsim.base.extras import install_command
 from psgdsim.base.io.hashes import Files
 from psgdsim.base.sources import files_around, place_of, top_of
 from psgdsim.scenario.script import Script
@@ -29,7 +30,7 @@ def check(script: Script) -> None:
     if script.record is not None:
         return
     if importlib.util.find_spec("torch") is None:
-        raise ScenarioError('script: needs PyTorch: pip install -e ".[torch]"')
+        raise ScenarioError(f"script: needs PyTorch: {install_command('torch')}")
     if script.path is not None and not os.path.isfile(script.path):  # noqa: PTH113 - any text, without an error
         path = Path(script.path)
         meant = closest(path.name, [file.name for file in path.parent.glob("*.py")])

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.extras import install_command
 from psgdsim.base.user_cache import user_cache_folder
 from psgdsim.base.wording import for_caller
 from psgdsim.scenario import from_dict
@@ -153,7 +154,7 @@ def search_faults(
         import hypothesis
         from hypothesis import strategies as st
     except ModuleNotFoundError:
-        raise PsgdsimError('a search for faults needs Hypothesis: pip install -e ".[faults]"') from None
+        raise PsgdsimError(f"a search for faults needs Hypothesis: {install_command('faults')}") from None
     subjects = [_Subject(each, on_end) for each in scenarios]
     events = st.builds(
         Event,

@@ -139,7 +139,7 @@ def test_what_a_cluster_loses_is_a_row(tiny, tmp_path, dask):
 
 def test_without_a_cluster_nothing_is_started(tiny, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "distributed", None)
-    with pytest.raises(PsgdsimError, match=r'needs Dask: pip install -e "\.\[dask\]"'):
+    with pytest.raises(PsgdsimError, match=r'needs Dask: .* install .*"dask>='):
         psgdsim.sweep(tiny, out=tmp_path / "s", executor="dask")
 
     def current():

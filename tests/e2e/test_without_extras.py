@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from psgdsim.base.extras import install_command
 from psgdsim.cli.app import app
 
 ROOT = Path(__file__).parents[2]
@@ -141,4 +142,4 @@ def test_commands_work_or_name_their_extra(tmp_path):
     for command, extra in NEEDING_AN_EXTRA.items():
         code, errors = found[command]
         assert code, command
-        assert f'pip install -e ".[{extra}]"' in errors.splitlines()[0], command
+        assert install_command(extra) in errors.splitlines()[0], command

@@ -158,5 +158,5 @@ def test_compression_pays_where_values_repeat():
 
 def test_without_the_library_the_codec_is_refused(monkeypatch):
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    with pytest.raises(ValueError, match=r'the package zstandard is missing: pip install -e "\.\[zstd\]"'):
+    with pytest.raises(ValueError, match=r'the package zstandard is missing: .* install .*"zstandard>='):
         compressed(codecs.identity())

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.extras import install_command
 from psgdsim.base.tables import cells
 from psgdsim.base.tables.cells import Cells, Options, Piece, has_long_ids, of_values
 from psgdsim.base.tables.lines import first_bytes
@@ -85,7 +86,7 @@ def _batches(files: Sequence[Path]) -> Iterator[Any]:
     try:
         import pyarrow
     except ImportError:
-        raise ValueError(f'{files[0]}: this file needs pyarrow: pip install -e ".[parquet]"') from None
+        raise ValueError(f"{files[0]}: this file needs pyarrow: {install_command('parquet')}") from None
     for file in files:
         try:
             yield from _batches_in(file)

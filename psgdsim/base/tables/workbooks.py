@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from psgdsim.base.extras import install_command
 from psgdsim.base.tables.cells import Options, Piece
 from psgdsim.base.tables.delimited import pieces_of, titles_of
 from psgdsim.base.tables.dialect import HEAD, Row, trimmed
@@ -44,7 +45,7 @@ def _opened(path: Path) -> Iterator[Any]:
     try:
         import openpyxl
     except ImportError:
-        raise ValueError(f'{path}: an Excel workbook needs openpyxl: pip install -e ".[xlsx]"') from None
+        raise ValueError(f"{path}: an Excel workbook needs openpyxl: {install_command('xlsx')}") from None
     with path.open("rb") as file:  # given a name, the library goes by its suffix
         try:
             with warnings.catch_warnings(action="ignore"):  # about styles, which do not matter here

@@ -10,6 +10,7 @@ import zlib
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.extras import install_command
 from psgdsim.base.io.files import decode
 from psgdsim.data.source import Source
 
@@ -33,7 +34,7 @@ def load_tokenizer(name: str, source: Source) -> Any:
     try:
         import tokenizers  # noqa: F401
     except ImportError:
-        raise ValueError('tokenizer: needs a library: pip install -e ".[tokenizers]"') from None
+        raise ValueError(f"tokenizer: needs a library: {install_command('tokenizers')}") from None
     try:
         tokenizer = _read(name)
     except Exception as error:  # the libraries have no common class for that
@@ -63,7 +64,7 @@ def load_with_settings(name: str | None, plain: Any) -> tuple[Any, bool]:
     try:
         import transformers
     except ImportError:
-        raise ValueError('tokenizer: chat templates need transformers: pip install -e ".[hugging-face]"') from None
+        raise ValueError(f"tokenizer: chat templates need transformers: {install_command('hugging-face')}") from None
     path, folder = Path(name), _folder_of(name)
     is_bare = path.exists() and not any((folder / each).is_file() for each in _SETTINGS)
     if is_bare:
@@ -135,7 +136,7 @@ def _converted(name: str) -> Any:
     try:
         from transformers import AutoTokenizer
     except ImportError:
-        raise ValueError(f'it has no {FILE}; other files need a library: pip install -e ".[hugging-face]"') from None
+        raise ValueError(f"it has no {FILE}; other files need a library: {install_command('hugging-face')}") from None
     try:
         tokenizer = AutoTokenizer.from_pretrained(name, trust_remote_code=False)
     except ValueError as error:

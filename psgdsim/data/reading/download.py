@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import DatasetError
+from psgdsim.base.extras import install_command
 from psgdsim.data.reading.files import DATA_DIR_VARIABLE, DataFile, cache_folder, load_file
 
 MIRROR_VARIABLE: Final = "PSGDSIM_DATA_MIRROR"
@@ -53,7 +54,7 @@ def _download(url: str, file: DataFile, path: Path) -> bytes:
     try:
         import pooch
     except ImportError:
-        raise ValueError('needs a library: pip install -e ".[download]"') from None
+        raise ValueError(f"needs a library: {install_command('download')}") from None
     path.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=path.parent) as folder:
         partial = Path(folder, path.name)

@@ -15,6 +15,7 @@ from typing import Any, Final, NoReturn
 
 from psgdsim.base import rng
 from psgdsim.base.errors import PsgdsimError, ScenarioError, place
+from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.processes import allow_loader_processes
 from psgdsim.base.types import Params
@@ -66,7 +67,7 @@ def prepared(
         ValueError: PyTorch is missing, or the module fails or does not fit the data or the model's `tuning`.
     """
     if importlib.util.find_spec("torch") is None:
-        raise ValueError('needs PyTorch: pip install -e ".[torch]"')
+        raise ValueError(f"needs PyTorch: {install_command('torch')}")
     allow_loader_processes()
     build = functools.partial(_built, model, problem, create, fit, optimizer)
     return stand_in.on_cpu_if_possible(build) if is_only_checking() else build()

@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.extras import install_command
 from psgdsim.base.processes import module_command
 from psgdsim.scenario.cluster.hosts import Host, Hosts, load_hosts
 
@@ -45,7 +46,7 @@ def find_hosts(source: str | os.PathLike[str]) -> Hosts:
     if str(source) != NAME:
         return load_hosts(source)
     if importlib.util.find_spec("ray") is None:
-        raise ScenarioError('--hosts ray: Ray is not installed: pip install -e ".[ray]" in the folder of psgdsim')
+        raise ScenarioError(f"--hosts ray: Ray is not installed: {install_command('ray')}")
     try:
         ended = subprocess.run(  # noqa: S603 - this interpreter
             module_command(_MODULE), capture_output=True, text=True, timeout=RAY_TIMEOUT, check=True

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.extras import install_command
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.io.csv_files import unguarded
 
@@ -46,7 +47,7 @@ def _pandas() -> Any:
     try:
         import pandas as pd
     except ModuleNotFoundError:
-        raise PsgdsimError('to_pandas needs pandas: pip install -e ".[pandas]"') from None
+        raise PsgdsimError(f"to_pandas needs pandas: {install_command('pandas')}") from None
     return pd
 
 

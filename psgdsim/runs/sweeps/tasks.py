@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.extras import install_command
 from psgdsim.base.processes import module_command, python_path
 from psgdsim.base.wording import for_caller
 from psgdsim.models.host import PROCESSES_VARIABLE
@@ -40,7 +41,7 @@ def connect() -> Iterator[Any]:
         import dask
         from distributed import Client
     except ModuleNotFoundError:
-        raise PsgdsimError(f'{option} needs Dask: pip install -e ".[dask]"') from None
+        raise PsgdsimError(f"{option} needs Dask: {install_command('dask')}") from None
     try:
         client = Client.current()
     except ValueError:  # none yet

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol
 
 from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.extras import install_command
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml
 
@@ -70,7 +71,7 @@ def check(names: str | Sequence[str]) -> list[str]:
             raise PsgdsimError(f"no tracker is called {name!r}; {nearest(name, TRACKERS)}")
         spec = find_spec(TRACKERS[name])
         if spec is None or spec.origin is None:  # a folder `wandb`, which wandb itself writes, is no package
-            raise PsgdsimError(f'{name} needs the package {TRACKERS[name]}: pip install -e ".[{name}]"')
+            raise PsgdsimError(f"{name} needs the package {TRACKERS[name]}: {install_command(name)}")
     return found
 
 
