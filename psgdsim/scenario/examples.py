@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import errno
+import os
+import re
 from functools import cache
 from importlib import metadata
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, nearest, shown
 
 _FOLDER: Final = "scenarios"
 _CHUNKS: Final = {"nccl": "channels: 2, chunk: 1 MiB", "gloo": "chunk: 1 MiB"}
+_PATH: Final = re.compile(r"(?<=\bpath: )[\w./-]+")
 _RING: Final = "\nstrategy: {kind: all_reduce, algorithm: ring"
 
 
@@ -33,13 +37,32 @@ def papers() -> Path:
     return next(iter(examples().values())).parent / "papers"
 
 
+def bundled(path: Path) -> Path | None:
+    """Return the bundled file that the manual calls `scenarios/...`, if there is no such folder here.
+
+    That is its path in a clone, so the manual's commands work without one, too.
+    """
+    if path.parts[:1] != (_FOLDER,) or ".." in path.parts or Path(_FOLDER).exists() or not examples():
+        return None
+    file = papers().parent.joinpath(*path.parts[1:])
+    return file if file.suffix and os.path.isfile(file) else None  # noqa: PTH113 - any text, without an error
+
+
+def use_bundled_files(data: dict[str, Any]) -> None:
+    """Let the raw data of a scenario find its data set or its script among the bundled files."""
+    for section in (data.get("data"), data.get("script")):
+        path = section.get("path") if isinstance(section, dict) else None
+        if section and isinstance(path, str) and (file := bundled(Path(path))):
+            section["path"] = str(file)
+
+
 def _installed() -> list[Path]:
     """Return the scenario files installed with the package; the installer chooses their location."""
     try:
         files = metadata.files("psgdsim") or []
     except metadata.PackageNotFoundError:
         return []
-    return sorted(Path(file.locate()) for file in files if file.parent.name == _FOLDER and file.suffix == ".yaml")
+    return sorted(Path(file.locate()).resolve() for file in files if file.match(f"{_FOLDER}/*.yaml"))
 
 
 def question(file: Path) -> str:
@@ -57,20 +80,55 @@ def _with_preset(text: str, preset: str) -> str:
     return text
 
 
-def copy_example(name: str, preset: str | None = None) -> Path:
-    """Copy a bundled scenario into the working directory, with a `network.tcp` preset, and return the copy's path.
-
-    Raises:
-        ScenarioError: no scenario has this name, or the file already exists.
-    """
-    known = examples()
-    stem = name.removesuffix(".yaml")
+def _find(name: str) -> Path:
+    """Return a bundled scenario, also one in a folder such as `papers`; its name may have the folders in front."""
+    known = {file.stem: file for file in sorted(papers().parent.glob("*/*.yaml"))} | examples()
+    stem = name.rpartition("/")[2].removesuffix(".yaml")
     if stem not in known:
         raise ScenarioError(f"no scenario that comes with psgdsim is called {shown(name)}; {nearest(stem, known)}")
-    file, text = Path(f"{stem}.yaml"), known[stem].read_text(encoding="utf-8")
+    return known[stem]
+
+
+def needed_files(name: str) -> list[str]:
+    """Return the names of the files beside a bundled scenario that it reads, such as its script or its data."""
+    source = _find(name)
+    names = (Path(path).name for path in _PATH.findall(source.read_text(encoding="utf-8")))
+    return [each for each in dict.fromkeys(names) if (source.parent / each).is_file()]
+
+
+def copy_example(name: str, preset: str | None = None) -> Path:
+    """Copy a bundled scenario and its `needed_files` into the working directory, and return the copy's path.
+
+    Args:
+        name: that of the scenario.
+        preset: a `network.tcp` preset to add.
+
+    Raises:
+        ScenarioError: no scenario has this name, or a file would be overwritten.
+    """
+    source, needed = _find(name), needed_files(name)
+    text = source.read_text(encoding="utf-8")
+    text = _PATH.sub(lambda path: Path(path[0]).name if Path(path[0]).name in needed else path[0], text)
+    contents = {Path(each): (source.parent / each).read_bytes() for each in needed}
+    contents = {file: content for file, content in contents.items() if not _has(file, content)}
+    contents[Path(source.name)] = (text if preset is None else _with_preset(text, preset)).encode()
+    for file in filter(os.path.lexists, contents):  # before anything is written
+        raise ScenarioError(f"{file}: cannot be written: {os.strerror(errno.EEXIST)}")
+    for file, content in contents.items():
+        _write_new(file, content)
+    return Path(source.name)
+
+
+def _has(file: Path, content: bytes) -> bool:
+    try:
+        return file.read_bytes() == content
+    except OSError:
+        return False
+
+
+def _write_new(file: Path, content: bytes) -> None:
     try:
         with file.open("xb") as copy:
-            copy.write((text if preset is None else _with_preset(text, preset)).encode())
+            copy.write(content)
     except OSError as error:
         raise ScenarioError(f"{file}: cannot be written: {error.strerror}") from None
-    return file
