@@ -42,7 +42,7 @@ def status(
         if as_json:
             output.print_json(summary)
             return
-        output.show(*summary_blocks(summary, folder, dict(_running_rows(summary, folders.state(folder).left))))
+        output.show(*summary_blocks(summary, folder, below=_running_rows(summary, folders.state(folder).left)))
         return
     if not found:
         raise PsgdsimError(f"{folder}: no run here, nor in the folders below it")

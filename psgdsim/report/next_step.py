@@ -11,8 +11,10 @@ from typing import Any, Final
 from psgdsim.base.wording import for_caller
 from psgdsim.core.run_checkpoints import saved_steps
 
-BATCH_TIME: Final = "20 ms"
-"""The time of a gradient in the advice for a scenario that has none."""
+_BATCH_TIME: Final = "20 ms"
+
+COMPUTE: Final = f"{{kind: constant, time: {_BATCH_TIME}}}"
+"""The `compute` that is suggested for a scenario without one."""
 
 _EVENT: Final = re.compile(rb'"cat": ?"(?:compute|send)"')
 _HEAD_NBYTES: Final = 2**20
@@ -34,9 +36,9 @@ def next_step(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: b
 
 def _about_results(folder: Path, *, is_script: bool, has_free_gradients: bool) -> str:
     if has_free_gradients:
-        option = f" --what-if compute.time={BATCH_TIME.replace(' ', '')}"
-        changes = f", {{'compute.time': '{BATCH_TIME}'}}"
-        return _line(f"try {BATCH_TIME} per gradient", _call("explain", folder, option, changes, "what_if"))
+        change = f"'compute={COMPUTE}'"
+        call = _call("explain", folder, f" --what-if {change}", f", {change}", "what_if")
+        return _line(f"try {_BATCH_TIME} per gradient", call)
     if is_script or _has_timeline(folder):
         return _line("see where the time went", _call("explain", folder))
     return _line("see plots of it", _call("report", folder))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from psgdsim.base.terminal import Style
 from psgdsim.base.text_tables import Styled, Verbatim
 from psgdsim.core.views.rules import listed
 from psgdsim.report.large_models import model_rows
-from psgdsim.report.next_step import BATCH_TIME, next_step
+from psgdsim.report.next_step import COMPUTE, next_step
 from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
 from psgdsim.report.units import bytes_text, number_text
@@ -23,6 +23,8 @@ from psgdsim.scenario.stored import scenario_data
 
 MAX_SPANS: Final = 4
 """With more ranges of ranks, the summary only counts the devices."""
+
+Row = tuple[str, str]
 
 _ENGINES: Final = {
     "event-driven": "simulation of every computation and message",
@@ -34,11 +36,12 @@ _ENGINES: Final = {
 _STYLES: Final[dict[str, Style]] = {"completed": "good", "stopped": "warning", "failed": "error", "killed": "error"}
 
 
-def summary_blocks(summary: Mapping[str, Any], folder: Path, more: Mapping[str, str] | None = None) -> Iterator[Block]:
-    """Yield the key numbers of a run, `more` rows, and the command to try next."""
-    scenario = _stored_scenario(folder)
-    rows = {**summary_rows(summary, scenario), **(more or {}), "folder": Verbatim(str(folder))}
-    yield Table((), list(rows.items()))
+def summary_blocks(
+    summary: Mapping[str, Any], folder: Path, *, above: Iterable[Row] = (), below: Iterable[Row] = ()
+) -> Iterator[Block]:
+    """Yield the key numbers of a run between further rows, and the command to try next."""
+    rows = summary_rows(summary, _stored_scenario(folder))
+    yield Table((), [*above, *rows.items(), *below, ("folder", Verbatim(str(folder)))])
     if line := next_step(summary, folder, has_free_gradients="compute" in rows):
         yield line
 
@@ -128,9 +131,7 @@ def _network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own
 def _free_gradients(scenario: Mapping[str, Any]) -> str | None:
     if not has_free_gradients(scenario):
         return None
-    return (
-        f"gradients take no time; to change that, add compute: {{kind: constant, time: {BATCH_TIME}}}"
-    )
+    return f"gradients take no time; to change that, add compute: {COMPUTE}"
 
 
 def _steps(summary: Mapping[str, Any]) -> str | None:
@@ -142,7 +143,7 @@ def _steps(summary: Mapping[str, Any]) -> str | None:
 def _wall_time(seconds: float | None, *, is_real: bool) -> str | None:
     if seconds is None:
         return None
-    return f"{number_text(seconds)} s, {'with the start-up' if is_real else 'measured: what the simulation took'}"
+    return f"{number_text(seconds)} s, {'measured with the start-up' if is_real else 'measured while simulating'}"
 
 
 def _step(summary: Mapping[str, Any]) -> str | None:

@@ -44,7 +44,7 @@ _HEADERS: Final = {
 def of_run(run: RunResult) -> Iterator[Block]:
     """Yield the summary that `psgdsim run` prints, and the run's error."""
     name = run.summary.get("scenario")
-    yield from summary_blocks(run.summary, run.folder, {"scenario": name} if name else {})
+    yield from summary_blocks(run.summary, run.folder, above=[("scenario", name)] if name else [])
     if error := run.summary.get("error"):
         yield f"error: {error['message']}"
 

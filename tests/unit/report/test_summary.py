@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
+
 import pytest
 
+import psgdsim
 from psgdsim.base.display import as_text
+from psgdsim.base.wording import on_the_command_line
+from psgdsim.cli import main
 from psgdsim.report.run_setup import method_name
 from psgdsim.report.summary import summary_blocks, summary_rows
 
@@ -69,11 +74,6 @@ def last_line(tmp_path, summary, files):
     [
         ({}, TIMELINE, "psgdsim explain RUN"),
         ({}, {"trace.json": '{"traceEvents": []}'}, "psgdsim report RUN"),
-        (
-            {},
-            {"scenario.yaml": "compute: {kind: constant, time: 0 s}"},
-            "psgdsim explain RUN --what-if compute.time=20ms",
-        ),
         ({}, {"scenario.yaml": "[damaged"}, "psgdsim report RUN"),
         ({}, TIMELINE | CHECKPOINT, "psgdsim explain RUN"),
         ({"status": "stopped"}, TIMELINE | CHECKPOINT, "psgdsim resume RUN"),
@@ -83,6 +83,17 @@ def last_line(tmp_path, summary, files):
 )
 def test_the_next_command_fits_the_run(tmp_path, command_line, summary, files, command):
     assert last_line(tmp_path, summary, files).partition(": ")[2] == command
+
+
+def test_the_advice_for_free_gradients_can_be_followed(tiny, tmp_path, capsys):
+    sized = {key: value for key, value in tiny.items() if key not in ("compute", "data")}
+    run = psgdsim.run(sized | {"model": {"kind": "sized", "parameters": 1}}, out=tmp_path / "my run")
+    assert eval(str(run).splitlines()[-1].partition(": ")[2]).seconds > run.summary["steps"] * 0.02
+    with on_the_command_line():
+        _, *arguments = shlex.split(str(run).splitlines()[-1].partition(": ")[2])
+    with pytest.raises(SystemExit, match="0"):
+        main(arguments)
+    assert "a step takes 0.02" in capsys.readouterr().out
 
 
 def test_python_is_told_a_call(tmp_path):
