@@ -35,7 +35,9 @@ def table(plan: Standings) -> list[list[str]]:
     ]
     body.sort(key=lambda row: (not row[0].startswith(plan.baseline), row[0].lower()))
     return (
-        [["candidate", "steps", "in rounds", *(plan.axis.values[index] for index in indices)], *body] if indices else []
+        [["candidate", "steps", "rounds trained", *(plan.axis.values[index] for index in indices)], *body]
+        if indices
+        else []
     )
 
 

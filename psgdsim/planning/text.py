@@ -45,7 +45,8 @@ def _answer(plan: Standings) -> Iterator[Block]:
     """Yield the target, a table of the winners, and one of their costs."""
     spans = _spans(plan)
     yield f"target: {plan.target}"
-    yield Table([plan.axis.key, "winner"], [[where, _winner_cell(plan, span[0])] for span, where in spans.items()])
+    winners = [[where, _winner_cell(plan, span[0])] for span, where in spans.items()]
+    yield Table([plan.axis.key, "winner"], winners) if plan.axis.key else Table((), [["winner", winners[0][1]]])
     # A range is described by the scenario's own value, or else by the one in its middle.
     indices = [plan.own if plan.own in span else span[len(span) // 2] for span in spans]
     if rows := [_costs(plan, index) for index in indices if _is_decided(plan, index)]:

@@ -21,7 +21,7 @@ def test_a_notebook_shows_progress_and_each_kind_of_result(tmp_path):
     assert seen["sweep"]["text"].lstrip().startswith("skipped name=thrice, world_size=2")  # the progress is gone
     assert [row[0] for row in seen["sweep"]["table"]] == ["name", jupyter_lab.LABEL, jupyter_lab.LABEL, "thrice"]
     assert {"speed-up", "samples/s", "sent"} <= {*seen["comparison"]["table"][0]}
-    assert ["steps", "4"] in seen["run"]["table"]
+    assert ["steps", "4, ended by max_steps"] in seen["run"]["table"]
     assert "reusing its finished simulation" in seen["again"]["text"]
     assert seen["speedup"]["images"] == seen["again"]["images"] == 1
     assert seen["explanation"]["table"][0] == ["share", "steps dominated", "cause"]

@@ -57,7 +57,7 @@ def test_a_run_shows_the_memory_of_the_large_model(tiny: dict[str, Any], tmp_pat
     tiny |= {"timed_as": {"parameters": 70 * 10**9, "dtype": "bfloat16", "layers": 2}, "optimizer": ZERO["optimizer"]}
     (file := tmp_path / "t4.yaml").write_text(json.dumps(tiny | {"compute": {"kind": "flops", "device": "t4"}}))
     shown = CliRunner().invoke(app, ["run", str(file), "--out", str(tmp_path / "run")]).output
-    assert "1120 of 16 GB without activations: parameters 140, gradients 140, optimizer 840" in shown
+    assert "1120 of 16 GB without activations: parameters 140, gradients 140, optimizer 840" in " ".join(shown.split())
     summary = psgdsim.load_run(tmp_path / "run").summary
     expected = {"parameters": 140e9, "gradients": 140e9, "optimizer": 840e9, "total": 1120e9, "capacity": 16e9}
     assert summary["device_memory"] == expected

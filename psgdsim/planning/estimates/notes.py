@@ -28,7 +28,8 @@ def notes(job: Job, experiment: Experiment, rows: Sequence[Row], axis: Axis) -> 
     """Yield the paragraphs below the table."""
     if job.cluster and "fit" not in job.assumptions and (warning := job.cluster.warning()):
         yield warning
-    yield f"This predicts no loss: methods that send less may need more steps. {_of_break_even(rows)}".strip()
+    caution = "This predicts time, not quality: methods that send less may need more steps."
+    yield f"{caution} {_of_break_even(rows)}".strip()
     yield f"Utilisation is the share of a step spent computing. {_of_bandwidth(experiment, rows)}".strip()
     if "fit" not in job.assumptions:
         yield f"{ERROR} {option('steps')} calibrates with your own step times."
@@ -50,7 +51,7 @@ def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
     is_limited = any(row.max_utilisation is not None for row in rows)
     if links is None or not (is_limited or any(row.bandwidth_for_90 is not None for row in rows)):
         return ""
-    never = ' "Never" means that latency, other links or the codec set a lower limit.'
+    never = ' "Never" means that latency, other links or the codec keep it below that.'
     return f"The second table has the {next(iter(links.keys))} at which it reaches 90 %." + never * is_limited
 
 

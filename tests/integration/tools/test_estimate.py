@@ -48,7 +48,7 @@ def test_two_rows_by_hand() -> None:
     assert diloco.break_even == pytest.approx(hsdp.seconds_per_step / diloco.seconds_per_step)
     assert (hsdp.memory, diloco.memory) == (8e9, 12e9)
     assert (hsdp.bandwidth_for_90, diloco.library) == (None, "torchft")
-    assert "predicts no loss" in str(found)
+    assert "predicts time, not quality" in str(found)
 
 
 @pytest.mark.parametrize("method", METHODS)
