@@ -116,7 +116,7 @@ def _mark_crossovers(axes: Axes, plan: Standings) -> None:
         label = "the winner changes in this range" if index == min(unsure) else None
         axes.axvspan(low, high, facecolor="#F0E442", edgecolor="white", linewidth=2, alpha=0.2, zorder=0, label=label)
         guess = plan.axis.text(number) if (number := plan.crossover(index)) else ""
-        axes.annotate(guess and f"about {guess}", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
+        axes.annotate(guess and f"≈ {guess}", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
 
 
 def _is_close(plan: Standings, method: str, index: int) -> bool:

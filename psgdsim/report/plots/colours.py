@@ -35,8 +35,8 @@ MARKERS: Final = ("o", "s", "^", "D", "v", "P", "X", "*")
 STYLES: Final = ("-", "--", "-.", ":")
 
 _PALETTE: Final = (
-    *COLOURS, "#332288", "#999933", "#882255", "#8C510A", "#9933FF", "#66CC00", "#E6194B", "#00B5B8", "#1B5E20",
-    "#F032E6",
+    *COLOURS, "#332288", "#999933", "#882255", "#8C510A", "#9933FF", "#66CC00", "#E6194B", "#00B5B8", "#F032E6",
+    "#1B5E20",
 )  # fmt: skip
 
 _METHODS: Final = {
@@ -47,14 +47,14 @@ _METHODS: Final = {
     "DeMo": (12, "demo"),
     "HSDP": (14, "hsdp"),
     "FSDP": (15, "fsdp"),
-    "CCDC": (17, "ccdc"),
+    "CCDC": (16, "ccdc"),
     "gossip": (7, "gossip|sgp|a?d ?psgd"),
     "asynchronous SGD": (5, "async|asynchronous|asgd"),
     "parameter server": (11, "server|ssgd"),
     "PowerSGD": (4, "power ?sgd"),
     "top-k": (3, "top ?k"),
     "sign": (13, "sign|sign ?sgd"),
-    "QSGD": (16, "qsgd"),
+    "QSGD": (17, "qsgd"),
     "16 bits": (6, "(b?float|fp|bf) ?16|16 ?bits?"),
     "quantization": (10, r"quanti[sz]\w+|int[48]|\d ?bits?"),
     "all-reduce": (0, "all ?reduce|ddp|ring|broadcast|plain|identity|uncompressed|float32|fp32|^all$"),
@@ -67,8 +67,8 @@ So the strategy decides ("DiLoCo with 8 bits" is DiLoCo), and in an all-reduce t
 _FOR_SETTINGS: Final = range(6)
 """The places for curves that name no method, such as learning rates: the brightest colours."""
 
-_FOR_OTHERS: Final = (5, *range(8, len(_PALETTE)))
-"""The places for unknown methods: none is grey, or the colour of one of the five most common methods."""
+_FOR_OTHERS: Final = (9, 10, 11, 12, 13, 14, 16)
+"""The places for unknown methods: none is grey, blue, or the colour of one of the five most common methods."""
 
 _SHADES: Final = (0, -0.5, 0.45, -0.8, 0.25)
 """The share of white (positive) or black (negative) in the colours of one method's variants."""
@@ -193,7 +193,8 @@ def _places(methods: Collection[str]) -> dict[str, int]:
         owners.setdefault(_wish(method), method)
     rest = sorted({*methods} - {*owners.values()})
     first = _FOR_SETTINGS if all(map(_is_setting, rest)) else _FOR_OTHERS
-    free = (place for place in dict.fromkeys([*first, *range(len(_PALETTE) + len(methods))]) if place not in owners)
+    order = dict.fromkeys([*first, *reversed(range(len(_PALETTE))), *range(len(methods))])
+    free = (place for place in order if place not in owners)
     return {method: place for place, method in owners.items()} | dict(zip(rest, free, strict=False))
 
 
@@ -211,9 +212,10 @@ def _shaded(colour: str, share: float) -> str:
 
 def curve_style(place: int, variant: int = 0) -> Style:
     """Return the style of a curve by its place in the palette; variants differ in marker and line."""
-    shift = place + place // len(_PALETTE) + variant
+    turn, index = divmod(place, len(_PALETTE))
+    shift = index + index // len(MARKERS) + turn + variant  # so that similar colours do not share a marker
     return {
-        "color": _PALETTE[place % len(_PALETTE)],
+        "color": _PALETTE[index],
         "marker": MARKERS[shift % len(MARKERS)],
         "linestyle": STYLES[(shift + variant // len(MARKERS)) % len(STYLES)],
         "markersize": 5,

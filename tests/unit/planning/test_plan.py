@@ -495,5 +495,5 @@ def test_the_plot_greys_the_losers_and_shades_a_close_crossover(second, is_close
         "all-reduce",
         "3 other methods",
     ]
-    assert [text.get_text() for text in axes.texts] == ["about 9.2 Mbit/s" if is_close else "2.5 Mbit/s"]
+    assert [text.get_text() for text in axes.texts] == ["≈ 9.2 Mbit/s" if is_close else "2.5 Mbit/s"]
     assert len(axes.patches) == is_close
