@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.display import as_text
 from psgdsim.base.terminal import page_of
+from psgdsim.base.text_tables import Styled
 
 Listener = Callable[[str], None]
 
@@ -45,9 +46,15 @@ class _Logger(logging.Logger):
         listeners = [each for each in _listeners.get() if record.levelno >= each.level]
         for each in listeners:
             listener = each.on_progress if hasattr(record, "is_progress") else each.on_message
-            listener(record.getMessage())
+            listener(_styled(record) if listener is print_message else record.getMessage())
         if _public.isEnabledFor(record.levelno) and (_public.handlers or not listeners):  # or it is printed twice
             _public.handle(record)
+
+
+def _styled(record: logging.LogRecord) -> str:
+    """Return a message for the terminal. Other listeners get plain text, which they may store or send."""
+    is_warning = record.levelno >= logging.WARNING or hasattr(record, "is_warning")
+    return Styled(record.getMessage(), "warning" if is_warning else None)
 
 
 logger: Final[logging.Logger] = _Logger(_public.name)
@@ -56,6 +63,11 @@ logger: Final[logging.Logger] = _Logger(_public.name)
 def log_progress(line: str) -> None:
     """Log a message that a display may replace with the next one."""
     logger.info(line, extra={"is_progress": True})
+
+
+def log_finding(line: str) -> None:
+    """Log a warning that a run's summary keeps, too: only listeners get it, and a terminal shows it in colour."""
+    logger.info(line, extra={"is_warning": True})
 
 
 def print_message(line: str) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import CheckpointError, ScenarioError
-from psgdsim.base.log import log_progress, logger, messages_to
+from psgdsim.base.log import log_finding, log_progress, logger, messages_to
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, Progress, Watcher
@@ -215,8 +215,10 @@ def _drive(
     """Run an experiment, and report warnings before and after it."""
     before = [*start.warnings, *warnings_before(experiment)]
     before += [] if machines is None else placement.differences(experiment.scenario, machines)
-    for line in [*experiment.lines(), *before]:
+    for line in experiment.lines():
         logger.info(line)
+    for line in before:
+        (logger.info if line in experiment.assumptions else log_finding)(line)
     outcome = None
     if start.state is None:
         outcome = start.head_start.outcome(experiment, live, start.cache)
@@ -225,7 +227,7 @@ def _drive(
     check_divergence(experiment, outcome)
     outcome.warnings += warnings_after(experiment, outcome) if experiment.task.schedule.last_step else ()
     for line in outcome.warnings:
-        logger.info(line)
+        log_finding(line)
     outcome.warnings[:0] = before
     return outcome
 

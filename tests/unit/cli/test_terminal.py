@@ -144,6 +144,11 @@ def test_colour_marks_the_status_the_next_command_and_errors():
     assert on_a_terminal("status nothing").startswith("\x1b[1;31mnothing\x1b[0m: ")
 
 
+def test_a_runs_warning_has_a_colour():
+    text = on_a_terminal("run s.yaml --out warned --set topology.latency=1s")
+    assert re.search(r"\x1b\[35m.*tcp", text)
+
+
 @pytest.mark.parametrize(("name", "value"), [("NO_COLOR", "1"), ("TERM", "dumb")])
 @pytest.mark.parametrize("command", ["status runs/a", "compare runs/a runs/b", "status nothing"])
 def test_a_terminal_can_refuse_colour(monkeypatch, name, value, command):
