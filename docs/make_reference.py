@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from command_reference import commands_page
+from names_reference import names_page
 from python_reference import escape, python_page
 
 from psgdsim.scenario.catalogue import ParameterRow, PartRow, catalogue, key_rows
@@ -37,7 +38,7 @@ PAGES = {
     ),
     "strategies": Page(
         "Strategies",
-        "Who sends what to whom, and who waits for it. [Choosing a strategy](../strategies.md) compares them.",
+        "Who sends what to whom, and who waits for it. [Choose a strategy](../strategies.md) compares them.",
         {
             "strategies": "strategy",
             "delay_compensations": "strategy.delay_compensation",
@@ -47,7 +48,7 @@ PAGES = {
     ),
     "codecs": Page(
         "Codecs",
-        "How gradients are compressed before they are sent. [Choosing a codec](../codecs.md) compares them.",
+        "How gradients are compressed before they are sent. [Choose a codec](../codecs.md) compares them.",
         {"codecs": "codec"},
     ),
     "optimizers": Page(
@@ -57,7 +58,7 @@ PAGES = {
     ),
     "metrics": Page(
         "Metrics",
-        "What an evaluation reports besides loss and accuracy; see [Metrics](../metrics.md).",
+        "What an evaluation reports besides loss and accuracy; see [Evaluate a run](../metrics.md).",
         {"metrics": "evaluate.metrics"},
     ),
     "topologies": Page("Networks", "How hosts are connected in the simulator.", {"topologies": "topology"}),
@@ -75,8 +76,8 @@ def pages() -> dict[str, str]:
     rows = [row for row in catalogue() if re.match(r"psgdsim\.(?!testing)", row.module)]
     lists = {name: [row for row in rows if row.family in page.families] for name, page in PAGES.items()}
     texts = {f"{name}.md": _page(page, lists[name]) for name, page in PAGES.items()}
-    others = {"keys.md": _keys_page(), "commands.md": commands_page(), "python.md": python_page()}
-    return {"README.md": _index(lists), **texts, **others}
+    others = {"keys.md": _keys_page(), "names.md": names_page(), "commands.md": commands_page()}
+    return {"README.md": _index(lists), **texts, **others, "python.md": python_page()}
 
 
 def _keys_page() -> str:
@@ -96,14 +97,17 @@ def _keys_page() -> str:
 
 
 def _index(lists: dict[str, list[PartRow]]) -> str:
-    lines = ["# Reference", "", "Every part that a scenario can name. `psgdsim list` prints the same.", ""]
+    lines = [
+        "# Parts",
+        "",
+        "Every part that a scenario can name. `psgdsim list NAME` explains one in the terminal.",
+        "",
+    ]
     lines += ["| page | parts |", "|---|---|"]
     for name, rows in lists.items():
         links = ", ".join(f"[{row.kind}]({name}.md#{_anchor(row, rows)})" for row in rows)
         lines.append(f"| [{PAGES[name].title}]({name}.md) | {links} |")
-    lines += ["", "The [Python interface](python.md) has what your own code may rely on."]
-    toc = ["```{toctree}", ":hidden:", "", *lists, "python", "```"]
-    return "\n".join([*lines, "", *toc, ""])
+    return "\n".join([*lines, ""])
 
 
 def _page(page: Page, rows: list[PartRow]) -> str:

@@ -10,12 +10,12 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-LIST = Path(__file__).parent / "api.md"
+LIST = Path(__file__).parent / "formats" / "api.md"
 """What is public: sections with lines such as "- `module`: `name`, `name` (`member`, `member`)"."""
 
 HEAD = """# Python interface
 
-How to use the [public names](../api.md). The first section is for scripts and notebooks, the rest for
+How to use the [public names](../formats/api.md). The first section is for scripts and notebooks, the rest for
 [parts of your own](../parts.md).
 """
 

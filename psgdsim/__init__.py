@@ -17,6 +17,7 @@ from psgdsim._version import __version__ as __version__
 __all__ = [
     "RunResult",
     "Scenario",
+    "also_called",
     "compare",
     "errors",
     "estimate",
@@ -49,6 +50,7 @@ __all__ = [
 ]
 
 if _typing.TYPE_CHECKING:
+    from psgdsim.base.names import also_called as also_called
     from psgdsim.codecs.base import register_codec as register_codec
     from psgdsim.comparisons import compare as compare
     from psgdsim.comparisons import plot as plot
@@ -84,6 +86,7 @@ else:
     _HOMES = {
         "RunResult": "runs.results",
         "Scenario": "scenario",
+        "also_called": "base.names",
         "compare": "comparisons",
         "estimate": "planning",
         "explain": "explanations",

@@ -9,7 +9,6 @@ exception of a failed process as `type(error)(*error.args)`.
 
 from __future__ import annotations
 
-import difflib
 import math
 import re
 import traceback
@@ -17,8 +16,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-_MAX_ABBREVIATION: Final = 3
-"""The maximum length of a name that is treated as an abbreviation, such as `lr`."""
+from psgdsim.base.names import plain
+
+_LETTERS_PER_TYPO: Final = (4, 10)
+"""The least length of a name with one typing error, and with two."""
 
 MAX_NAME: Final = 200
 """The longest name that is kept or shown in a list [character]."""
@@ -183,31 +184,60 @@ def nearest(name: object, valid: Iterable[str]) -> str:
 
 
 def closest(name: object, valid: Iterable[str]) -> str | None:
-    """Return the valid name that was probably meant, or None.
-
-    Letter case, dashes and underscores are ignored. An abbreviation matches a name if it is unambiguous.
+    """Return the valid name that was probably meant, or None: a misspelt one, or the only one that has its words.
 
     Example:
-        >>> [closest(name, ["learning_rate", "top_k"]) for name in ("TopK", "lr", "lerning_rate", "momentum")]
+        >>> [closest(name, ["learning_rate", "top_k"]) for name in ("TopK", "rate", "lerning_rate", "momentum")]
         ['top_k', 'learning_rate', 'learning_rate', None]
     """
-    names = {_plain(each): each for each in sorted(valid, reverse=True)}
-    plain = _plain(str(name))
-    near = difflib.get_close_matches(plain, names, n=1)
-    if not near and 1 < len(plain) <= _MAX_ABBREVIATION:
-        long = [each for each in names if each[:1] == plain[0] and _is_abbreviation(plain, each)]
-        shortest = min(long, key=len, default="")
-        near = [shortest] if long and all(each.startswith(shortest) for each in long) else []
-    return names[near[0]] if near else None
+    names = list(valid)
+    longer = [each for each in names if _is_abridged(name, each)]
+    return misspelt(name, names) or (longer[0] if len(longer) == 1 else None)
 
 
-def _plain(name: str) -> str:
-    return re.sub(r"[-_ ]", "", name).lower()
+def misspelt(name: object, valid: Iterable[str]) -> str | None:
+    """Return the valid name that differs from a name only by a typing error or two; None if none or several do.
+
+    Letter case, dashes and underscores are ignored.
+
+    Example:
+        >>> [misspelt(name, ["ring", "sgp", "linear_regression"]) for name in ("rnig", "ssp", "logistic_regression")]
+        ['ring', None, None]
+    """
+    given, near = plain(name), {}
+    for each in sorted(valid, reverse=True):
+        other = plain(each)
+        allowed = _allowed_typos(given, other)
+        if abs(len(given) - len(other)) <= allowed and (num := _num_typos(given, other)) <= allowed:
+            near[other] = (num, not other.startswith(given)), each
+    best = sorted(near.values())[:2]
+    return best[0][1] if best and (len(best) == 1 or best[0][0] < best[1][0]) else None
 
 
-def _is_abbreviation(short: str, long: str) -> bool:
-    letters = iter(long)
-    return all(letter in letters for letter in short)
+def _allowed_typos(a: str, b: str) -> int:
+    """Return how many typing errors may separate two names; in a short one, another letter makes another name."""
+    length = max(len(a), len(b))
+    return sum(length >= least for least in _LETTERS_PER_TYPO) or int(set(a) == set(b))
+
+
+def _is_abridged(short: object, long: str) -> bool:
+    """Whether each word of a name is a word of another, or at least three letters of its beginning."""
+    words, others = (re.findall(r"[^\W_]+", str(name).lower()) for name in (short, long))
+    beginnings = {other[:length] for other in others for length in range(3, len(other))} | set(others)
+    return bool(words) and beginnings.issuperset(words)
+
+
+def _num_typos(a: str, b: str) -> int:
+    """Return the least number of letters to add, remove, replace or swap to turn one text into another."""
+    rows = [list(range(len(b) + 1))]
+    for i in range(1, len(a) + 1):
+        row = [i]
+        for j in range(1, len(b) + 1):
+            row.append(min(row[-1] + 1, rows[-1][j] + 1, rows[-1][j - 1] + (a[i - 1] != b[j - 1])))
+            if i > 1 and j > 1 and (a[i - 1], a[i - 2]) == (b[j - 2], b[j - 1]):
+                row[-1] = min(row[-1], rows[-2][j - 2] + 1)
+        rows.append(row)
+    return rows[-1][-1]
 
 
 def listed(names: Sequence[object], num: int = 10, separator: str = ", ") -> str:

@@ -35,6 +35,7 @@ from typing import Any, TypeVar
 from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError, nearest, place, shown
 from psgdsim.base.log import logger
+from psgdsim.base.names import Differs, FamilyNames, Preset, each_name, names_of, plain
 from psgdsim.base.sources import top_of
 
 Factory = TypeVar("Factory", bound=Callable[..., Any])
@@ -203,9 +204,13 @@ class Family:
         product: the class that the factories return. A parameter annotated with it (the inner codec of
             `error_feedback`, say) is written in YAML as a nested spec of this family.
         finish: post-processes the product of every factory; its other arguments become parameters of every part.
+        names: its presets, and the other names that belong to no single part.
     """
 
-    def __init__(self, name: str, product: type, finish: Callable[..., Any] | None = None) -> None:
+    def __init__(
+        self, name: str, product: type, finish: Callable[..., Any] | None = None, names: FamilyNames | None = None
+    ) -> None:
+        self.names = names or FamilyNames()
         self.name = name
         self.product = product
         self._finish = finish
@@ -246,6 +251,20 @@ class Family:
     def get(self, name: str) -> Part | None:
         """Return the registered part of a name, or None."""
         return self._parts.get(name)
+
+    def meaning_of(self, kind: str) -> Part | Preset | Differs | None:
+        """Return what a kind stands for in any spelling, or None. A part's own name comes before all others."""
+        if kind in self:
+            return self[kind]
+        parts = list(self._parts.values())
+        known: list[tuple[str, Part | Preset | Differs]] = [
+            *((part.name, part) for part in parts),
+            *((name, part) for part in parts for name in names_of(part.factory).kinds.split()),
+            *each_name(self.names.kinds),
+        ]
+        alike = [(name, meaning) for name, meaning in known if plain(name) == plain(kind)]
+        words = kind.lower().replace("-", "_")  # only their dashes tell DP-SGD from D-PSGD
+        return next((meaning for name, meaning in alike if name == words), alike[0][1] if alike else None)
 
     def restore(self, part: Part) -> None:
         """Give a hidden part its name back."""

@@ -1,65 +1,137 @@
-"""The output of `psgdsim list`."""
+"""The pages of `psgdsim list`: the index, a family, a part and a key."""
 
 from __future__ import annotations
 
 import json
-import sys
-import textwrap
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
 
-import typer
+from psgdsim.base.display import Block, Table
+from psgdsim.base.text_tables import Styled, Verbatim
+from psgdsim.base.wrapping import wrap
+from psgdsim.scenario.catalogue import (
+    FAMILY_OF_KEY,
+    KEYS,
+    SCENARIOS,
+    ParameterRow,
+    PartRow,
+    catalogue,
+    key_rows,
+    rows_of_key,
+)
+from psgdsim.scenario.examples import examples
+from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
+from psgdsim.scenario.vocabulary import PresetRow, other_kinds, other_names, presets_of
 
-if TYPE_CHECKING:
-    from psgdsim.scenario.catalogue import ParameterRow, PartRow
+_INDENT: Final = " " * 4
+
+USUAL: Final = {
+    SCENARIOS: "ring_8nodes, ccdc_8nodes, fedavg_20clients",
+    KEYS: "world_size, batch_size, evaluate, checkpoint",
+    "strategies": "all_reduce, parameter_server, diloco, fedavg",
+    "codecs": "top_k, qsgd, power_sgd, error_feedback",
+    "models": "mlp, resnet, transformer, hugging_face, sized",
+    "datasets": "digits, mnist, cifar10, table, text",
+    "partitions": "iid, dirichlet, label_shards",
+    "optimizers": "sgd, momentum, adamw, muon",
+    "schedules": "cosine, step_decay, warmup",
+    "topologies": "star, ring, fat_tree, wan",
+    "compute": "constant, shifted_exponential, flops",
+    "faults": "slow, crash, availability, byzantine",
+    "changes": "jitter, loss, bandwidth_trace",
+    "metrics": "f1, auc, gradient_norm",
+    "aggregations": "median, trimmed_mean, krum",
+    "attacks": "label_flip, alie",
+    "client_selections": "round_robin, power_of_choice",
+    "delay_compensations": "constant, adaptive",
+}
+"""The lists in the order in which a newcomer needs them, each with a few of its entries."""
 
 
-def print_parts(rows: Iterable[PartRow]) -> None:
-    """Print parts with their parameters: a table on a terminal, plain lines in a pipe, or where none has parameters."""
-    rows = list(rows)
-    has_parameters = any(row.parameters for row in rows)
-    if sys.stdout.isatty() and has_parameters:
-        _print_table(rows)
-        return
-    width = 0 if has_parameters else max((len(row.kind) for row in rows), default=0)
-    family = None
+def index() -> list[Block]:
+    """Return the page that names all lists."""
+    import_installed_plugins()
+    counts = {name: len(list(family)) for name, family in FAMILIES.items()}
+    counts |= {SCENARIOS: len(examples()), KEYS: len(_top_keys())}
+    rows = [(name, str(counts[name]), usual) for name, usual in USUAL.items()]
+    own = [part.name for family in FAMILIES.values() for part in family if not part.is_built_in]
+    return [
+        Table(("list", "entries", "for example"), rows, right=(1,)),
+        *[f"from plugins: {', '.join(own)}"] * bool(own),
+        "",
+        "to show a list: psgdsim list codecs",
+        "to explain an entry, by any of its names: psgdsim list top_k",
+    ]
+
+
+def page(name: str, width: int) -> list[Block]:
+    """Return the page of a list, a part or a key.
+
+    Raises:
+        ScenarioError: nothing has this name.
+    """
+    if name == KEYS:
+        return [Table(("key", ""), [(row.name, row.help) for row in _top_keys()])]
+    if name in examples():
+        return [Verbatim(examples()[name].read_text(encoding="utf-8").rstrip())]
+    if (family := FAMILY_OF_KEY.get(name, name)) in (SCENARIOS, *FAMILIES):
+        return _family(family)
+    keys = rows_of_key(name)
+    parts = catalogue([name], may_be_empty=bool(keys))
+    pages = [list(_part(row, name, width)) for row in parts] or [list(_parameters(keys, other_names(), width))]
+    return [line for each in pages for line in ("", *each)][1:]
+
+
+def _top_keys() -> list[ParameterRow]:
+    return [row for row in key_rows() if "." not in row.name]
+
+
+def _family(name: str) -> list[Block]:
+    blocks: list[Block] = [Table((name, ""), [(row.kind, row.summary) for row in catalogue([name])])]
+    if name in FAMILIES and (presets := presets_of(FAMILIES[name])):
+        blocks += ["", Table(("presets", ""), [(row.names[0], row.spec) for row in presets])]
+    return blocks
+
+
+def _part(row: PartRow, name: str, width: int) -> Iterator[Block]:
+    family = FAMILIES[row.family]
+    part = family[row.kind]
+    presets = [each for each in presets_of(family) if each.preset.kind == row.kind]
+    asked = [each for each in presets if each.preset is family.meaning_of(name)]
+    for each in asked:
+        yield from [*_lines(f"{each.names[0]} is short for {each.spec}", width), ""]
+    yield Styled(f"{row.kind} ({row.family})", "head")
+    for paragraph in filter(None, [row.summary, *row.description.split("\n\n"), _also(other_kinds(part), presets)]):
+        yield from ["", *_paragraph(paragraph, width)]
+    yield from [""] * bool(row.parameters)
+    yield from _parameters(row.parameters, other_names(family, part), width)
+
+
+def _also(kinds: Sequence[str], presets: Sequence[PresetRow]) -> str:
+    names = {"Also called": kinds, "Presets": [each.names[0] for each in presets]}
+    return " ".join(f"{title}: {', '.join(each)}." for title, each in names.items() if each)
+
+
+def _parameters(rows: Sequence[ParameterRow], others: dict[str, list[str]], width: int) -> Iterator[Block]:
     for row in rows:
-        if row.family != family:
-            typer.echo(f"{row.family}:")
-            family = row.family
-        typer.echo(f"  {row.kind:{width}}  {row.summary}")
-        for parameter in row.parameters:
-            typer.echo(f"    {_signature(parameter)}  {parameter.help}".rstrip())
+        is_section = any(other.name.startswith(f"{row.name}.") for other in rows) and row.default is not None
+        default = ", required" if row.is_required else "" if is_section else f" = {_yaml(row.default)}"
+        yield from (Styled(line, "head") for line in wrap(f"{row.name}: {row.type}{default}", width, _INDENT * 2))
+        also = f"Also called {', '.join(others[row.name])}." if row.name in others else ""
+        for text in filter(None, [row.help, also]):
+            yield from (Verbatim(_INDENT + line) for line in wrap(text, width - len(_INDENT)))
 
 
-def print_details(rows: Iterable[PartRow]) -> None:
-    """Print the full description of each part."""
-    indent = " " * 6
-    for i, row in enumerate(rows):
-        typer.echo("\n" * (i > 0) + f"{row.kind} ({row.family})\n\n{row.summary}\n")
-        if row.description:
-            typer.echo(f"{row.description}\n")
-        for parameter in row.parameters:
-            typer.echo(f"  {_signature(parameter)}")
-            typer.echo(textwrap.fill(parameter.help, 100, initial_indent=indent, subsequent_indent=indent))
+def _paragraph(text: str, width: int) -> Iterator[Block]:
+    """Wrap a paragraph of a docstring anew; each item of a list begins a line."""
+    for item in re.split(r"\n(?=- |\d+\. )", text):
+        yield from _lines(" ".join(item.split()), width, "  " * item.startswith("- "))
 
 
-def _signature(parameter: ParameterRow) -> str:
-    default = "" if parameter.is_required else f" = {_yaml(parameter.default)}"
-    return f"{parameter.name}: {parameter.type}{default}"
+def _lines(text: str, width: int, indent: str = "") -> Iterator[Block]:
+    return map(Verbatim, wrap(text, width, indent))
 
 
 def _yaml(value: Any) -> str:
-    return value if isinstance(value, str) else json.dumps(value)
-
-
-def _print_table(rows: Iterable[PartRow]) -> None:
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table("family", "kind", "parameters", "what it is", show_lines=True)
-    for row in rows:
-        parameters = "\n".join(_signature(parameter) for parameter in row.parameters)
-        table.add_row(row.family, Text(row.kind, style="bold"), Text(parameters), Text(row.summary))
-    Console().print(table)
+    return value if isinstance(value, str) else re.sub(r'"(\w+)"', r"\1", json.dumps(value))

@@ -9,16 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError
-from psgdsim.cli import listing, output
+from psgdsim.cli import output
 
 if TYPE_CHECKING:
     from psgdsim.scenario import Scenario
-
-FAMILY_NAMES = (
-    "models", "datasets", "partitions", "strategies", "delay_compensations", "aggregations", "client_selections",
-    "codecs", "optimizers", "schedules", "topologies", "compute", "changes", "faults", "attacks", "metrics",
-)  # fmt: skip
-"""The families that `list` shows; repeated here so that its help needs no heavy imports."""
 
 SCENARIO_HELP = "A scenario file (YAML), or the name of a scenario that `psgdsim list scenarios` shows."
 
@@ -50,10 +44,10 @@ def init(
     ] = None,
 ) -> None:
     """Copy a built-in scenario to this folder."""
-    from psgdsim.scenario.examples import copy_example
+    from psgdsim.scenario.examples import copy_example, needed_files
 
-    file = copy_example(name, preset)
-    typer.echo(f"wrote {file}; `psgdsim run {file}` runs it")
+    file, needed = copy_example(name, preset), needed_files(name)
+    output.show(f"wrote {' and '.join(map(str, [file, *needed]))}; `psgdsim run {file}` runs it")
 
 
 def check(
@@ -93,9 +87,9 @@ def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
     find = search_faults([{"name": scenario.name, **settings_of(scenario)}], num_scripts, on_end=errors.append)
     if find is not None:
         raise StrategyError(f"{file}: faults break the run: {find}")
-    typer.echo(f"{file}: no flaw found; the run survived {errors.count(None)} of {len(errors)} scripts of faults")
+    output.show(f"{file}: no flaw found; the run survived {errors.count(None)} of {len(errors)} scripts of faults")
     if (error := next(filter(None, errors), None)) is not None:
-        typer.echo(f"the others end with an error such as: {error}")
+        output.show(f"the others end with an error such as: {error}")
 
 
 def _check(file: Path, overrides: Sequence[str]) -> Scenario:
@@ -103,16 +97,20 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
     from psgdsim.runs import dry_run
     from psgdsim.runs.preflight import check_script
     from psgdsim.runs.without_accelerator import without_accelerator
-    from psgdsim.scenario import load
+    from psgdsim.scenario import read
     from psgdsim.scenario.building.memory import check_memory
     from psgdsim.scenario.experiment import read_files
+    from psgdsim.scenario.reading.objects import WithObjects
     from psgdsim.scenario.warnings.rules import warnings_before
 
-    scenario = load(file, overrides)
+    source = WithObjects(file, {})
+    scenario = read(source, overrides)
+    for line in source.readings:
+        output.print_message(line)
     read_files(scenario)
     if scenario.script is not None:
         check_script(scenario, "sim")
-        typer.echo(
+        output.show(
             f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.script.name}, which was not run"
         )
         return scenario
@@ -122,8 +120,8 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
             experiment = dry_run.dry_run(scenario.model_copy(update={"sweep": None}))
             lines = [*experiment.lines(), *example_lines(experiment.task.dataset), *warnings_before(experiment)]
         for line in lines:
-            typer.echo(line, err=True)
-    typer.echo(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
+            output.print_message(line)
+    output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
     return scenario
 
 
@@ -139,29 +137,28 @@ def list_parts(
     names: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar=f"[scenarios|{'|'.join(FAMILY_NAMES)}|PART]...",
-            help="`scenarios`, a family such as codecs or data, or one part such as top_k (default: all parts).",
+            metavar="[NAME]...",
+            help="A list such as scenarios, keys or codecs; or an entry, such as top_k, fedprox or evaluate.",
         ),
     ] = None,
     plugins: Plugins = None,
     as_json: AsJson = False,
 ) -> None:
-    """List built-in scenarios, or the parts of scenarios.
+    """List what a scenario can name, or explain one entry.
 
-    Parts are models, codecs, strategies, networks and so on, with their parameters and defaults.
+    Without a name, it prints an index; with --json, all parts with their parameters.
     """
     from dataclasses import asdict
 
-    from psgdsim.scenario.catalogue import FAMILY_OF_KEY, catalogue
+    from psgdsim.cli import listing
+    from psgdsim.scenario.catalogue import catalogue
 
     _import(plugins)
-    rows = catalogue(names or [])
     if as_json:
-        output.print_json([asdict(row) for row in rows])
-    elif names and not set(names) & {"scenarios", *FAMILY_NAMES, *FAMILY_OF_KEY}:
-        listing.print_details(rows)
-    else:
-        listing.print_parts(rows)
+        output.print_json([asdict(row) for row in catalogue(names or [])])
+        return
+    pages = [listing.page(name, output.page().width) for name in names or []] or [listing.index()]
+    output.show(*[block for page in pages for block in ("", *page)][1:])
 
 
 def _import(modules: Sequence[str] | None) -> None:

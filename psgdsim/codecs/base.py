@@ -33,6 +33,7 @@ from psgdsim.base.lazy import flatten_util, jax, np
 from psgdsim.base.registry import Family
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.empty import passing_empty
+from psgdsim.codecs.other_names import NAMES
 
 State = Any
 
@@ -194,7 +195,7 @@ class Codec:
         return replace(self, facts=replace(self.facts, **facts))
 
 
-codecs = Family("codec", product=Codec)
+codecs = Family("codec", product=Codec, names=NAMES)
 register_codec = codecs.register
 
 

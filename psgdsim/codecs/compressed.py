@@ -10,7 +10,9 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base.errors import CodecError
+from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.names import also_called
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
 from psgdsim.codecs.shapes import payload_shapes
@@ -23,10 +25,11 @@ _ROOM: Final = 4096
 
 
 @register_codec("compressed")
+@also_called("zstd zstandard")
 def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> Codec:
     """Compress the payload of another codec with Zstandard, losslessly.
 
-    Needs the package `zstandard`: `pip install -e ".[zstd]"`.
+    Needs the package `zstandard`, which the extra `zstd` has.
 
     Wire size: one Zstandard frame for all arrays of the payload; it differs from message to message.
 
@@ -42,7 +45,7 @@ def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> C
             "them itself, as with np.frombuffer(zlib.compress(values), np.uint8)"
         )
     if importlib.util.find_spec("zstandard") is None:
-        raise ValueError('the package zstandard is missing: pip install -e ".[zstd]"')
+        raise ValueError(f"the package zstandard is missing: {install_command('zstd')}")
 
     def pack(payload: Payload, like: PyTree) -> dict[str, Any]:
         import zstandard

@@ -6,12 +6,15 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
+from psgdsim.codecs.other_names import WITH_OWN_FEEDBACK
 
 
 @register_codec("ef21")
+@also_called(keys=WITH_OWN_FEEDBACK)
 def ef21(codec: Codec) -> Codec:
     """Send the difference between an update and the receiver's copy of the last one: EF21.
 

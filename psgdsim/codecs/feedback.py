@@ -7,8 +7,10 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, carry_over, register_codec
+from psgdsim.codecs.other_names import WITH_OWN_FEEDBACK
 
 
 @carry_over(private=["residual"])
@@ -27,6 +29,7 @@ class Feedback(NamedTuple):
 
 
 @register_codec("error_feedback")
+@also_called("ef ef_sgd", WITH_OWN_FEEDBACK)
 def error_feedback(codec: Codec) -> Codec:
     """Add the compression error of the last message to the next update, so that it is sent eventually.
 

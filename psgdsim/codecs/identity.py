@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 
+from psgdsim.base.names import also_called
 from psgdsim.codecs.base import Codec, register_codec, stateless
 
 
 @register_codec("identity")
+@also_called("none plain uncompressed no_compression dense")
 def identity() -> Codec:
     """Send every value unchanged.
 

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from psgdsim.base.layout import matrix_shape, to_matrix
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import Differs, also_called, only
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.xla.jit import traced_once
@@ -16,6 +17,13 @@ _SMALL: Final = 1e-5
 
 
 @register_codec("power_sgd")
+@also_called(
+    keys={
+        "r matrix_approximation_rank": "rank",
+        "start_powerSGD_iter": Differs("psgdsim compresses from the first step on; remove it"),
+        "warm_start": only(True, Differs("each step starts from the last one's factor; remove it")),
+    },
+)
 def power_sgd(rank: Count = 2) -> Codec:
     """Send each matrix as the product of two thin ones, found by one step of the power method: PowerSGD.
 

@@ -9,10 +9,12 @@ from pydantic import Field
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Decay, Positive, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, carry_over, flat, has_momentum, register_codec
 from psgdsim.codecs.indices import Coding
+from psgdsim.codecs.other_names import OF_SPARSE, WITH_OWN_FEEDBACK
 from psgdsim.codecs.selection import largest_of
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
 from psgdsim.codecs.sparsify import place_values, top_k
@@ -151,6 +153,7 @@ def momentum_correction(
 
 
 @register_codec("dgc")
+@also_called("deep_gradient_compression", OF_SPARSE | WITH_OWN_FEEDBACK)
 def dgc(
     ratio: Share = 0.001,
     momentum: Decay = 0.9,

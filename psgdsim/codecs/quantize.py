@@ -11,10 +11,12 @@ from pydantic import Field
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Positive
 from psgdsim.codecs import elias_levels
 from psgdsim.codecs.base import Codec, Reduction, flat, leafwise, register_codec, stateless
 from psgdsim.codecs.levels import Norm, from_levels, in_blocks, level_bits, num_blocks, row_max, row_norm, to_levels
+from psgdsim.codecs.other_names import levels_of_bits
 from psgdsim.codecs.packing import pack_codes, pack_trits, unpack_codes, unpack_trits
 
 Levels = Annotated[int, Field(ge=1, le=32767)]
@@ -22,6 +24,7 @@ BlockSize = Annotated[int, Field(ge=1)]
 
 
 @register_codec("qsgd")
+@also_called(keys={"s num_levels quantum_num": "levels", "bits num_bits": levels_of_bits})
 def qsgd(
     levels: Levels = 7,
     bucket_size: BlockSize | None = 512,
@@ -86,6 +89,7 @@ def check_scales(scales: jax.Array, like: jax.Array, block_size: int | None) -> 
 
 
 @register_codec("block_quantize")
+@also_called("quantize quantise quantization quantisation")
 def block_quantize(bits: Literal[8, 4, 2] = 8, block_size: BlockSize = 2048, *, stochastic: bool = False) -> Codec:
     """Round each value to an integer of a few bits, relative to the largest magnitude of its block.
 
@@ -127,6 +131,7 @@ def block_quantize(bits: Literal[8, 4, 2] = 8, block_size: BlockSize = 2048, *, 
 
 
 @register_codec("terngrad")
+@also_called("ternary")
 def terngrad(clip: Positive | None = 2.5, packing: Literal["bits", "base3"] = "bits") -> Codec:
     """Send -1, 0 or 1 for each value, times the largest magnitude of its array: TernGrad.
 

@@ -7,11 +7,21 @@ from typing import Any
 
 from psgdsim.base.layout import to_matrix
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import Differs, also_called
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 
 
 @register_codec("sign")
+@also_called(
+    "sign_sgd",
+    {
+        "majority_vote": Differs(
+            "a server takes the vote, so remove this key",
+            at_top="strategy: {kind: bidirectional, downlink: sign, aggregation: median}",
+        )
+    },
+)
 def sign() -> Codec:
     """Send only the sign of each value: signSGD.
 
@@ -56,6 +66,7 @@ def scaled_sign() -> Codec:
 
 
 @register_codec("one_bit")
+@also_called("1bit one_bit_sgd")
 def one_bit() -> Codec:
     """Send one bit per value, and the mean of the positive and of the negative values: 1-bit SGD.
 

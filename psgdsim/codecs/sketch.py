@@ -7,9 +7,11 @@ from typing import Annotated, Any, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Share
 from psgdsim.codecs.base import Codec, Reduction, flat, has_momentum, register_codec
 from psgdsim.codecs.noise import mixed
+from psgdsim.codecs.other_names import WITH_OWN_FEEDBACK
 from psgdsim.codecs.selection import largest
 from psgdsim.codecs.sparse_packing import num_kept
 
@@ -121,6 +123,7 @@ class _Sketches(NamedTuple):
 
 
 @register_codec("fetch_sgd")
+@also_called(keys=WITH_OWN_FEEDBACK)
 def fetch_sgd(
     rows: Rows = 5,
     columns: Columns = 1000,

@@ -9,10 +9,12 @@ from typing import Annotated, Any, Final, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, carry_over, flat, register_codec, stateless
 from psgdsim.codecs.indices import Coding
+from psgdsim.codecs.other_names import OF_SPARSE
 from psgdsim.codecs.selection import largest, random_places
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
 
@@ -21,6 +23,7 @@ RATIO: Final = 0.01
 
 
 @register_codec("top_k")
+@also_called(keys=OF_SPARSE)
 def top_k(ratio: Share = RATIO, index_coding: Coding = "raw", k: Count | None = None) -> Codec:
     """Send the k values of largest magnitude and their indices.
 
@@ -78,6 +81,7 @@ def place_values(payload: dict[str, Any], like: jax.Array) -> jax.Array:
 
 
 @register_codec("random_k")
+@also_called("rand_k", OF_SPARSE)
 def random_k(
     ratio: Share = RATIO,
     scaled: bool = False,  # noqa: FBT001 - parameters of parts are given by name
@@ -163,6 +167,7 @@ def _own_places(sent: Sent, places: Places) -> Codec:
 
 
 @register_codec("threshold")
+@also_called(keys={"threshold": "value"})
 def threshold(value: Annotated[float, Field(ge=0)] = 0.001, index_coding: Coding = "raw") -> Codec:
     """Send the values whose magnitude exceeds a threshold, and their indices.
 

@@ -10,6 +10,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.meaning import Scale
 from psgdsim.base.registry import Family
 from psgdsim.base.types import Array, Key, Reader
+from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
 from psgdsim.data.source import Source
 
 
@@ -150,8 +151,8 @@ class Partition:
     keeps_groups: bool = False
 
 
-datasets = Family("dataset", product=DatasetPart)
+datasets = Family("dataset", product=DatasetPart, names=DATASET_NAMES)
 register_dataset = datasets.register
 
-partitions = Family("partition", product=Partition)
+partitions = Family("partition", product=Partition, names=PARTITION_NAMES)
 register_partition = partitions.register

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from psgdsim.base.lazy import np
+from psgdsim.base.names import Differs, also_called
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
 from psgdsim.data.reading.files import DataFile
@@ -18,6 +19,7 @@ FILE = DataFile("digits.csv", 264_712, "6ebb3d2fee246a4e99363262ddf8a00a3c41bee6
 
 
 @register_dataset("digits")
+@also_called(keys={"test_share test_size": Differs("its test samples are fixed; remove it")})
 def digits(scale: Scale = "unit", *, standardize: bool = False, crop: Crop = 0, flip: bool = False) -> DatasetPart:
     """Load 1,797 handwritten digits of 8 x 8 pixels; they come with psgdsim.
 

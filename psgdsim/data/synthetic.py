@@ -8,6 +8,7 @@ from pydantic import Field
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import NonNegative
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
 
@@ -22,6 +23,7 @@ MAX_VALUES = 2**28
 
 
 @register_dataset("synthetic_linear")
+@also_called("synthetic_regression")
 def synthetic_linear(
     num_samples: Count = 1000,
     num_features: Count = 10,

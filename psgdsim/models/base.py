@@ -18,6 +18,7 @@ from psgdsim.base.xla.jit import Held
 from psgdsim.compat.arguments import MODEL_ARGUMENTS, with_flat_names
 from psgdsim.compat.keys import OldFlag
 from psgdsim.models.host import Host
+from psgdsim.models.other_names import NAMES
 from psgdsim.models.tuning import Lora, Patterns, Tuning
 from psgdsim.models.weights import ZEROS, Translate, defining_files, weight_files
 
@@ -552,5 +553,5 @@ def with_tuning(
     )
 
 
-models = Family("model", product=Model, finish=with_tuning)
+models = Family("model", product=Model, finish=with_tuning, names=NAMES)
 register_model = models.register

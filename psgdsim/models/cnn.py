@@ -10,6 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax
+from psgdsim.base.names import also_called, as_list
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 from psgdsim.models.fast_layers import max_pool
@@ -35,6 +36,7 @@ from psgdsim.models.layers import (
 
 
 @register_model("cnn")
+@also_called("convnet", {"hidden": as_list("hidden"), "filters": "channels"})
 def cnn(
     channels: tuple[Width, Width] = (8, 16),
     kernel_size: Annotated[int, Field(ge=1, le=31)] = 5,

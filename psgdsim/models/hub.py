@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base import meaning
+from psgdsim.base.extras import install_command
 from psgdsim.base.log import logger
 
 CONFIG: Final = "config.json"
@@ -20,7 +21,10 @@ GENERATION: Final = "generation_config.json"
 
 _OF_TOKENIZER: Final = (CONFIG, "token*.json", "*token*s*.json", "vocab*", "merges.txt", "*.model", "*.jinja")
 
-MISSING_EXTRA: Final = 'needs transformers and peft: pip install -e ".[hugging-face]"'
+
+def missing_extra() -> str:
+    """Return the end of a message about a library of Hugging Face that is not installed."""
+    return f"needs transformers and peft: {install_command('hugging-face')}"
 
 
 def folder_of(name: str, revision: str | None = None) -> Path:
@@ -73,7 +77,7 @@ def _downloaded(name: str, revision: str | None, patterns: tuple[str, ...]) -> P
         import huggingface_hub
         from huggingface_hub.utils import tqdm
     except ImportError:
-        raise ValueError(f"{name}: no such folder, and the hub {MISSING_EXTRA}") from None
+        raise ValueError(f"{name}: no such folder, and the hub {missing_extra()}") from None
 
     class Silent(tqdm):  # type: ignore[misc, unused-ignore]
         def __init__(self, *arguments: object, **keywords: object) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.names import also_called
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, register_model
 from psgdsim.models.layers import first_dense, half_squared_error, init_layer, num_features
 
 
 @register_model("linear_regression")
+@also_called("least_squares")
 def linear_regression() -> Model:
     """Fit y by x w + b on the flattened input; the loss of a sample is 0.5 ||x w + b - y||^2.
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Literal
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.names import Differs, also_called, as_list, only
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, compose, register_model
 from psgdsim.models.layers import (
@@ -25,6 +26,14 @@ from psgdsim.models.layers import (
 
 
 @register_model("mlp")
+@also_called(
+    "perceptron multilayer_perceptron",
+    {
+        "hidden": as_list("hidden"),
+        "layers num_layers hidden_layers depth": Differs("list the widths of the hidden layers", "hidden: [128, 128]"),
+        "batch_norm": only(False, Differs("of the built-in models, only resnet has it: {kind: resnet, norm: batch}")),
+    },
+)
 def mlp(
     hidden: Widths = (128, 128),
     activation: Activation = "tanh",

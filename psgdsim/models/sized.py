@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count, Section
 from psgdsim.models.base import Facts, Model, Stage, compose, register_model
 
@@ -42,6 +43,7 @@ class Block(Section):
 
 
 @register_model("sized")
+@also_called(keys={"params num_parameters num_params": "parameters"})
 def sized(
     parameters: Parameters = 1_000_000_000,
     dtype: Dtype = "float32",

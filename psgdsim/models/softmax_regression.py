@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.names import also_called
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, register_model
 from psgdsim.models.layers import cross_entropy, first_dense, init_layer, is_argmax, num_features
 
 
 @register_model("softmax_regression")
+@also_called("logistic_regression logreg logistic softmax multinomial_logistic_regression")
 def softmax_regression() -> Model:
     """Classify with one linear layer on the flattened input; the loss is cross-entropy.
 

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.types import Key, Params
 from psgdsim.models.base import Facts, Model, Setup, register_model
 from psgdsim.models.fast_layers import causal_attention, product
@@ -27,6 +28,14 @@ EPSILON: Final = 1e-5
 
 
 @register_model("transformer")
+@also_called(
+    "gpt nanogpt",
+    {
+        "d_model n_embd hidden_size dim embed_dim": "width",
+        "layers num_layers n_layer n_layers num_hidden_layers": "depth",
+        "nhead n_heads num_heads num_attention_heads": "heads",
+    },
+)
 def transformer(
     width: Annotated[int, Field(ge=1, le=65536)] = 64,
     depth: Annotated[int, Field(ge=1, le=1000)] = 2,

@@ -11,6 +11,7 @@ from pydantic import Field, Strict
 
 from psgdsim.base import errors
 from psgdsim.base.errors import closest
+from psgdsim.base.names import Differs, also_called, only
 from psgdsim.base.settings import Settings
 
 MAX_LISTED: Final = 12
@@ -20,6 +21,15 @@ Patterns = Annotated[tuple[Annotated[str, Field(min_length=1)], ...], Field(min_
 """Patterns over the names of parameters (see `matching`)."""
 
 
+@also_called(
+    keys={
+        "r": "rank",
+        "lora_alpha": "alpha",
+        "target_modules": "targets",
+        "lora_dropout": "dropout",
+        "kind peft_type": only("lora", Differs("the only adapter is LoRA")),
+    }
+)
 class Lora(Settings):
     """Low-rank adapters: a frozen matrix W is used as W + (alpha / rank) A B, where A starts at random and B at 0.
 

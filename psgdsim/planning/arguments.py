@@ -20,6 +20,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.diagnostics import override_label
+from psgdsim.scenario.reading.spelling import standard_key
 from psgdsim.scenario.schema import PLANNED, STOP_RULES
 from psgdsim.scenario.yaml.writer import as_yaml
 
@@ -46,7 +47,8 @@ def read_over(over: Mapping[str, str | Sequence[Any]]) -> Axis:
         raise ScenarioError(f"over: expected a key with its values, such as {example}; got {over!r}")
     if len(over) > 1:
         raise ScenarioError(f"over: expected one key; got {', '.join(over)}")
-    for key, values in over.items():
+    for name, values in over.items():
+        key = standard_key(name)
         if key == RATE or key.partition(".")[0] in PLANNED:
             raise ScenarioError(f"over: expected a key that the plan does not choose, such as world_size; got {key}")
         return read_axis(key, values)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from decimal import ROUND_CEILING, ROUND_FLOOR, Context
 from functools import partial
+from itertools import starmap
 from pathlib import Path
 from typing import Any, Final
 
@@ -38,6 +39,7 @@ from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.objects import Data, WithObjects, given_objects, held_objects
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.spelling import standard_setting
 from psgdsim.scenario.sweep import read_assignments
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
@@ -118,12 +120,12 @@ def plan(
     with console(quiet=quiet, announce=announce, progress=False):  # reading may reload a plugin, and says so
         source = WithObjects(source, held_objects(source) | given_objects(model, data))
         base, notes = scenario.read(source, overrides), list(source.notes)
+        source.say_readings()
     metric, target = (
         ("test_loss", target_loss) if target_loss is not None else arguments.target_of(base, metric, target)
     )
-    common, criterion, experiment = arguments.common_changes(
-        source, base, read_assignments(overrides, override_label("").strip()), metric, notes
-    )
+    changes = dict(starmap(standard_setting, read_assignments(overrides, override_label("").strip()).items()))
+    common, criterion, experiment = arguments.common_changes(source, base, changes, metric, notes)
     candidates, steps = Candidates(source, common, base, experiment, axis), int(experiment.task.schedule.last_step)
     arguments.check_axis(source, merged(common, candidates.variants[0].setting), axis)
     second = read_wider(source, base, common, wider)
@@ -274,7 +276,8 @@ def _write(found: Plan, source: Source, listing: Listing) -> None:
         _, written = scenario.read_as_written(source, as_assignments(winner.setting))
         keys = {key: value for key, value in parse(written, "").data.items() if value is not None}
         title = "the first of several that may win" if found.undecided(found.own) else "the winner"
-        write_text(found.folder / "winner.yaml", f"# {winner.name}: {title} for {found.target}\n{write(keys)}")
+        comment = f"# {text.spelled_out(winner.name)}: {title} for {found.target}"
+        write_text(found.folder / "winner.yaml", f"{comment}\n{write(keys)}")
     if any(found.points):
         figure.save(found, [found.folder / name for name in text.PLOTS])
     write_text(found.folder / ANSWER, "\n".join(text.all_lines(found)) + "\n")

@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from psgdsim.scenario.vocabulary import titles_of
 from psgdsim.scenario.yaml.writer import as_yaml
+from psgdsim.strategies.base import strategies
 
 Spec = Mapping[str, Any]
 
-_TELLING: Final = ("code", "k", "backup", "staleness_bound")
+_TELLING: Final = ("code", "k", "backup", "staleness_bound", "proximal")
 """The settings that are named if they have a value, besides the first one of a part."""
 
 _OF_LINKS: Final = {
@@ -28,11 +30,14 @@ def method_name(strategy: Spec, codec: Spec) -> str:
     Example:
         >>> method_name({"kind": "diloco", "period": 50, "nesterov": True}, {"kind": "identity"})
         'diloco (period: 50), no codec'
+        >>> method_name({"kind": "fedavg", "client_fraction": 0.5, "proximal": 0.1}, {"kind": "identity"})
+        'FedProx: fedavg (client_fraction: 0.5, proximal: 0.1), no codec'
         >>> method_name({"kind": "ssgd"}, {"kind": "ef21", "codec": {"kind": "top_k", "ratio": 0.01, "k": None}})
         'ssgd, codec ef21 of top_k (ratio: 0.01)'
     """
     coding = "no codec" if codec["kind"] == "identity" else f"codec {_part_name(codec)}"
-    return f"{_part_name(strategy)}, {coding}"
+    titles = " and ".join(titles_of(strategies, strategy))
+    return f"{titles}{': ' * bool(titles)}{_part_name(strategy)}, {coding}"
 
 
 def _part_name(spec: Spec) -> str:
@@ -47,7 +52,8 @@ def _essential(spec: Spec) -> list[str]:
     """Return the names of a part's essential settings. Factories begin with the one that matters most."""
     first = [name for name in spec if name not in ("kind", "accumulation")][:1]
     names = [name for name in dict.fromkeys([*first, *_TELLING]) if isinstance(spec.get(name), str | int | float)]
-    return [name for name in names if not (name == "ratio" and "k" in names)]  # `k` replaces it
+    idle = {"ratio": "k" in names, "proximal": not spec.get("proximal")}  # `k` replaces the ratio
+    return [name for name in names if not idle.get(name)]
 
 
 def network_name(topology: Spec) -> str:

@@ -94,6 +94,7 @@ def run(
     with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
         whole = WithObjects(source, held_objects(source) | given_objects(model, data))
         resolved, written = scenario.read_as_written(whole, changes)
+        whole.say_readings()
         result = None
         if reuse and out is not None and mode == "sim" and hosts is None:
             result = finished_run(resolved, Path(out))

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.errors import ScenarioError, listed, misspelt
+from psgdsim.base.names import Differs
 from psgdsim.base.registry import Part
 from psgdsim.compat.keys import is_old_property
 from psgdsim.scenario.examples import examples, question
 from psgdsim.scenario.json_schema import keys_schema, parameters_schema
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
+from psgdsim.scenario.reading.advice import misspelt_kind, refusal
+from psgdsim.scenario.reading.keys import keys_of_section, part_called
+from psgdsim.scenario.reading.spelling import standard_key
+from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import FAMILY_KEY
 
 SCENARIOS: Final = "scenarios"
+KEYS: Final = "keys"
 
 FAMILY_OF_KEY: Final = {"data": "datasets"} | {
     family.name.replace(" ", "_"): plural for plural, family in FAMILIES.items()
@@ -75,12 +82,13 @@ class PartRow:
     parameters: tuple[ParameterRow, ...]
 
 
-def catalogue(names: Iterable[str] = ()) -> list[PartRow]:
+def catalogue(names: Iterable[str] = (), *, may_be_empty: bool = False) -> list[PartRow]:
     """Return the parts of some families, single parts, or all parts.
 
     Args:
-        names: names of families (see `FAMILIES`) or of parts; empty for all parts. `scenarios` selects the bundled
-            scenarios.
+        names: names of families (see `FAMILIES`), or any names of parts; empty for all parts. `scenarios` selects the
+            bundled scenarios.
+        may_be_empty: whether a name may be unknown.
 
     Raises:
         ScenarioError: there is no such family or part.
@@ -91,17 +99,48 @@ def catalogue(names: Iterable[str] = ()) -> list[PartRow]:
         if name == SCENARIOS:
             rows += [PartRow(name, each, question(file), "", str(file), ()) for each, file in examples().items()]
             continue
-        found = [(family, part) for family, parts in FAMILIES.items() for part in parts if name in (family, part.name)]
-        if not found:
-            known = [
-                SCENARIOS,
-                *FAMILIES,
-                *FAMILY_OF_KEY,
-                *(part.name for parts in FAMILIES.values() for part in parts),
-            ]
-            raise ScenarioError(f"nothing is called {name!r}; {nearest(name, known)}")
+        found = [(name, part) for part in FAMILIES[name]] if name in FAMILIES else _parts_called(name)
+        if not found and not may_be_empty:
+            raise ScenarioError(_unknown(name))
         rows += [_part_row(family, part) for family, part in found]
     return rows
+
+
+def _parts_called(name: str) -> list[tuple[str, Part]]:
+    """Return the parts that have a name as their own, or else as another name, each with its family."""
+    found = [(plural, part) for plural, family in FAMILIES.items() if (part := part_called(family, name))]
+    return [(plural, part) for plural, part in found if part.name == name] or found
+
+
+def _unknown(name: str) -> str:
+    for family in FAMILIES.values():
+        if isinstance(meaning := family.meaning_of(name), Differs):
+            return f"{name}: {refusal(meaning, name)}"
+    if isinstance(of_key := keys_of_section(Scenario).meaning_of(name), Differs):
+        return f"{name}: {refusal(of_key, ...)}"
+    lists = [SCENARIOS, KEYS, *FAMILIES, *FAMILY_OF_KEY, *Scenario.model_fields]
+    kinds = (misspelt_kind(family, name) for family in FAMILIES.values())
+    meant = misspelt(name, lists) or next(filter(None, kinds), None)
+    hint = "" if meant is None else f"did you mean {meant!r}? "
+    return f"nothing is called {name!r}; {hint}`psgdsim list` shows what there is"
+
+
+def rows_of_key(name: str) -> list[ParameterRow]:
+    """Return a scenario key, by any of its names, and the keys inside it; or the parameter of some parts."""
+    key = standard_key(name)
+    if rows := [row for row in key_rows() if f"{row.name}.".startswith(f"{key}.")]:
+        return rows
+    section, _, inner = key.partition(".")
+    parts = catalogue([section]) if inner and section in FAMILY_OF_KEY else []
+    having = {part.kind: row for part in parts for row in part.parameters if row.name == inner}
+    if not having:
+        return []
+    usual = Counter((row.type, row.help) for row in having.values()).most_common(1)[0][0]
+    return [
+        ParameterRow(
+            key, usual[0], is_required=False, default="that of the kind", help=f"{usual[1]} In {listed([*having])}."
+        )
+    ]
 
 
 def _part_row(family: str, part: Part) -> PartRow:
@@ -134,15 +173,14 @@ def type_text(schema: dict[str, Any]) -> str:
     """
     if FAMILY_KEY in schema:
         return str(schema[FAMILY_KEY])
-    if choices := schema.get("anyOf") or schema.get("oneOf"):
+    types = [{**schema, "type": each} for each in schema["type"]] if isinstance(schema.get("type"), list) else None
+    if choices := schema.get("anyOf") or schema.get("oneOf") or types:
         return " or ".join(type_text(each) for each in choices)
     if "enum" in schema:
         return " | ".join(str(each) for each in schema["enum"])
     if "const" in schema:
         return str(schema["const"])
     kind = schema.get("type", "anything")
-    if isinstance(kind, list):
-        return " or ".join(type_text({**schema, "type": each}) for each in kind)
     items = schema.get(_ITEMS.get(kind, ""))
     if isinstance(items, dict):
         return f"{_NAMES[kind]} of ({type_text(items)})"

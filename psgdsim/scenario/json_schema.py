@@ -6,11 +6,12 @@ from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from psgdsim.base.registry import Part
+from psgdsim.base.registry import Family, Part
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.schema import Interval, Scenario
 from psgdsim.scenario.script import STAND_INS
 from psgdsim.scenario.spec import FAMILY_KEY, PartSpec, parameters_model
+from psgdsim.scenario.vocabulary import PresetRow, presets_of
 
 DIALECT = "https://json-schema.org/draft/2020-12/schema"
 
@@ -18,7 +19,8 @@ DIALECT = "https://json-schema.org/draft/2020-12/schema"
 def json_schema() -> dict[str, Any]:
     """Return the JSON schema (draft 2020-12) of scenarios, with every registered part.
 
-    The schema omits what only the loader can check: rules between fields, and the limits on YAML input.
+    The schema has the presets and the standard spelling, but no other names. It omits what only the loader can check:
+    rules between fields, and the limits on YAML input.
 
     Returns:
         The schema; each family is a `oneOf` under `$defs`, one entry per kind.
@@ -32,7 +34,7 @@ def json_schema() -> dict[str, Any]:
     for family in FAMILIES.values():
         definitions[_key(family.name)] = {
             "description": f"a {family.name}",
-            "oneOf": [_part_schema(part) for part in family],
+            "oneOf": [*map(_part_schema, family), *(_preset_schema(family, row) for row in presets_of(family))],
         }
     head = {"$schema": DIALECT, "title": "psgdsim scenario"}
     result: dict[str, Any] = _linked({**schema, **head, "$defs": definitions})
@@ -72,6 +74,15 @@ def _part_schema(part: Part) -> dict[str, Any]:
         "required": required,
         "additionalProperties": False,
     }
+
+
+def _preset_schema(family: Family, row: PresetRow) -> dict[str, Any]:
+    """Return the schema of a preset's spec: that of its part, but what the preset sets may be incomplete."""
+    schema, name = _part_schema(family[row.preset.kind]), row.names[0]
+    properties = {**schema["properties"], "kind": {"const": name, "description": row.spec}}
+    properties |= {key: {"description": properties[key].get("description", "")} for key in row.preset.keys}
+    required = [key for key in schema["required"] if key not in row.preset.keys]
+    return {**schema, "title": name, "description": row.spec, "properties": properties, "required": required}
 
 
 def parameters_schema(part: Part) -> dict[str, Any]:

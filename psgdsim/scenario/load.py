@@ -18,7 +18,7 @@ from pydantic_core import ValidationError
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest, shown
 from psgdsim.base.wording import for_caller
 from psgdsim.scenario.checks import broken_rules
-from psgdsim.scenario.examples import examples
+from psgdsim.scenario.examples import bundled, examples, use_bundled_files
 from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin
 from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer_plugins
 from psgdsim.scenario.reading.diagnostics import Problem, problems_of, scenario_error
@@ -26,6 +26,7 @@ from psgdsim.scenario.reading.objects import WithObjects, held_objects, homes, k
 from psgdsim.scenario.reading.overrides import apply_overrides
 from psgdsim.scenario.reading.own_parts import is_current
 from psgdsim.scenario.reading.script_text import read_script_as_written
+from psgdsim.scenario.reading.spelling import resolve_names, respell, respell_top
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import broken_script_rules
 from psgdsim.scenario.yaml.document import Document
@@ -118,7 +119,7 @@ def read(source: Source | WithObjects, overrides: Sequence[str] = ()) -> Scenari
 def read_as_written(source: Source | WithObjects, overrides: Sequence[str] = ()) -> tuple[Scenario, str]:
     """Return a scenario as `read` does, and its YAML with includes and overrides applied but no default filled in.
 
-    A file that has neither comes back as it is, with its comments.
+    The YAML has the standard spelling. A file that needs no change comes back as it is, with its comments.
     """
     given = source if isinstance(source, WithObjects) else WithObjects(source, {})
     source = given.source
@@ -132,7 +133,7 @@ def read_as_written(source: Source | WithObjects, overrides: Sequence[str] = ())
         document, folder = parse(read_text(path), str(path)), path.parent
     is_whole = folder is not None and not overrides and not given.objects and INCLUDE not in document.data
     found = _resolve(document, overrides, folder, given)
-    return found, document.text if is_whole else _text_of(document.data, found)
+    return found, document.text if is_whole and not document.is_respelled else _text_of(document.data, found)
 
 
 def _read_again(source: Scenario, overrides: Sequence[str], given: WithObjects) -> Scenario:
@@ -188,9 +189,7 @@ def _example(path: Path) -> Path | None:
     """Return the file of a scenario that comes with psgdsim, if this is its name and no file here."""
     if path.exists():
         return None
-    # The manual names them by their path in a clone, which works without one, too.
-    is_as_in_clone = path.parent == Path("scenarios") and path.suffix == ".yaml" and not path.parent.exists()
-    return examples().get(path.stem if is_as_in_clone else str(path))
+    return bundled(path) or examples().get(str(path))
 
 
 def _neighbours(file: Path) -> str:
@@ -222,29 +221,40 @@ def _resolve(
     # Which modules are plugins comes first: the other overrides are judged by the parts that these bring.
     of_plugins = [change for change in changes if change.partition("=")[0].strip().split(".")[0] == "plugins"]
     apply_overrides(document, of_plugins)
+    respell_top(document)
     given = given or WithObjects(None, {})
     given.put_into(document.data)
     if problems := _import_plugins(document.data, folder, changes):  # that their kinds are unknown would only distract
         raise scenario_error(problems, document)
     with known(document.data, given.objects):
-        apply_overrides(document, [change for change in changes if change not in of_plugins])
+        apply_overrides(document, [change for change in changes if change not in of_plugins], respells=True)
+        respell(document)
     given.complete(document.data)
-    read_script_as_written(document, folder)
     with known(document.data, given.objects):  # an override may have named another object
-        return _validated(document)
+        refused = resolve_names(document)
+        read_script_as_written(document, folder)
+        use_bundled_files(document.data)
+        found = _validated(document, refused)
+    given.readings.update(dict.fromkeys(document.notes.values()))
+    return found
 
 
-def _validated(document: Document) -> Scenario:
+def _validated(document: Document, refused: list[Problem]) -> Scenario:
+    """Return the scenario in a document. The advice on a refused name replaces what validation says of it."""
     _keep_labels(document)
     if problems := [Problem(path, message, is_key=True) for path, message in broken_script_rules(document.data)]:
         raise scenario_error(problems, document)
     try:
-        return Scenario.model_validate(document.data)
+        found = Scenario.model_validate(document.data)
+        if not refused:
+            return found
     except ValidationError as error:
         problems = problems_of(error.errors(include_url=False), document.data)
         # pydantic looks at the rules between fields only when every field is valid.
         problems += [Problem(path, message) for path, message in broken_rules(document.data)]
-    raise scenario_error(problems, document)
+    places = [each.path for each in refused]
+    others = [each for each in problems if not any(each.path == place[: len(each.path)] for place in places)]
+    raise scenario_error([*refused, *others], document)
 
 
 def _keep_labels(document: Document) -> None:
@@ -273,7 +283,7 @@ def _include(document: Document, folder: Path, count: Iterator[int] | None = Non
         other = parse(text, str(folder / name))
         _include(other, (folder / name).parent, count)
         for key in (key for key in other.data if key not in later):
-            document.data[key], document.included[key] = other.data[key], other
+            document.include(key, other)
 
 
 def _read_included(name: object, folder: Path, number: int) -> str:

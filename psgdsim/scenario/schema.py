@@ -27,6 +27,7 @@ from pydantic_core import InitErrorDetails, ValidationError
 from psgdsim.base import units
 from psgdsim.base.display import as_code
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.names import Differs, In, also_called
 from psgdsim.base.settings import Count, Section, Share
 from psgdsim.base.units import Duration, Size, Throughput
 from psgdsim.core.network_model import NetworkModel
@@ -38,6 +39,7 @@ from psgdsim.scenario.checks import broken_rules, misfits
 from psgdsim.scenario.declarations import declarations_of, declared, key
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault
+from psgdsim.scenario.other_names import TOP_LEVEL, without_usual_metrics
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.script import STAND_INS, Script, misfits_of_script, with_stand_ins
 from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, blame, custom, read_spec
@@ -123,6 +125,7 @@ MetricSpec = Annotated[
 """A metric; one without parameters may be written as its name."""
 
 
+@also_called(keys={"monitor": "metric", "threshold": "value"})
 class Target(Section):
     """The value of a metric that ends a run, or the number of evaluations without improvement that do."""
 
@@ -135,6 +138,14 @@ class Target(Section):
     )
 
 
+@also_called(
+    keys={
+        "interval frequency": "every",
+        "every_steps steps": In("every", "steps"),
+        "metrics": without_usual_metrics,
+        "every_epochs": In("every", "epochs"),
+    }
+)
 class Evaluation(Section):
     """When and how the model is evaluated; evaluation does not count towards the run's time.
 
@@ -171,6 +182,17 @@ class Evaluation(Section):
         return self.every if isinstance(self.every, float) else None
 
 
+@also_called(
+    keys={
+        "interval frequency": "every",
+        "every_steps every_n_train_steps": In("every", "steps"),
+        "every_epochs every_n_epochs": In("every", "epochs"),
+        "keep_last save_total_limit max_to_keep": "keep",
+        "path dir directory dirpath filepath": Differs(
+            "checkpoints are in the run folder, which the command's --out names; remove it"
+        ),
+    }
+)
 class Checkpoints(Section):
     """When a run is saved, so that it can restart after a loss, and `psgdsim resume` can resume it.
 
@@ -183,7 +205,9 @@ class Checkpoints(Section):
     """
 
     every: Span = Field(description="how often, besides at the end: '50 steps', '1 epoch', '5 min', ...")
-    keep: Annotated[int, Field(ge=1, le=1000)] = Field(default=2, description="how many are kept, the last ones")
+    keep: Annotated[int, Field(ge=1, le=1000)] = Field(
+        default=2, description="how many are kept, the last ones; a real run keeps at least two until it completes"
+    )
     restart: bool = Field(
         default=True, description="whether the run restarts from the last one after a loss that would end it"
     )
@@ -239,7 +263,8 @@ class RealMode(Section):
         description="local: start the workers here; manual: wait for `psgdsim worker --connect HOST:PORT`",
     )
     host: Annotated[str, Field(min_length=1, max_length=253)] = Field(
-        default="127.0.0.1", description="the address that workers connect to, or its interface, such as eth0"
+        default="127.0.0.1",
+        description="the address that the coordinator listens on (0.0.0.0 for all), or an interface such as eth0",
     )
     port: Annotated[int | str, PlainValidator(_read_ports), _PORTS_SCHEMA] = Field(
         default=0, description="the coordinator's port, or a range for all processes (55555..55570); 0 for any free one"
@@ -264,7 +289,8 @@ class RealMode(Section):
         default="10 s", description="a rank that is silent for this time is lost; also in a simulation"
     )
     join_timeout: Annotated[Duration, Field(gt=0)] = Field(
-        default="30 min", description="how long the coordinator waits for the next worker to join"
+        default="30 min",
+        description="how long the coordinator waits for the next worker; also the longest pause of an elastic run",
     )
     restarts: Annotated[int, Field(ge=0)] = Field(
         default=0,
@@ -282,7 +308,7 @@ class RealMode(Section):
         description="obey the scenario's links, compute times and faults: in user space, or with the kernel's links",
     )
     record: Literal["order", "hashes"] | None = Field(
-        default=None, description="for `psgdsim replay`: keep the order of events, or hashes of all results as well"
+        default=None, description="for `psgdsim replay`: keep the order of events, or hashes of all results as well,"
     )
 
     @property
@@ -326,6 +352,7 @@ def _facts_of(model: Any) -> Facts:
     return facts
 
 
+@also_called(keys=TOP_LEVEL)
 class Scenario(Section):
     """The complete description of one experiment, the same in both modes."""
 

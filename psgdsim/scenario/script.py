@@ -57,7 +57,8 @@ class Script(Section):
         default=None, description="instead of path: a module, as with `torchrun -m`"
     )
     args: Annotated[tuple[str, ...], BeforeValidator(_read_args), _ARGS_SCHEMA] = Field(
-        default=(), description="its arguments: a list, or one line as for a shell"
+        default=(),
+        description="its arguments, as a list or one line; ${rank}, ${local_rank} and ${world_size} are filled in",
     )
     values: bool = Field(
         default=True, description="false runs it on fake tensors: any size and number of ranks, but no loss"

@@ -26,7 +26,7 @@ from pydantic import (
 )
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
-from psgdsim.base.errors import PsgdsimError, closest, nearest
+from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.factory_rng import seeded_if_imported
 from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
 from psgdsim.base.settings import Settings
@@ -241,9 +241,7 @@ def read_spec(family: Family, value: object) -> PartSpec:
 def _split(family: Family, value: object) -> tuple[str, dict[str, Any]]:
     """Return the kind and the parameters that a raw spec holds."""
     if not isinstance(value, Mapping):
-        names = _names(family)
-        example = (closest(value, names) if isinstance(value, str) else None) or names[0]
-        raise custom("expected", f"expected a mapping with a kind, such as {{kind: {example}}}")
+        raise custom("expected", f"expected the name of a {family.name}, or a mapping with a kind and its parameters")
     shorthand = shorthand_kind(family, value)
     if shorthand is not None:
         return shorthand, dict(value)

@@ -10,6 +10,7 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError, nearest, shown
 from psgdsim.base.tables.keyed import read_keyed
+from psgdsim.scenario.reading.spelling import standard_key, standard_setting
 from psgdsim.scenario.sweep_section import Settings, Sweep
 from psgdsim.scenario.yaml.writer import as_yaml
 
@@ -60,7 +61,11 @@ def combinations(sweep: Sweep, others: Mapping[str, Sequence[str]]) -> Iterator[
     every = {label: _read(label, entries) for label, entries in lists.items() if entries}
     chosen = {label: others[label] for label in every if label in others and _selects(label, every[label], others)}
     settings = [_selected(label, entries, chosen.get(label)) for label, entries in every.items()]
-    axes = {key: values for key, values in {**grid, **others}.items() if key not in chosen}
+    axes = {
+        standard_key(key): [standard_setting(key, value)[1] for value in values]
+        for key, values in [*grid.items(), *others.items()]
+        if key not in chosen
+    }
     _refuse_common_keys(settings)
     for together in itertools.product(*settings):
         merged = {key: value for setting in together for key, value in setting.items()}
@@ -106,7 +111,10 @@ def _read(label: str, entries: Settings) -> list[Setting]:
             raise ScenarioError(f"{place}: {error}") from None
     else:
         found = [{key: as_yaml(value) for key, value in entry.items()} for entry in entries]
-    return [{(label if key == NAME else key): value for key, value in setting.items()} for setting in found]
+    return [
+        dict((label, value) if key == NAME else standard_setting(key, value) for key, value in setting.items())
+        for setting in found
+    ]
 
 
 def _refuse_common_keys(lists: Sequence[Sequence[Setting]]) -> None:

@@ -1,6 +1,6 @@
 """The record of a script's execution: what each rank has computed, sent and waited for, in the order of its program.
 
-It has no time of a network, so it can be timed on any. docs/run_folder.md describes the file.
+It has no time of a network, so it can be timed on any. docs/formats/run_folder.md describes the file.
 """
 
 from __future__ import annotations

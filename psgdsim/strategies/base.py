@@ -16,6 +16,7 @@ from psgdsim.core.copying_node import CopyingNode
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
+from psgdsim.strategies.other_names import NAMES
 
 Program = Callable[[Node, Task], Coroutine[Any, Any, None]]
 """The program of one role: an `async def` that takes a node and a task."""
@@ -179,5 +180,5 @@ def in_micro_batches(strategy: Strategy, num: int, key: str) -> Strategy:
     return replace(strategy, check_task=check_task, steps=replace(strategy.steps, accumulation=num))
 
 
-strategies = Family("strategy", product=Strategy, finish=with_accumulation)
+strategies = Family("strategy", product=Strategy, finish=with_accumulation, names=NAMES)
 register_strategy = strategies.register

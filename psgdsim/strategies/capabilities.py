@@ -8,6 +8,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count, Settings
 from psgdsim.core.privacy import Budget
 from psgdsim.core.task import Task
@@ -77,6 +78,7 @@ class Steps:
         return [(rows,) for rows in task.rows(self.num_blocks(world_size))]
 
 
+@also_called(keys={"group_size": "group"})
 class Shard(Settings):
     """The division of a model among neighbouring ranks, as in ZeRO, FSDP and HSDP."""
 

@@ -10,6 +10,7 @@ from typing import Literal
 
 from psgdsim.base.registry import Family
 from psgdsim.topologies.link_names import LinkNames
+from psgdsim.topologies.other_names import NAMES
 
 Multicast = Literal["native", "relay", "unicast"]
 """How one payload reaches several ranks.
@@ -147,5 +148,5 @@ class TopologyPart:
     has_written_names: bool = False
 
 
-topologies = Family("topology", product=TopologyPart)
+topologies = Family("topology", product=TopologyPart, names=NAMES)
 register_topology = topologies.register

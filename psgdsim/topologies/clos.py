@@ -7,6 +7,7 @@ from typing import Annotated
 
 from pydantic import Field
 
+from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names, pick, room
@@ -16,6 +17,7 @@ Oversubscription = Annotated[float, Field(ge=1, le=1000)]
 
 
 @register_topology("leaf_spine")
+@also_called("spine_leaf")
 def leaf_spine(
     leaves: Count,
     spines: Count,

@@ -9,6 +9,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names, pick, room
@@ -37,6 +38,9 @@ def ring(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = 
 
 
 @register_topology("torus")
+@also_called(
+    keys={"shape": "dims", "rows cols columns": Differs("list the hosts along each dimension", "dims: [2, 4]")}
+)
 def torus(
     dims: Annotated[Sequence[Extent], Field(min_length=1, max_length=8)],
     bandwidth: Bandwidth | None,
@@ -63,6 +67,7 @@ def torus(
 
 
 @register_topology("full_mesh")
+@also_called("fully_connected complete all_to_all")
 def full_mesh(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = "unicast") -> TopologyPart:
     """Connect every pair of hosts by a link of its own, for at most 2,000 hosts.
 

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, Strict
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Positive, Section
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Topology, TopologyPart
@@ -36,6 +37,7 @@ class HostKind(Section):
     speed: Positive = Field(default=1.0, description="compute times are divided by it; 0.5 takes twice as long")
 
 
+@also_called(keys={"nproc_per_node gpus_per_node gpus_per_host workers_per_host": "ranks_per_host"})
 class Hosts(Section):
     """The machines: which ranks run on each, and how fast they are.
 

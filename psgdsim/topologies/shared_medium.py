@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import capacity, host_names
@@ -10,6 +11,7 @@ _MEDIUM = "medium"
 
 
 @register_topology("shared_medium")
+@also_called("bus")
 def shared_medium(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = "native") -> TopologyPart:
     """Put all hosts on one half-duplex medium, such as a bus or a radio channel.
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import capacity, host_names
 
 
 @register_topology("star")
+@also_called("switch single_switch")
 def star(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = "unicast") -> TopologyPart:
     """Connect every host to one switch, which itself never limits traffic.
 

@@ -9,6 +9,7 @@ from typing import Annotated, Final, TypeVar
 
 from pydantic import Discriminator, Field, Tag
 
+from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import Path, Wiring, capacity, room
@@ -30,6 +31,17 @@ BACKBONE: Final = "backbone"
 
 
 @register_topology("wan")
+@also_called(
+    "geo geo_distributed multi_site",
+    {
+        "regions datacenters num_sites": "sites",
+        "workers_per_site nodes_per_site": "hosts_per_site",
+        "inter_bandwidth wan_bandwidth": "bandwidth",
+        "inter_latency wan_latency": "latency",
+        "intra_bandwidth lan_bandwidth": "local_bandwidth",
+        "intra_latency lan_latency": "local_latency",
+    },
+)
 def wan(
     sites: Annotated[Sequence[str], Field(min_length=1, max_length=MAX_SITES)] | Count,
     hosts_per_site: Count | Sequence[Count],

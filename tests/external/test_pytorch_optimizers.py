@@ -8,6 +8,7 @@ import pytest
 
 from psgdsim.base.layout import Layout
 from psgdsim.core.optimizers import optimizers
+from psgdsim.scenario import from_dict
 from psgdsim.scenario.spec import read_spec
 
 torch = pytest.importorskip("torch")
@@ -66,6 +67,20 @@ def assert_equal(spec, make, schedule=None):
 )
 def test_keys_and_defaults_are_pytorchs(name, keys):
     assert_equal({"kind": name.lower(), **keys}, lambda params: getattr(torch.optim, name)(params.values(), **keys))
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments"),
+    [
+        ("SGD", {"lr": 0.1, "momentum": 0.9, "nesterov": True, **DECAY}),
+        ("SGD", {"lr": 0.1, "momentum": 0, "dampening": 0}),
+        ("AdamW", {"lr": 0.01, "betas": (0.8, 0.95), "eps": 1e-6, "amsgrad": False, **DECAY}),
+    ],
+)
+def test_a_scenario_takes_pytorchs_own_arguments(name, arguments, tiny):
+    spec = from_dict(tiny | {"optimizer": {"kind": name, **arguments}}).optimizer.document()
+    spec = {key: value for key, value in spec.items() if value is not None}
+    assert_equal(spec, lambda params: getattr(torch.optim, name)(params.values(), **arguments))
 
 
 @pytest.mark.parametrize("name", ["SGD", "Adam", "AdamW", "RMSprop", "Adagrad", "Adadelta"])

@@ -11,7 +11,7 @@ from psgdsim.cli.verify.checks import Check
 
 @pytest.fixture
 def row(record_property) -> Callable[[Check], None]:
-    """Fail unless a check is right; `make verification` writes it into `docs/reference/verification.md`."""
+    """Fail unless a check is right; `make verification` writes it into `docs/evidence/checks.md`."""
 
     def hold(check: Check) -> None:
         record_property("row", (check.name, check.expected, check.got, check.source))

@@ -1,4 +1,4 @@
-"""The bytes and utilisation in the papers of DiLoCo's descendants; see docs/reference/verification.md."""
+"""The bytes and utilisation in the papers of DiLoCo's descendants; see docs/evidence/learning.md."""
 
 from __future__ import annotations
 

@@ -34,9 +34,12 @@ from psgdsim.runs.results import personal
 from psgdsim.runs.retiming import is_time_free
 from psgdsim.runs.sweeps import baseline
 from psgdsim.runs.sweeps.plan import job_with
-from psgdsim.scenario import from_dict
+from psgdsim.scenario import dump, from_dict
+from psgdsim.scenario.catalogue import FAMILY_OF_KEY
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import WithObjects
+from psgdsim.scenario.vocabulary import other_kinds, other_names
 from psgdsim.scripts.record import Wait
 from psgdsim.sim import run as engines
 from psgdsim.sim import ways
@@ -134,6 +137,24 @@ def _check_group_clock(case: Case) -> None:
         plain = by_messages(scenario, has_shortcuts=True)
         assert quick.time == pytest.approx(plain.time, rel=1e-6)
         assert [each.sent_nbytes for each in quick.reports] == [each.sent_nbytes for each in plain.reports]
+
+
+def _check_other_names(case: Case) -> None:
+    """With drawn other names for its keys, kinds and parameters, it is the same scenario."""
+    generator = random.Random(case.seed)
+
+    def renamed(keys: dict[str, Any], others: dict[str, list[str]]) -> dict[str, Any]:
+        same = {key: [name for name in others.get(key, ()) if not name.endswith(("rounds", "mb"))] for key in keys}
+        return {generator.choice([key.upper(), *same[key]]): value for key, value in keys.items()}
+
+    typed = dict(case.scenario)
+    for key in {"model", "data", "optimizer", "strategy", "codec", "topology", "compute"} & typed.keys():
+        family = FAMILIES[FAMILY_OF_KEY.get(key, key)]
+        if (part := family.get(typed[key].get("kind", ""))) is not None:
+            parameters = {name: value for name, value in typed[key].items() if name != "kind"}
+            kind = generator.choice([part.name.upper(), *other_kinds(part)])
+            typed[key] = {"kind": kind} | renamed(parameters, other_names(family, part))
+    assert dump(from_dict(renamed(typed, other_names()))) == dump(from_dict(case.scenario))
 
 
 def _check_script(case: Case) -> None:
@@ -280,6 +301,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_engines(case, monkeypatch)
     _check_group_clock(case)
     _check_script(case)
+    _check_other_names(case)
     _check_resume(case)
     _check_what_if(case)
     _check_retiming(case)

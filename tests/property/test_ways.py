@@ -168,7 +168,7 @@ def test_the_group_clock_has_the_times_of_plain_events_unless_it_says_that_it_es
     estimates = []
     quick = simulated(scenario, run=lambda _: replace(by_group_clock(scenario, estimates.append), engine="time only"))
     plain = simulated(scenario, only=set())
-    error = 0.08 if strategy == "direct" else 0.02  # docs/many_ranks.md says why all-to-alls are less accurate
+    error = 0.08 if strategy == "direct" else 0.02  # docs/evidence/time.md says why all-to-alls are less exact
     assert quick["time_s"] == pytest.approx(plain["time_s"], rel=error if estimates else 1e-6)
     for key in ("steps", "lost_steps", "samples", "bytes"):
         assert quick.get(key) == plain.get(key), key

@@ -9,7 +9,7 @@ NOT_PYTHON = {"psgdsim.plugins", "psgdsim.folder"}
 
 
 def names_in(text: str) -> set[str]:
-    """Return what is written with dots, what is imported, and what is listed as in docs/api.md."""
+    """Return what is written with dots, what is imported, and what is listed as in docs/formats/api.md."""
     names = set(re.findall(r"(?<![\w./-])psgdsim(?:\.[A-Za-z_]\w*)+", text))
     for module, imported in re.findall(r"from (psgdsim[\w.]*) import (\w+(?:, \w+)*)", text):
         names |= {f"{module}.{name}" for name in imported.split(", ")}

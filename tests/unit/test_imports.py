@@ -116,7 +116,7 @@ def test_public_names() -> None:
     parts |= {f"register_{family}" for family in ("aggregation", "attack", "client_selection", "metric", "partition")}
     parts.add("register_compute_time")
     others = {"compare", "errors", "replay", "resume", "run", "sweep", "load_run", "RunResult", "plan", "save_model"}
-    others |= {"estimate", "explain", "load_sweep", "plot", "save_report", "Scenario", "what_if", "log"}
+    others |= {"estimate", "explain", "load_sweep", "plot", "save_report", "Scenario", "what_if", "log", "also_called"}
     assert set(psgdsim.__all__) == parts | others
     assert set(psgdsim.__all__) <= set(dir(psgdsim))
     assert all(callable(getattr(psgdsim, name)) for name in parts)

@@ -1,4 +1,4 @@
-"""Checks of the scenarios in `scenarios/papers/` against published results; docs/reproductions.md explains each."""
+"""Checks of the scenarios in `scenarios/papers/` against published results; see docs/evidence/learning.md."""
 
 from __future__ import annotations
 

@@ -13,6 +13,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
 from psgdsim.base.units import TIME
 from psgdsim.core.compute_times.devices import Accelerator
+from psgdsim.core.compute_times.other_names import NAMES
 
 Draw = Callable[[float, float], float]
 """`(now, load)` -> the duration [s] of a computation that starts at `now` [s] and covers `load` batches."""
@@ -114,5 +115,5 @@ def for_rows(model: ComputeTime, rows: Annotated[int, Field(ge=1, le=MAX_ROWS)] 
     return model if rows is None else replace(model, rows=rows)
 
 
-compute_times = Family("compute model", product=ComputeTime, finish=for_rows)
+compute_times = Family("compute model", product=ComputeTime, finish=for_rows, names=NAMES)
 register_compute_time = compute_times.register

@@ -44,7 +44,7 @@ DATA_SHEETS: Final[dict[Device, DataSheet]] = {
     "tpu_v4": DataSheet(275e12, 1200e9, 32e9, 270e9, 0.46),
     "tpu_v5e": DataSheet(197e12, 819e9, 16e9, 180e9, 0.6),
 }
-"""docs/large_models.md has the sources."""
+"""docs/details/time.md has the sources."""
 
 FLOPS_PER_BYTE: Final = 100
 """The assumed ratio of a bare `rate` to its memory bandwidth; about the median of the data sheets at 40 % of peak."""

@@ -8,10 +8,12 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import np
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Positive
 from psgdsim.base.units import Duration
 from psgdsim.core.compute_times.base import ComputeTime, proportional, register_compute_time
 from psgdsim.core.compute_times.devices import Accelerator
+from psgdsim.core.compute_times.other_names import one_time
 
 
 def _drawn(sample: Callable[[np.random.Generator, int | None], Any], mean: float) -> ComputeTime:
@@ -20,6 +22,7 @@ def _drawn(sample: Callable[[np.random.Generator, int | None], Any], mean: float
 
 
 @register_compute_time("constant")
+@also_called("fixed deterministic", {"time": one_time})
 def constant(time: Duration, device: Accelerator | None = None) -> ComputeTime:
     """Take the same time in every step.
 
@@ -32,6 +35,7 @@ def constant(time: Duration, device: Accelerator | None = None) -> ComputeTime:
 
 
 @register_compute_time("exponential")
+@also_called(keys={"rate lambda": Differs("give the mean, 1 / rate, with its unit", "mean: 10 ms")})
 def exponential(mean: Duration) -> ComputeTime:
     """Draw from an exponential distribution (Dutta et al., AISTATS 2018, arXiv 1803.01113).
 
@@ -42,6 +46,10 @@ def exponential(mean: Duration) -> ComputeTime:
 
 
 @register_compute_time("shifted_exponential")
+@also_called(
+    "shifted_exp",
+    {"scale": "mean", "rate lambda": Differs("give the mean of the tail, 1 / rate, with its unit", "mean: 10 ms")},
+)
 def shifted_exponential(shift: Duration, mean: Duration) -> ComputeTime:
     """Draw a minimum time plus an exponential tail (Lee et al., IEEE T-IT 2018, arXiv 1512.02673).
 
@@ -70,6 +78,7 @@ def load_scaled_shifted_exponential(time: Duration, straggling: Positive) -> Com
 
 
 @register_compute_time("pareto")
+@also_called(keys={"alpha": "shape"})
 def pareto(scale: Duration, shape: Positive) -> ComputeTime:
     """Draw from a Pareto distribution, a heavy tail as in shared clusters: scale * U^(-1/shape) with U uniform.
 
@@ -82,6 +91,9 @@ def pareto(scale: Duration, shape: Positive) -> ComputeTime:
 
 
 @register_compute_time("lognormal")
+@also_called(
+    keys={"mean mu time": Differs("it takes the median, which is the mean times exp(-sigma^2 / 2)", "median: 10 ms")}
+)
 def lognormal(median: Duration, sigma: Positive) -> ComputeTime:
     """Draw from a log-normal distribution, median * exp(sigma * Z) with Z standard normal.
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from pydantic import Field
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Share
 from psgdsim.base.units import Duration, FlopRate, Size, Throughput
 from psgdsim.core.compute_times.base import MAX_ROWS, ComputeTime, register_compute_time, unknown
@@ -14,6 +15,7 @@ from psgdsim.core.compute_times.devices import DATA_SHEETS, FLOPS_PER_BYTE, LAUN
 
 
 @register_compute_time("flops")
+@also_called("gpu", {"gpu": "device", "mfu utilization": "utilisation"})
 def flops(
     rate: Annotated[FlopRate, Field(gt=0)] | None = None,
     device: Device | None = None,

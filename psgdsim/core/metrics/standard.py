@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Literal
 
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count
 from psgdsim.compat.keys import OldFlag
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
@@ -35,6 +36,7 @@ def _with_positive(make: Callable[[int | None], Metric], given: ClassName | None
 
 
 @register_metric("f1")
+@also_called("f1_score")
 def f1(
     average: Literal["auto", "macro", "weighted"] = "auto",
     positive: ClassName | None = None,
@@ -89,6 +91,7 @@ def _f1(average: str, positive: int | None) -> Metric:
 
 
 @register_metric("auc")
+@also_called("roc_auc auroc")
 def auc(positive: ClassName | None = None) -> Metric:
     """Report the area under the ROC curve on the test samples.
 
@@ -149,6 +152,7 @@ def top_k_accuracy(k: Count = 5) -> Metric:
 
 
 @register_metric("gradient_norm")
+@also_called("grad_norm")
 def gradient_norm() -> Metric:
     """Report the Euclidean norm of the gradient of the training loss over all evaluated training samples.
 
@@ -162,6 +166,7 @@ def gradient_norm() -> Metric:
 
 
 @register_metric("replica_distance")
+@also_called("consensus_distance")
 def replica_distance() -> Metric:
     """Report the consensus distance: the root mean square of the distances of the workers' models from their mean.
 

@@ -11,6 +11,7 @@ from pydantic import Field
 from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp, optax
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Decay, NonNegative, Positive, Share
 from psgdsim.base.types import Params
 from psgdsim.core.optimizers.arrays import Arrays
@@ -26,6 +27,12 @@ from psgdsim.models.tuning import matching
 
 
 @register_optimizer("adam")
+@also_called(
+    keys={
+        "momentum": Differs("Adam's momentum is b1", "b1: $value"),
+        "params": Differs("write its keys directly beside `kind`; note that DeepSpeed's Adam is adamw here"),
+    }
+)
 def adam(
     *,
     learning_rate: LearningRate = 1e-3,
@@ -175,6 +182,7 @@ def adafactor(
 
 
 @register_optimizer("rmsprop", gives_way=True)
+@also_called(keys={"rho": "alpha"})
 def rmsprop(
     *,
     learning_rate: LearningRate = 1e-2,

@@ -18,6 +18,7 @@ from psgdsim.base.lazy import jax, optax
 from psgdsim.base.registry import Family
 from psgdsim.base.types import Descent, Params, PyTree
 from psgdsim.core.optimizers.arrays import Arrays, Group, PerArray
+from psgdsim.core.optimizers.other_names import OPTIMIZER_NAMES, SCHEDULE_NAMES
 
 LearningRate = Annotated[float, Field(gt=0)]
 
@@ -107,10 +108,10 @@ def with_groups(optimizer: Optimizer, groups: tuple[Group, ...] = ()) -> Optimiz
     return replace(optimizer, groups=tuple(groups), is_structured=True, to_average=at_rates)
 
 
-optimizers = Family("optimizer", product=Optimizer, finish=with_groups)
+optimizers = Family("optimizer", product=Optimizer, finish=with_groups, names=OPTIMIZER_NAMES)
 register_optimizer = optimizers.register
 
-schedules = Family("schedule", product=LearningRateSchedule)
+schedules = Family("schedule", product=LearningRateSchedule, names=SCHEDULE_NAMES)
 register_schedule = schedules.register
 
 

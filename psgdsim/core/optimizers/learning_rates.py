@@ -8,6 +8,7 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count, Positive
 from psgdsim.core.optimizers.base import (
     LearningRateSchedule,
@@ -16,12 +17,14 @@ from psgdsim.core.optimizers.base import (
 
 
 @register_schedule("constant")
+@also_called("none")
 def constant() -> LearningRateSchedule:
     """Keep the learning rate constant."""
     return LearningRateSchedule(lambda _step: 1.0)
 
 
 @register_schedule("step_decay")
+@also_called("step")
 def step_decay(every_steps: Count, factor: Positive = 0.1) -> LearningRateSchedule:
     """Multiply the learning rate by a factor every few steps.
 
@@ -37,6 +40,7 @@ def step_decay(every_steps: Count, factor: Positive = 0.1) -> LearningRateSchedu
 
 
 @register_schedule("cosine")
+@also_called("cosine_decay cosine_annealing warmup_cosine")
 def cosine(
     total_steps: Count,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
@@ -66,6 +70,7 @@ def cosine(
 
 
 @register_schedule("linear_decay", gives_way=True)
+@also_called("linear")
 def linear_decay(
     total_steps: Count,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
@@ -107,6 +112,7 @@ def _after_warmup(
 
 
 @register_schedule("warmup")
+@also_called("linear_warmup constant_with_warmup", {"warmup_steps num_warmup_steps": "steps"})
 def warmup(steps: Count) -> LearningRateSchedule:
     """Increase the learning rate linearly over the first steps (Goyal et al. 2017, arXiv 1706.02677, section 2.2).
 

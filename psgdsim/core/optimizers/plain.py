@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from psgdsim.base.lazy import optax
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Decay, NonNegative, Positive
 from psgdsim.base.types import Descent
 from psgdsim.core.optimizers.arrays import Arrays
@@ -16,9 +17,11 @@ from psgdsim.core.optimizers.base import (
     in_float32,
     register_optimizer,
 )
+from psgdsim.core.optimizers.other_names import OF_SGD
 
 
 @register_optimizer("sgd")
+@also_called(keys=OF_SGD)
 def sgd(
     learning_rate: LearningRate,
     *,
@@ -40,6 +43,7 @@ def sgd(
 
 
 @register_optimizer("momentum")
+@also_called("sgdm sgd_momentum momentum_sgd heavy_ball", {"beta": "momentum"})
 def momentum(
     learning_rate: LearningRate,
     *,

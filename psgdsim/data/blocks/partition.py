@@ -9,6 +9,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Count
 from psgdsim.data.base import Partition, register_partition
 from psgdsim.data.blocks.order import split_rows
@@ -18,6 +19,7 @@ NUM_RANGES: Final = 10
 
 
 @register_partition("iid")
+@also_called("IidPartitioner uniform random")
 def iid() -> Partition:
     """Shuffle the samples and divide them evenly; block sizes differ by at most one."""
 
@@ -40,6 +42,7 @@ def contiguous() -> Partition:
 
 
 @register_partition("by_group")
+@also_called("natural NaturalIdPartitioner")
 def by_group() -> Partition:
     """Keep each group of samples in one block: a file of a text, a value of a table's `group`, or else a class.
 
@@ -77,6 +80,14 @@ def per_worker() -> Partition:
 
 
 @register_partition("label_shards")
+@also_called(
+    "shards ShardPartitioner",
+    {
+        "classes_per_client classes_per_worker num_classes_per_partition": Differs(
+            "a shard may span two classes; for about as many classes,", "shards_per_block: $value"
+        )
+    },
+)
 def label_shards(shards_per_block: Annotated[int, Field(ge=1, le=1_000_000)] = 2) -> Partition:
     """Sort the samples by class, cut them into equal shards, and give each block a few shards at random.
 
@@ -142,6 +153,7 @@ def dirichlet(alpha: Annotated[float, Field(ge=1e-6, le=1e6)]) -> Partition:
 
 
 @register_partition("dirichlet_per_class")
+@also_called("DirichletPartitioner")
 def dirichlet_per_class(alpha: Annotated[float, Field(ge=1e-6, le=1e6)], *, balanced: bool = False) -> Partition:
     """Divide each class among the blocks in shares from a symmetric Dirichlet distribution, as NIID-Bench does.
 

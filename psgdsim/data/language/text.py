@@ -15,6 +15,7 @@ from psgdsim.base import rng
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.io.files import encoding_of
 from psgdsim.base.lazy import np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import Options, as_texts, of_values
 from psgdsim.base.tables.formats import binary_name
@@ -45,6 +46,7 @@ _Texts = list[Iterable[Iterable[str]]]
 
 
 @register_dataset("text")
+@also_called(keys={"block_size seq_len sequence_length": "context"})
 def text(
     path: DataPath | None = None,
     context: Annotated[int, Field(ge=1, le=65536)] = 64,

@@ -13,6 +13,7 @@ from pydantic import Field
 from psgdsim.base.errors import listed, shown
 from psgdsim.base.lazy import np
 from psgdsim.base.meaning import Scale
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
@@ -36,6 +37,7 @@ _ROW_NUMBERS: Final = re.compile(r"(.*[ _.]|row)?(id|index)|unnamed: 0|no\.?|#",
 
 
 @register_dataset("table")
+@also_called("csv tabular parquet libsvm", {"label label_column target_column": "target"})
 def table(
     path: DataPath,
     target: ColumnName | None = None,

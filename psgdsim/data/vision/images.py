@@ -13,6 +13,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import DataPath
 from psgdsim.base.tables.arrays import BEGINS, map_arrays
 from psgdsim.base.tables.arrow import map_table
@@ -82,6 +83,7 @@ _Sets = list[Labelled]
 
 
 @register_dataset("images")
+@also_called("image_folder")
 def images(
     path: DataPath,
     size: tuple[Side, Side] | None = None,

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import np
+from psgdsim.base.names import also_called
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
 from psgdsim.data.reading.download import load_or_download
@@ -85,6 +86,7 @@ def mnist(
 
 
 @register_dataset("fashion_mnist")
+@also_called("fmnist")
 def fashion_mnist(
     subset: Subset = None,
     split: Split = "standard",

@@ -17,7 +17,7 @@ from psgdsim.scenario.warnings.long_links import NEAR
 PER_MACHINE: Final = 8
 
 REACHED: Final = 400e9
-"""The most that a machine's link counts for [bit/s]; docs/estimate.md has the fit and its test."""
+"""The most that a machine's link counts for [bit/s]; docs/evidence/time.md has the fit and its test."""
 
 WITHIN_MACHINE: Final = 2e-6
 WITHIN_SITE: Final = 5e-6

@@ -16,6 +16,7 @@ from psgdsim.report.compare.steps import STEADY_RATE, STEP_MEASURES, is_untraine
 from psgdsim.report.metrics import Quantity, best_value, is_minimised, value_of
 from psgdsim.report.units import magnitude
 from psgdsim.runs.results import RunResult
+from psgdsim.scenario.reading.spelling import standard_key
 
 Measure = Callable[[RunResult], float]
 
@@ -29,7 +30,8 @@ _SENT: Final = MEASURES["sent [MB]"]
 def varying_keys(runs: Sequence[Run], option: str, given: str | None) -> tuple[str, ...]:
     """Return the comma-separated keys of an option; raise `PsgdsimError` unless the runs differ in each."""
     known = dict.fromkeys(key for run in runs for key in run.settings if key != SEED)
-    keys = () if given is None else tuple(key.strip() for key in given.split(","))
+    names = [] if given is None else [name.strip() for name in given.split(",")]
+    keys = tuple(name if name in known else standard_key(name) for name in names)
     for key in keys:
         if key not in known:
             raise PsgdsimError(f"{option}: the runs do not differ in {key!r}; {nearest(key, known)}")

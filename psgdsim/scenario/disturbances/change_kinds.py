@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from psgdsim.base.lazy import np
+from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration, Size, since
 from psgdsim.scenario.disturbances.changes import (
     AS_USUAL,
@@ -187,6 +188,7 @@ def jitter(
 
 
 @register_change("loss")
+@also_called("packet_loss", {"rate p": "probability"})
 def loss(
     probability: Annotated[float, Field(gt=0, le=0.5)],
     links: Patterns = "*",

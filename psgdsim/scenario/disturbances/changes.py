@@ -17,6 +17,7 @@ from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.scenario.disturbances.link_rows import links_matching, matching
+from psgdsim.scenario.disturbances.other_names import CHANGE_NAMES
 from psgdsim.topologies.base import Topology
 
 MATHIS_CONSTANT: Final = math.sqrt(1.5)
@@ -251,5 +252,5 @@ class Background(Change):
             raise ValueError(f"to: expected another host than from; got {self.dst!r} twice")
 
 
-changes = Family("change", product=Change)
+changes = Family("change", product=Change, names=CHANGE_NAMES)
 register_change = changes.register

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import Field
 from typing_extensions import override
 
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Positive, Rank
 from psgdsim.base.units import Duration
 from psgdsim.core.views.groups import Groups
@@ -26,6 +27,7 @@ from psgdsim.scenario.disturbances.faults import (
     When,
     register_fault,
 )
+from psgdsim.scenario.disturbances.other_names import OF_RANKS
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.common.attacks import Attack
 from psgdsim.strategies.common.averaging import can_add
@@ -82,6 +84,9 @@ class Crash(Fault):
 
 
 @register_fault(Crash.kind)
+@also_called(
+    "kill preemption fail failure node_failure", {"recover_after rejoin_after downtime duration for": "restart_after"}
+)
 def crash(
     rank: Rank | None = None,
     at: Duration | None = None,
@@ -125,6 +130,7 @@ class Freeze(Fault):
 
 
 @register_fault(Freeze.kind)
+@also_called("hang pause stall")
 def freeze(
     rank: Rank | None = None,
     at: Duration | None = None,
@@ -170,6 +176,7 @@ class Cut(Fault):
 
 
 @register_fault(Cut.kind)
+@also_called("partition network_partition", {"groups": Differs("name the ranks on one side", "ranks: [0, 1]")})
 def cut(
     links: Patterns | None = None,
     ranks: Ranks | None = None,
@@ -221,6 +228,7 @@ class Slow(Fault):
 
 
 @register_fault(Slow.kind)
+@also_called("straggler slowdown", {"slowdown": "factor"})
 def slow(
     factor: Positive,
     rank: Rank | None = None,
@@ -421,6 +429,7 @@ class Byzantine(Fault):
 
 
 @register_fault(Byzantine.kind)
+@also_called("malicious", OF_RANKS)
 def byzantine(
     ranks: Ranks,
     factor: Annotated[float, Field(ge=-1e30, le=1e30)] = -1.0,

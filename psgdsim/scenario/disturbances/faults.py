@@ -19,6 +19,7 @@ from psgdsim.base.registry import Family
 from psgdsim.base.units import TIME
 from psgdsim.scenario.disturbances.availability import Outages
 from psgdsim.scenario.disturbances.link_rows import links_matching
+from psgdsim.scenario.disturbances.other_names import FAULT_NAMES
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.base import Topology
 
@@ -234,7 +235,7 @@ class Fault:
             _check_admission("restart_at_step", scenario)
 
 
-faults = Family("fault", product=Fault)
+faults = Family("fault", product=Fault, names=FAULT_NAMES)
 register_fault = faults.register
 
 

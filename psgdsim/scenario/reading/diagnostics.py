@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Any, Final
 
 from pydantic_core import ErrorDetails
 
-from psgdsim.base.errors import ScenarioError, closest, nearest, shown
+from psgdsim.base.errors import ScenarioError, misspelt, shown
 from psgdsim.base.wording import for_caller
-from psgdsim.models.tuning import Tuning
-from psgdsim.scenario.reading.keys import ABSENT, child, help_at, suggested_names_at
-from psgdsim.scenario.yaml.document import Document, Path, quote
+from psgdsim.scenario.reading import advice
+from psgdsim.scenario.reading.keys import ABSENT, child, slot_at, suggested_names_at
+from psgdsim.scenario.yaml.document import Document, Path, path_text, quote
 
 MAX_SHOWN: Final = 50
 
-_OF_EVERY_MODEL: Final = frozenset(each.name for each in fields(Tuning))
+_MISSPELT: Final = "unknown key; did you mean {!r}"
+
+_ABOUT_KIND: Final = {"no_such_kind": advice.about_unknown_kind, "required": advice.about_missing_kind}
 
 _EXPECTED: Final[dict[str, str]] = {
     "int_type": "an integer",
@@ -77,11 +79,6 @@ def override_label(key: str) -> str:
     return f"{for_caller('--set', 'override')} {key}"
 
 
-def path_text(path: Path) -> str:
-    """Format a path as on the command line: `codec.codecs.0.ratio`."""
-    return ".".join(str(part) if str(part).isprintable() else ascii(part)[1:-1] for part in path)
-
-
 def scenario_error(problems: Iterable[Problem], document: Document) -> ScenarioError:
     """Return the error that reports all problems, in document order."""
 
@@ -102,7 +99,11 @@ def problems_of(details: Iterable[ErrorDetails], data: Any) -> list[Problem]:
     for detail in details:
         path, value = _locate(detail, data)
         alternatives.setdefault(path, []).append((detail, value))
-    return [_problem(path, group, data) for path, group in alternatives.items()]
+    problems = [_problem(path, group, data) for path, group in alternatives.items()]
+    meant = {(each.path[:-1], each.message.partition("?")[0]) for each in problems if each.is_key}
+    return [  # a key that is only misspelt is not missing as well
+        each for each in problems if not each.path or (each.path[:-1], _MISSPELT.format(each.path[-1])) not in meant
+    ]
 
 
 def _locate(detail: ErrorDetails, data: Any) -> tuple[Path, Any]:
@@ -121,44 +122,43 @@ def _locate(detail: ErrorDetails, data: Any) -> tuple[Path, Any]:
 
 def _problem(path: Path, group: list[tuple[ErrorDetails, Any]], data: Any) -> Problem:
     """Return the problem at one path; the alternatives of a union are joined by "or"."""
+    detail, _ = group[0]
+    kind = detail["type"]
+    if kind in {"extra_forbidden", "invalid_key"}:
+        return Problem(path, f"unknown key; {advice.about_unknown_key(path, data)}", is_key=True)
+    if kind == "missing":
+        return Problem(path, f"required{advice.about_missing_key(path, data)}")
+    if kind in _ABOUT_KIND:
+        return Problem(path, _ABOUT_KIND[kind](path[:-1], data) or detail["msg"])
+    return Problem(path, _about_value(path, group, data))
+
+
+def _about_value(path: Path, group: list[tuple[ErrorDetails, Any]], data: Any) -> str:
     detail, value = group[0]
     kind, context = detail["type"], detail.get("ctx", {})
-    if kind in {"extra_forbidden", "invalid_key"}:
-        return Problem(path, f"unknown key; {_hint_at_key(path, data)}", is_key=True)
-    if kind == "missing":
-        return Problem(path, f"required{help_at(path, data)}")
     if kind == "value_error":
-        return Problem(path, str(context["error"]))
+        return str(context["error"])
     if kind == "literal_error":
         valid = re.findall(r"[^', ]+(?=')|\b\d+\b", str(context["expected"]))
         got = f" {shown(value)};" if value is not ABSENT else ""
-        return Problem(path, f"expected one of {', '.join(valid)}; got{got} {_hint(value, valid)}".rstrip("; "))
+        return f"expected one of {', '.join(valid)}; got{got} {_hint(value, valid)}".rstrip("; ")
     if kind not in _EXPECTED and kind != "expected":
-        return Problem(path, detail["msg"])
+        return detail["msg"]
     expected = " or ".join(dict.fromkeys(_expectation(each) for each, _ in group))
     if expected == _EXPECTED["model_type"] and (names := suggested_names_at(path, data)):
         expected += f" of {', '.join(names)}"
-    return Problem(path, f"expected {expected}{_got(value)}")
-
-
-def _hint_at_key(path: Path, data: Any) -> str:
-    """Suggest the intended key, from the same mapping or from a nested section."""
-    names = suggested_names_at(path[:-1], data)
-    if len(path) > 1:
-        return nearest(path[-1], names)
-    if path[-1] in _OF_EVERY_MODEL:
-        as_override = override_label(f"model.{path[-1]}=...")
-        return f"it belongs to the model: model: {{kind: ..., {path[-1]}: ...}}, or {as_override}"
-    if closest(path[-1], names):
-        return nearest(path[-1], names)
-    below = {name: f"{section}.{name}" for section in names for name in suggested_names_at((section,), data)}
-    found = "learning_rate" if path[-1] == "lr" and "learning_rate" in below else closest(path[-1], below)
-    return nearest(path[-1], names) if found is None else f"did you mean {below[found]!r}?"
+    is_grid = kind in {"int_type", "float_type"} and isinstance(value, list) and slot_at(path, data) is not None
+    grid = (
+        f"; all workers share one value, and a sweep tries several: `sweep: {{grid: {{{path_text(path)}: [...]}}}}`"
+        if is_grid
+        else ""
+    )
+    return f"expected {expected}{_got(value)}{grid}"
 
 
 def _hint(value: Any, valid: list[str]) -> str:
-    text = nearest(value, valid)
-    return text.split(" (")[0] if text.startswith("did you") else ""
+    meant = misspelt(value, valid)
+    return "" if meant is None else f"did you mean {meant!r}?"
 
 
 def _expectation(detail: ErrorDetails) -> str:

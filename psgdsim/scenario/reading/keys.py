@@ -1,14 +1,21 @@
-"""Look up the valid keys, spec families and help texts at any path of a raw scenario document."""
+"""Look up the valid keys, their other names and the spec families at any path of a raw scenario document."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Annotated, Any, Final, NotRequired, get_args, get_origin
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cache
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, Literal, NotRequired, Union, get_args, get_origin
+from weakref import WeakKeyDictionary
 
+from pydantic import WithJsonSchema
 from pydantic.fields import FieldInfo
 from typing_extensions import get_type_hints, is_typeddict
 
-from psgdsim.base.registry import Family
+from psgdsim.base.names import FamilyNames, Meaning, Preset, each_name, key_of, names_of, plain
+from psgdsim.base.registry import Family, Part
+from psgdsim.base.settings import Settings
 from psgdsim.compat.keys import is_old_field
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, SpecOf, parameters_model, shorthand_kind
@@ -17,58 +24,190 @@ from psgdsim.scenario.yaml.document import Path
 ABSENT: Final = object()
 """The result of `child` for a missing entry, as distinct from null."""
 
+KIND: Final = "kind"
 
-def family_at(path: Path, data: Any) -> Family | None:
-    """Return the family of the spec that belongs at a path, or None if no spec belongs there.
+
+@dataclass(frozen=True)
+class Slot:
+    """What the value of a key may be.
+
+    Attributes:
+        field: its field.
+        family: the family of the specs that it holds, if any.
+        section: the class of the mappings with fixed keys that it holds, if any.
+        collection: `list` or `dict` if it holds several of these.
+        choices: the words that it may be.
+        is_share: whether it is a number of at most 1.
+        is_mixed: whether it has several forms, such as a spec or a word, so that another spelling would be ambiguous.
+        example: a value with its unit, if it is a quantity.
+    """
+
+    field: FieldInfo
+    family: Family | None
+    section: type | None
+    collection: type | None
+    choices: tuple[str, ...]
+    is_share: bool
+    is_mixed: bool
+    example: str
+
+
+@dataclass(frozen=True)
+class Keys:
+    """The keys of a mapping, except `kind`.
+
+    Attributes:
+        slots: the standard keys.
+        meanings: by its plain form, the meaning of each name that is known, standard keys included.
+        values: by their plain forms, other spellings of choices.
+    """
+
+    slots: Mapping[str, Slot] = field(default_factory=dict)
+    meanings: Mapping[str, Meaning] = field(default_factory=dict)
+    values: Mapping[str, str] = field(default_factory=dict)
+
+    def meaning_of(self, name: object) -> Meaning | None:
+        """Return what a key stands for; None if it is unknown."""
+        meaning = self.meanings.get(plain(name))
+        return str(name) if name in self.slots and not callable(meaning) else meaning
+
+
+_OF_PARTS: Final = WeakKeyDictionary[Part, Keys]()
+
+
+def keys_of_part(family: Family, part: Part) -> Keys:
+    """Return the parameters of a part."""
+    if part not in _OF_PARTS:
+        _OF_PARTS[part] = _keys(parameters_model(part).model_fields, part.factory, family.names)
+    return _OF_PARTS[part]
+
+
+@cache
+def keys_of_section(section: type) -> Keys:
+    """Return the keys of a section's class, or of `Scenario`."""
+    if is_typeddict(section):
+        hints = get_type_hints(section, include_extras=True)
+        fields = {name: FieldInfo.from_annotation(_given(hint)) for name, hint in hints.items()}
+    else:
+        fields = section.model_fields  # type: ignore[attr-defined]
+    return _keys(fields, section, FamilyNames())
+
+
+def _given(hint: Any) -> Any:
+    """Unwrap `NotRequired` from a type hint."""
+    return get_args(hint)[0] if get_origin(hint) is NotRequired else hint
+
+
+def _keys(fields: Mapping[str, FieldInfo], owner: object, shared: FamilyNames) -> Keys:
+    """Return some fields with their names. A key of their own comes before those of the family."""
+    of_family = [(name, each) for name, each in each_name(shared.keys) if _applies(each, fields)]
+    declared = [*of_family, *zip(fields, fields, strict=True), *each_name(names_of(owner).keys)]
+    return Keys(
+        {name: _slot(each) for name, each in fields.items()},
+        {plain(name): meaning for name, meaning in declared},
+        {plain(name): value for name, value in each_name(shared.values)},
+    )
+
+
+def _applies(meaning: Meaning, fields: Mapping[str, FieldInfo]) -> bool:
+    key = key_of(meaning)
+    return key is None or key.partition(".")[0] in fields
+
+
+def _slot(info: FieldInfo) -> Slot:
+    inside = list(_types_in(Annotated[(info.annotation, None, *info.metadata)]))
+    family = next((each.family for each in inside if isinstance(each, SpecOf)), None)
+    sections = (
+        each for each in inside if isinstance(each, type) and (issubclass(each, Settings) or is_typeddict(each))
+    )
+    section = next(sections, None)
+    origins = {get_origin(each) for each in inside} if family or section else set()
+    words = (word for each in inside if get_origin(each) is Literal for word in get_args(each))
+    bounds = {getattr(each, name, None) for each in inside for name in ("le", "lt")}
+    schemas = (each.json_schema or {} for each in inside if isinstance(each, WithJsonSchema))
+    return Slot(
+        info,
+        family,
+        section,
+        list if origins & {list, tuple} else dict if dict in origins else None,
+        tuple(word for word in words if isinstance(word, str)),
+        is_share=1 in bounds and str not in inside,
+        is_mixed=_is_mixed(inside),
+        example=next((example for schema in schemas for example in schema.get("examples", ())), ""),
+    )
+
+
+def _is_mixed(inside: list[Any]) -> bool:
+    unions = (get_args(each) for each in inside if get_origin(each) in (Union, UnionType))
+    collections = [each for each in inside if get_origin(each) in (list, tuple, dict)]
+    return len(collections) > 1 or any(len(members) - (NoneType in members) > 1 for members in unions)
+
+
+def _types_in(annotation: Any) -> Iterator[Any]:
+    """Yield an annotation, and all types and markers inside it."""
+    yield annotation
+    if get_origin(annotation) is not Literal:
+        for each in annotation.metadata if isinstance(annotation, FieldInfo) else get_args(annotation):
+            yield from _types_in(each)
+
+
+def keys_at(path: Path, data: Any) -> Keys:
+    """Return the keys of the mapping that belongs at a path; none if that is unknown.
 
     Args:
         path: keys and indices from the top.
         data: the raw document; its kinds determine which keys are valid below them.
     """
     if not path:
+        return keys_of_section(Scenario)
+    slot = _slot_of_mapping(path, data)
+    if slot is not None and slot.family is not None:
+        part = part_called(slot.family, _written_kind(slot, value_at(path, data)))
+        return Keys() if part is None else keys_of_part(slot.family, part)
+    return Keys() if slot is None or slot.section is None else keys_of_section(slot.section)
+
+
+def slot_at(path: Path, data: Any) -> Slot | None:
+    """Return the slot of the key at a path; None if it is no standard key."""
+    return keys_at(path[:-1], data).slots.get(str(path[-1])) if path else None
+
+
+def _slot_of_mapping(path: Path, data: Any) -> Slot | None:
+    """Return the slot that describes a single value at a path; for an item, that of its collection."""
+    outer = slot_at(path[:-1], data)
+    if outer is not None and outer.collection is not None:
+        return outer
+    slot = slot_at(path, data)
+    return None if slot is None or slot.collection is not None else slot
+
+
+def family_at(path: Path, data: Any) -> Family | None:
+    """Return the family of the spec that belongs at a path, or None if no spec belongs there."""
+    slot = _slot_of_mapping(path, data)
+    return None if slot is None else slot.family
+
+
+def part_at(path: Path, data: Any) -> Part | None:
+    """Return the part of the spec at a path, or of the key's default if it is missing; otherwise None."""
+    slot = _slot_of_mapping(path, data)
+    if slot is None or slot.family is None:
         return None
-    field = _field_at(path[:-1], data)
-    if field is not None and _is_collection(field.annotation):
-        return _family_in(_annotation(field))
-    field = _field_at(path, data)
-    return None if field is None or _is_collection(field.annotation) else _family_in(_annotation(field))
+    return part_called(slot.family, _written_kind(slot, value_at(path, data)))
 
 
-def _field_at(path: Path, data: Any) -> FieldInfo | None:
-    return _model_at(path[:-1], data).get(str(path[-1])) if path else None
+def part_called(family: Family, kind: object) -> Part | None:
+    """Return the part that a kind names, also as a preset; otherwise None."""
+    found = family.meaning_of(kind) if isinstance(kind, str) else None
+    return family[found.kind] if isinstance(found, Preset) else found if isinstance(found, Part) else None
 
 
-def _annotation(field: FieldInfo) -> Any:
-    return Annotated[(field.annotation, *field.metadata)] if field.metadata else field.annotation
-
-
-def _family_in(annotation: Any) -> Family | None:
-    """Return the family of the specs that a field holds, or None if it holds none."""
-    if isinstance(annotation, SpecOf):
-        return annotation.family
-    inside = [*get_args(annotation), *getattr(annotation, "__metadata__", ())]
-    return next((family for family in map(_family_in, inside) if family is not None), None)
-
-
-def _is_collection(annotation: Any) -> bool:
-    """Return whether a field holds a list or a mapping of specs instead of one."""
-    is_list = get_origin(annotation) in {list, tuple, dict} and _family_in(annotation) is not None
-    return is_list or any(_is_collection(each) for each in get_args(annotation) if get_origin(each) is not None)
-
-
-def kind_at(path: Path, data: Any) -> str | None:
-    """Return the kind of the spec at a path, or of the field's default if it is missing; otherwise None."""
-    value = value_at(path, data)
-    if value is None and path:
-        field = _model_at(path[:-1], data).get(str(path[-1]))
-        value = field.default if field is not None else None
+def _written_kind(slot: Slot, value: Any) -> object:
+    value = slot.field.default if value is None else value
     if isinstance(value, PartSpec):
         return value.kind
-    kind = value.get("kind") if isinstance(value, Mapping) else None
-    if kind is None and isinstance(value, Mapping):
-        family = family_at(path, data)
-        kind = None if family is None else shorthand_kind(family, value)
-    return kind if isinstance(kind, str) else None
+    if isinstance(value, Mapping) and slot.family is not None:
+        return value.get(KIND) or shorthand_kind(slot.family, value)
+    return None
 
 
 def value_at(path: Path, data: Any) -> Any:
@@ -88,55 +227,11 @@ def child(value: Any, part: str | int) -> Any:
 
 
 def names_at(path: Path, data: Any) -> list[str]:
-    """Return the valid keys of the mapping at a path."""
-    return list(_helps_at(path, data))
+    """Return the standard keys of the mapping at a path."""
+    return [KIND] * (family_at(path, data) is not None) + list(keys_at(path, data).slots)
 
 
 def suggested_names_at(path: Path, data: Any) -> list[str]:
     """Return the keys that a message may name for the mapping at a path: all but those of old runs."""
-    old = {name for name, field in _model_at(path, data).items() if is_old_field(field)}
+    old = {name for name, slot in keys_at(path, data).slots.items() if is_old_field(slot.field)}
     return [name for name in names_at(path, data) if name not in old]
-
-
-def help_at(path: Path, data: Any) -> str:
-    """Return the help of the field at a path, as the end of a message."""
-    text = _helps_at(path[:-1], data).get(str(path[-1]), "")
-    return f": {text.rstrip('.')}" if text else ""
-
-
-def _model_at(path: Path, data: Any) -> dict[str, FieldInfo]:
-    """Return the fields that are valid at a path, except `kind`."""
-    if not path:
-        return Scenario.model_fields
-    family = family_at(path, data)
-    if family is not None:
-        kind = kind_at(path, data)
-        return parameters_model(family[kind]).model_fields if kind is not None and kind in family else {}
-    # In a list of sections the section belongs to the list's key.
-    *parent, key = path[:-1] if isinstance(path[-1], int) and len(path) > 1 else path
-    field = _model_at(tuple(parent), data).get(str(key))
-    return _section_fields(field.annotation) if field is not None else {}
-
-
-def _section_fields(annotation: Any) -> dict[str, FieldInfo]:
-    """Return the fields of an annotation that is a section or a list of sections."""
-    for each in (annotation, *get_args(annotation)):
-        if hasattr(each, "model_fields"):
-            fields: dict[str, FieldInfo] = each.model_fields
-            return fields
-        if is_typeddict(each):
-            hints = get_type_hints(each, include_extras=True)
-            return {name: FieldInfo.from_annotation(_given(hint)) for name, hint in hints.items()}
-    return {}
-
-
-def _given(hint: Any) -> Any:
-    """Unwrap `NotRequired` from a type hint."""
-    return get_args(hint)[0] if get_origin(hint) is NotRequired else hint
-
-
-def _helps_at(path: Path, data: Any) -> dict[str, str]:
-    """Return the valid keys of the mapping at a path, with their help texts."""
-    family = family_at(path, data)
-    kind = {"kind": f"which {family.name} it is"} if family is not None else {}
-    return {**kind, **{name: field.description or "" for name, field in _model_at(path, data).items()}}

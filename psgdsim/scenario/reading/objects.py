@@ -20,6 +20,7 @@ from typing import Any, Final
 from psgdsim.base import edits
 from psgdsim.base.errors import ScenarioError, shown
 from psgdsim.base.log import logger
+from psgdsim.base.names import each_name, key_of, plain
 from psgdsim.base.sources import top_of
 from psgdsim.data.base import Dataset, DatasetPart, datasets
 from psgdsim.models.base import Model, models
@@ -30,6 +31,8 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PARTITION
 
 ANONYMOUS: Final = "<object>"
+
+MAX_READINGS: Final = 8
 
 _FAMILIES: Final = {"model": models, "data": datasets}
 _TYPES: Final[dict[str, tuple[type, ...]]] = {"model": (Model,), "data": (DatasetPart, Dataset)}
@@ -79,11 +82,18 @@ class WithObjects:
 
     Attributes:
         notes: the kinds that they have replaced in the readings so far, one line each.
+        readings: how these readings have understood presets and overrides, one line each, as the keys.
     """
 
     source: Any
     objects: Objects
     notes: list[str] = field(default_factory=list)
+    readings: dict[str, None] = field(default_factory=dict)
+
+    def say_readings(self) -> None:
+        """Tell the user how the scenario was understood; a sweep may have a line for each value, so only the first."""
+        for line in list(self.readings)[:MAX_READINGS]:
+            logger.info(line)
 
     def put_into(self, data: dict[str, Any]) -> None:
         """Give a raw scenario the kinds of the objects; of another kind, only the keys of the whole family stay."""
@@ -91,7 +101,7 @@ class WithObjects:
             section = data[key] if isinstance(data.get(key), dict) else {}
             kind = section.get("kind", given.kind)
             if kind not in (given.kind, ANONYMOUS):
-                section = {name: section[name] for name in _COMMON[key] if name in section}
+                section = {name: value for name, value in section.items() if _is_common(key, name)}
                 if (note := f"{key}: the object given as {key}= replaces the scenario's {kind!r}") not in self.notes:
                     self.notes.append(note)
             data[key] = {"kind": given.kind} | {name: value for name, value in section.items() if name != "kind"}
@@ -114,6 +124,12 @@ class WithObjects:
             module, listed = given.kind.rpartition(".")[0], data.get("plugins", [])
             if module and isinstance(listed, list | tuple) and module not in listed:
                 data["plugins"] = [*listed, module]
+
+
+def _is_common(key: str, name: object) -> bool:
+    """Whether every model, or every data set, has a parameter of some name."""
+    others = {plain(other): key_of(meaning) for other, meaning in each_name(_FAMILIES[key].names.keys)}
+    return plain(str(others.get(plain(name)) or name).partition(".")[0]) in map(plain, _COMMON[key])
 
 
 def held_objects(source: object) -> dict[str, Given]:

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, nearest, shown
-from psgdsim.scenario.reading.diagnostics import override_label, path_text
-from psgdsim.scenario.reading.keys import family_at, names_at, suggested_names_at
-from psgdsim.scenario.yaml.document import Document, Path
+from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.names import Differs, In, Preset, key_of, plain
+from psgdsim.scenario.reading.advice import about_unknown_key
+from psgdsim.scenario.reading.diagnostics import override_label
+from psgdsim.scenario.reading.keys import KIND, Keys, family_at, keys_at, keys_of_part, names_at, part_called, value_at
+from psgdsim.scenario.reading.spelling import NAMES_OF_KIND, respell
+from psgdsim.scenario.yaml.document import Document, Path, path_of, path_text
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
 
@@ -40,7 +43,7 @@ def assignments_of(overrides: Overrides | None) -> list[str]:
     return found
 
 
-def apply_overrides(document: Document, assignments: Iterable[str]) -> None:
+def apply_overrides(document: Document, assignments: Iterable[str], *, respells: bool = False) -> None:
     """Change a document in place.
 
     The value is YAML (`8`, `10 ms`, `[64, 64]`, `{kind: top_k, ratio: 0.1}`). Mappings on the way that are
@@ -50,6 +53,7 @@ def apply_overrides(document: Document, assignments: Iterable[str]) -> None:
     Args:
         document: a parsed scenario.
         assignments: texts such as `optimizer.learning_rate=0.1`, later ones win.
+        respells: whether keys and kinds may have other names; the document's plugins must have been imported.
 
     Raises:
         ScenarioError: an assignment cannot be parsed or its path does not exist. Values are checked later, by
@@ -59,7 +63,10 @@ def apply_overrides(document: Document, assignments: Iterable[str]) -> None:
     for assignment in assignments:
         try:
             path, value = _split(assignment)
-            _assign(document, path, value, override_label(path_text(path)))
+            if respells:
+                respell(document)
+            standard = _standard_path(path, document.data) if respells else path
+            _assign(document, standard, value, override_label(path_text(path)))
         except ScenarioError as error:
             errors.append(str(error))
     if errors:
@@ -70,15 +77,28 @@ def _split(assignment: str) -> tuple[Path, Any]:
     """Return the path and the value of `a.b=value`."""
     key, equals, text = assignment.partition("=")
     key = key.strip()
-    parts = key.split(".")
-    if not equals or not all(parts):
+    if not equals or not all(key.split(".")):
         raise ScenarioError(
             f"{override_label(repr(assignment))}: expected KEY=VALUE, such as optimizer.learning_rate=0.1"
         )
     if not text.strip():
         raise ScenarioError(f"{override_label(key)}: the value is empty; expected a value such as 8, 10 ms or null")
-    path = tuple(int(part) if part.isdecimal() else part for part in parts)
-    return path, _value(text, key)
+    return path_of(key), _value(text, key)
+
+
+def _standard_path(path: Path, data: Any) -> Path:
+    """Return a path with standard keys. Its last key stays if it means more than a new name in the same mapping."""
+    found: Path = ()
+    for length, part in enumerate(path, start=1):
+        meaning = keys_at(found, data).meaning_of(part)
+        key, is_last = key_of(meaning), length == len(path)
+        if meaning is None and plain(part) in NAMES_OF_KIND[:2] and family_at(found, data) is not None:
+            key = KIND
+        if key is None or (is_last and (isinstance(meaning, In) or "." in key)):
+            found = (*found, part)
+        else:
+            found = (*found, part) if not is_last and value_at((*found, part), data) else (*found, *path_of(key))
+    return found
 
 
 def _value(text: str, key: str) -> Any:
@@ -101,9 +121,9 @@ def _assign(document: Document, path: Path, value: Any, label: str) -> None:
             raise ScenarioError(f"{label}: expected an index below {len(parent)}; got {last!r}")
         parent[last] = value
     else:
+        if last == KIND:
+            _change_kind(document, path[:-1], value, label)
         parent[str(last)] = value
-        if last == "kind":
-            _drop_foreign(document, path[:-1], parent)
         if len(path) == 1 and last in _EXCLUSIVE and (_EXCLUSIVE[str(last)],) not in document.overrides:
             parent.pop(_EXCLUSIVE[str(last)], None)
     for known in [known for known in document.overrides if known[: len(path)] == path]:
@@ -121,7 +141,7 @@ def _parent(document: Document, path: Path, label: str) -> Any:
             names = names_at(path[: length - 1], document.data)
             if str(part) not in names and part not in value:
                 where = path_text(path[: length - 1]) or "a scenario"
-                hint = nearest(part, suggested_names_at(path[: length - 1], document.data))
+                hint = about_unknown_key(path[:length], document.data)
                 raise ScenarioError(f"{label}: {where} has no key {part!r}; {hint}")
             if value.get(part) is None:
                 if not names_at(path[:length], document.data):
@@ -135,13 +155,46 @@ def _parent(document: Document, path: Path, label: str) -> Any:
     return value
 
 
-def _drop_foreign(document: Document, path: Path, spec: dict[str, Any]) -> None:
-    """Drop parameters that a spec's new kind does not have; what an override set stays, for validation to see."""
-    family = family_at(path, document.data)
-    if family is None or not isinstance(spec["kind"], str) or spec["kind"] not in family:
+def _change_kind(document: Document, path: Path, kind: object, label: str) -> None:
+    """Drop the parameters of a spec that a new kind leaves no use for, and note those that had a value of their own.
+
+    What an override has set stays, for validation to see.
+    """
+    family, spec = family_at(path, document.data), value_at(path, document.data)
+    part = None if family is None else part_called(family, kind)
+    if family is None or part is None:
         return
-    names = names_at(path, document.data)
-    for key in list(spec):
-        was_set = any(known[: len(path) + 1] == (*path, key) for known in document.overrides)
-        if key not in names and not was_set:
-            del spec[key]
+    before, after = keys_at(path, document.data), keys_of_part(family, part)
+    old, new = family.meaning_of(str(spec.get(KIND))), family.meaning_of(str(kind))
+    dropped = {key for key in spec if key != KIND and not _is_kept(key, before, after)}
+    dropped |= _keys_of(old) - _keys_of(new)
+    dropped |= {key for key in _keys_of(new) if _is_default(key, spec, before) or _contradicts(key, spec, new)}
+    is_set = {known[len(path)] for known in document.overrides if known[: len(path)] == path and known != path}
+    gone = [key for key in spec if key in dropped - is_set]
+    if named := [str(key) for key in gone if not _is_default(key, spec, before)]:
+        document.notes[*path, KIND] = f"{label}: {kind} drops the scenario's {', '.join(named)}"
+    for key in gone:
+        del spec[key]
+
+
+def _is_kept(key: str, before: Keys, after: Keys) -> bool:
+    """Whether a new part takes a key. One of the old part's own may mean something else as another name."""
+    if key in after.slots or key in before.slots:
+        return key in after.slots
+    meaning = after.meaning_of(key)
+    return meaning is not None and not isinstance(meaning, Differs)
+
+
+def _keys_of(meaning: object) -> set[str]:
+    return meaning.keys if isinstance(meaning, Preset) else set()
+
+
+def _is_default(key: str, spec: Mapping[str, Any], keys: Keys) -> bool:
+    """Whether a key says nothing, as most do in a run's `scenario.yaml`."""
+    default = keys.slots[key].field.default if key in keys.slots else None
+    return spec.get(key) == (list(default) if isinstance(default, tuple) else default)
+
+
+def _contradicts(key: str, spec: Mapping[str, Any], preset: object) -> bool:
+    fixed = preset.fixed.items() if isinstance(preset, Preset) else ()
+    return any(path_of(name)[0] == key and value_at(path_of(name), spec) not in (None, value) for name, value in fixed)

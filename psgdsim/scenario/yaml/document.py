@@ -14,11 +14,12 @@ Path = tuple[str | int, ...]
 
 @dataclass(frozen=True)
 class Mark:
-    """A place in a text; both numbers count from 1. It has the text only if that is an included one."""
+    """A place in a text; both numbers count from 1. It names its text only if that is an included one."""
 
     line: int
     column: int
     text: str = field(default="", repr=False)
+    source: str = field(default="", repr=False)
 
 
 @dataclass
@@ -31,8 +32,9 @@ class Document:
         data: dicts, lists, strings, numbers, booleans and None.
         values: where each value begins.
         keys: where each mapping's key begins.
-        overrides: what the command line changed: the path and the name that messages give to the change.
-        included: for top-level keys that come from another file, its document.
+        overrides: what the command line changed, in order: the path and the name that messages give to the change.
+        notes: by path, what the user should know about how it was read.
+        is_respelled: whether `data` has other spellings than `text`.
     """
 
     source: str = ""
@@ -41,24 +43,47 @@ class Document:
     values: dict[Path, Mark] = field(default_factory=dict)
     keys: dict[Path, Mark] = field(default_factory=dict)
     overrides: dict[Path, str] = field(default_factory=dict)
-    included: dict[str | int, Document] = field(default_factory=dict)
+    notes: dict[Path, str] = field(default_factory=dict)
+    is_respelled: bool = False
 
     def place(self, path: Path, *, is_key: bool) -> tuple[str, Mark | None]:
         """Return the source of a value (or of its key), and its mark there if that is known."""
         for length in range(len(path), 0, -1):
             if path[:length] in self.overrides:
                 return self.overrides[path[:length]], None
-        if path and path[0] in self.included:
-            other = self.included[path[0]]
-            source, found = other.place(path, is_key=is_key)
-            return source, None if found is None else replace(found, text=found.text or other.text)
         for length in range(len(path), -1, -1):
             # An error about a missing value points at the key of its parent.
             marks = self.values if length == len(path) and not is_key else self.keys
             mark = marks.get(path[:length]) or self.values.get(path[:length])
             if mark is not None:
-                return self.source, mark
+                return mark.source or self.source, mark
         return self.source, None
+
+    def precedence(self, path: Path) -> int:
+        """Return the number of the last override that has set a path, counted from 1; 0 if it is as in the text."""
+        return max((i for i, known in enumerate(self.overrides, 1) if _is_within(path, known)), default=0)
+
+    def include(self, key: str, other: Document) -> None:
+        """Take a top-level key from another document, with its marks."""
+        self.data[key] = other.data[key]
+        for mine, others in ((self.keys, other.keys), (self.values, other.values)):
+            for path in [path for path in mine if _is_within(path, (key,))]:
+                del mine[path]
+            for path, mark in others.items():
+                if _is_within(path, (key,)):
+                    mine[path] = mark if mark.text else replace(mark, text=other.text, source=other.source)
+
+    def move(self, src: Path, dst: Path) -> None:
+        """Record that a value has moved, so that messages point to where the user wrote it."""
+        self.copy_marks(src, dst)
+        if any(_is_within(path, src) for path in self.overrides):
+            self.overrides = {_moved(path, src, dst): label for path, label in self.overrides.items()}
+
+    def copy_marks(self, src: Path, dst: Path) -> None:
+        """Give a path, and all below it, the marks of another."""
+        for marks in (self.keys, self.values):
+            marks.update({_moved(path, src, dst): mark for path, mark in marks.items() if _is_within(path, src)})
+        self.is_respelled = True
 
     def word_at(self, path: Path, word: re.Pattern[str]) -> str | None:
         """Return the beginning of a value as it is written; None if that is unknown, or does not match."""
@@ -66,6 +91,24 @@ class Document:
         line = "" if mark is None else (mark.text or self.text).splitlines()[mark.line - 1]
         found = mark and word.match(line, mark.column - 1)
         return found[0] if found else None
+
+
+def _is_within(path: Path, outer: Path) -> bool:
+    return path[: len(outer)] == outer
+
+
+def _moved(path: Path, src: Path, dst: Path) -> Path:
+    return (*dst, *path[len(src) :]) if _is_within(path, src) else path
+
+
+def path_of(key: str) -> Path:
+    """Return the path of a key as on the command line: `codec.codecs.0.ratio`."""
+    return tuple(int(part) if part.isdecimal() else part for part in key.split("."))
+
+
+def path_text(path: Path) -> str:
+    """Format a path as on the command line."""
+    return ".".join(str(part) if str(part).isprintable() else ascii(part)[1:-1] for part in path)
 
 
 def quote(text: str, mark: Mark) -> str:

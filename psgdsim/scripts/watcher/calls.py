@@ -58,7 +58,7 @@ def refuse_order(call: str) -> Refusal:
     """Return the refusal of a call whose result depends on the network's timing."""
     return Refusal(
         f"{current_place()}: {call} cannot be timed: what the script computes would depend on the order in which "
-        "messages arrive, and thus on the network; write such a method as a strategy (docs/parts.md)"
+        "messages arrive, and thus on the network; write such a method as a strategy (docs/own_strategy.md)"
     )
 
 

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import PeerLost, StrategyError
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -52,6 +53,15 @@ async def _weighted_sum(node: Node, weights: Sequence[float], addends: Sequence[
 
 
 @register_strategy("gradient_coding")
+@also_called(
+    keys={
+        "s num_stragglers": "stragglers",
+        "scheme": "code",
+        "redundancy replication": Differs(
+            "each block is on stragglers + 1 workers, so subtract 1; for example,", "stragglers: 2"
+        ),
+    }
+)
 def gradient_coding(
     stragglers: Annotated[int, Field(ge=0)],
     code: CodeName = "cyclic_repetition",

@@ -10,6 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.lazy import np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
@@ -25,6 +26,7 @@ Code = Literal["ccdc", "combine", "cdc_all_gather"]
 
 
 @register_strategy("coded_shuffle")
+@also_called(keys={"r computation_load": "redundancy"})
 def coded_shuffle(
     redundancy: Count,
     code: Code = "ccdc",
@@ -34,7 +36,7 @@ def coded_shuffle(
     """Compute every block on r ranks, and exchange what is missing in coded multicasts: coded SGD.
 
     Ranks sum the gradients of their blocks, cut the sums into K shards and exchange the missing shards as XORs of raw
-    float bits. docs/coded_shuffle.md explains placement and load. `ccdc` trains J = C(K, r+1) models at once, or one if
+    float bits. docs/coded_shuffle.md explains the method. `ccdc` trains J = C(K, r+1) models at once, or one if
     r = K-1. It saves bytes only where the network copies multicasts (`topology.multicast: native` or `relay`).
 
     Wire size: (1 - r/K)(r + 1)/r times the values wanted; each packet also contains a 4-byte checksum for each of its r

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Final, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import Differs, FamilyNames, also_called
 from psgdsim.base.registry import Family
 from psgdsim.base.settings import Count, Positive
 from psgdsim.base.types import Key, PyTree
@@ -77,11 +78,20 @@ class Aggregation:
         return Kernel("aggregate", lazy_jit(aggregate))
 
 
-aggregations = Family("aggregation", product=Aggregation)
+aggregations = Family(
+    "aggregation",
+    product=Aggregation,
+    names=FamilyNames(
+        kinds={"mean average": Differs("the mean is the default; remove the aggregation")},
+        keys={"f num_byzantine num_faulty num_malicious_clients num_malicious_nodes": "faulty"},
+        line="strategy: {kind: parameter_server, aggregation: $value}",
+    ),
+)
 register_aggregation = aggregations.register
 
 
 @register_aggregation("median")
+@also_called("coordinate_median coordinate_wise_median")
 def median() -> Aggregation:
     """Take the median of each coordinate.
 
@@ -142,6 +152,7 @@ def _sorted_in_blocks(updates: Any) -> Any:
 
 
 @register_aggregation("krum")
+@also_called(keys={"m num_clients_to_keep": "selected"})
 def krum(faulty: Faulty = 1, selected: Count = 1) -> Aggregation:
     """Select the update closest to its neighbours (Krum), or average several of the closest (Multi-Krum).
 
@@ -171,6 +182,7 @@ def _squared_distances(updates: Any) -> Any:
 
 
 @register_aggregation("geometric_median")
+@also_called("rfa")
 def geometric_median(
     iterations: Iterations = 8, smoothing: Positive = 1e-6, *, line_search: bool = True
 ) -> Aggregation:

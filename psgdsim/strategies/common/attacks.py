@@ -10,6 +10,7 @@ from typing import Annotated, Any, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.names import Differs, FamilyNames, also_called
 from psgdsim.base.registry import Family
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -58,7 +59,17 @@ class Attackers(NamedTuple):
     first_step: int
 
 
-attacks = Family("attack", product=Attack)
+attacks = Family(
+    "attack",
+    product=Attack,
+    names=FamilyNames(
+        kinds={
+            "sign_flip sign_flipping": Differs("a byzantine worker flips the sign by default; remove the attack"),
+            "gaussian noise random": Differs("remove the attack, and give the fault `factor: 0, noise: 1.0`"),
+        },
+        line="faults: [{kind: byzantine, ranks: [0], attack: $value}]",
+    ),
+)
 register_attack = attacks.register
 
 
@@ -113,6 +124,7 @@ def mimic(target: Annotated[int, Field(ge=0)] = 0) -> Attack:
 
 
 @register_attack("label_flip")
+@also_called("label_flipping")
 def label_flip() -> Attack:
     """Train on wrong labels: of C classes, class y becomes C - 1 - y.
 

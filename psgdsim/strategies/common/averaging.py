@@ -141,8 +141,8 @@ class Reducer:
         if must_add and codec.reduction is None:
             raise ValueError(
                 f"algorithm: {self.algorithm!r} adds payloads without decoding them, which this codec does not allow: "
-                "expected 'broadcast', 'direct' or 'hierarchical', or a codec whose payloads can be added, such as "
-                "identity, cast, random_k, power_sgd or count_sketch"
+                "write `algorithm: auto` or `direct` instead, or choose a codec whose payloads can be added, such as "
+                "cast, random_k or power_sgd"
             )
         if must_add and codec.reduction is not None:
             most = codec.reduction.max_ranks

@@ -9,6 +9,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import NonNegative, Share
 from psgdsim.base.units import Duration
 from psgdsim.codecs.base import Codec
@@ -27,6 +28,7 @@ from psgdsim.strategies.federated.privacy import Privacy, PrivateServer, check_s
 from psgdsim.strategies.federated.selection import ClientSelection
 from psgdsim.strategies.federated.server import Rounds, RoundServer
 from psgdsim.strategies.federated.sharing import Sharing
+from psgdsim.strategies.other_names import OF_CLIENTS, OF_SERVER_OPTIMIZER
 
 Epochs = Annotated[int, Field(ge=1, le=10_000)]
 
@@ -35,6 +37,9 @@ EPOCHS: Final = 5
 
 
 @register_strategy("fedavg")
+@also_called(
+    "federated federated_averaging", {**OF_CLIENTS, **OF_SERVER_OPTIMIZER, "round_timeout": "timeout", "dp": "privacy"}
+)
 def fedavg(
     client_fraction: Share = 0.1,
     local_epochs: Epochs = EPOCHS,

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import NonNegative, Share
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
@@ -20,12 +21,14 @@ from psgdsim.strategies.federated.client import Call, Clients
 from psgdsim.strategies.federated.fedavg import Epochs, federated
 from psgdsim.strategies.federated.local_steps import CORRECT
 from psgdsim.strategies.federated.server import FederatedServer
+from psgdsim.strategies.other_names import OF_CLIENTS, OF_SERVER_OPTIMIZER
 
 Staleness = Annotated[int, Field(ge=0)]
 LocalSteps = Annotated[int, Field(ge=1, le=1_000_000)]
 
 
 @register_strategy("fedbuff")
+@also_called(keys={**OF_CLIENTS, **OF_SERVER_OPTIMIZER, "K buffer": "buffer_size"})
 def fedbuff(
     client_fraction: Share = 0.5,
     local_epochs: Epochs = 1,
@@ -79,6 +82,7 @@ def fedbuff(
 
 
 @register_strategy("fedasync")
+@also_called(keys={**OF_CLIENTS, "alpha": "mixing"})
 def fedasync(
     client_fraction: Share = 0.5,
     local_epochs: Epochs = 1,

@@ -13,6 +13,7 @@ from pydantic import Discriminator, Field, Tag, model_validator
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import NonNegative, Positive, Settings
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -50,6 +51,14 @@ _Clip = Annotated[
 ]
 
 
+@also_called(
+    keys={
+        "noise_multiplier sigma": "noise",
+        "clip_norm clipping_norm": "clip",
+        "target_epsilon": "epsilon",
+        "target_delta": "delta",
+    }
+)
 class Privacy(Settings):
     """Client-level differential privacy: `w <- w + (sum_k clipped(w_k - w) + N(0, (noise clip)^2)) / (C K)`.
 

@@ -8,6 +8,7 @@ from typing import Any, Final, Literal
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import jax
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Rank
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import lazy_jit
@@ -29,6 +30,7 @@ MEAN: Final = "mean"
 
 
 @register_strategy("ad_psgd")
+@also_called("async_gossip")
 def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None = None) -> Strategy:
     """Update without waiting, and average with one random neighbour per step: AD-PSGD.
 

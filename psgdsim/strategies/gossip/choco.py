@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Rank, Share
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
@@ -22,6 +23,7 @@ from psgdsim.strategies.gossip.graphs import GraphName, MixingGraph
 
 
 @register_strategy("choco_sgd")
+@also_called("choco", {"gamma": "consensus_rate"})
 def choco_sgd(
     consensus_rate: Share = 0.2,
     graph: GraphName = "ring",

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Rank, Share
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -25,6 +26,7 @@ from psgdsim.strategies.common.gradients import own_gradient
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as, unequal
 from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed, reverse
+from psgdsim.strategies.other_names import OF_GOSSIP
 
 Extent = Annotated[int, Field(ge=1, le=100_000)]
 Mix = Literal["with_step", "after_step"]
@@ -34,6 +36,7 @@ Mix = Literal["with_step", "after_step"]
 
 
 @register_strategy("d_psgd")
+@also_called("gossip gossip_sgd decentralized decentralised decentralized_sgd dsgd", OF_GOSSIP)
 def d_psgd(
     graph: GraphName = "ring",
     mix: Mix = "with_step",
@@ -177,6 +180,7 @@ class _Peers(NamedTuple):
 
 
 @register_strategy("sgp")
+@also_called("push_sum stochastic_gradient_push")
 def sgp(
     graph: DirectedName = "one_peer_exponential",
     tau: Annotated[int, Field(ge=0, le=1000)] = 0,

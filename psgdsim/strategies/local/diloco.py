@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Array
 from psgdsim.codecs.base import Codec
@@ -25,6 +26,7 @@ from psgdsim.strategies.local.outer_optimizers import momentum_rule, outer_rule
 
 
 @register_strategy("diloco")
+@also_called(keys={"momentum": "outer_momentum"})
 def diloco(
     period: Period = 500,
     *,

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Protocol
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.compat.checkpoints import with_wire_keys
@@ -144,6 +145,9 @@ async def take_mean(node: Node, _task: Task, _state: TrainState, before: Synced,
 
 
 @register_strategy("local_sgd")
+@also_called(
+    "local periodic_averaging model_averaging", {"k": "period", "warmup_steps start_localSGD_iter": "post_local"}
+)
 def local_sgd(
     period: Period = 8,
     post_local: Annotated[int, Field(ge=0)] = 0,

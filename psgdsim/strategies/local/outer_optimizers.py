@@ -9,6 +9,7 @@ from typing import Any
 
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
 from psgdsim.base.xla.jit import jit_of, lazy_jit
@@ -27,6 +28,13 @@ from psgdsim.strategies.local.local_sgd import Buffers, Rounds, Synced
 
 
 @register_strategy("slow_mo")
+@also_called(
+    keys={
+        "slow_lr slowmo_lr": "slow_learning_rate",
+        "slowmo_momentum beta": "slow_momentum",
+        "slowmo_frequency": "period",
+    }
+)
 def slow_mo(
     period: Period = 12,
     *,

@@ -9,6 +9,7 @@ import itertools
 from typing import Any, Final, Literal
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Positive
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
@@ -35,6 +36,10 @@ STOP: Final = "stop"
 
 
 @register_strategy("easgd")
+@also_called(
+    "elastic_averaging elastic_sgd",
+    {"alpha moving_rate rho": Differs("beta is the paper's alpha times world_size", "beta: 0.9")},
+)
 def easgd(period: Period = 10, beta: Positive = 0.9, sync: Sync = "async") -> Strategy:
     """Train locally, and periodically pull the workers and a central model towards each other: EASGD.
 

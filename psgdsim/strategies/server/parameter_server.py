@@ -10,6 +10,7 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
@@ -21,6 +22,7 @@ from psgdsim.strategies.common.aggregation import Aggregation
 from psgdsim.strategies.common.attacks import Attackers
 from psgdsim.strategies.common.peer_loss import OnPeerLoss, tolerated_by
 from psgdsim.strategies.delay_compensation import DelayCompensation
+from psgdsim.strategies.other_names import bound_of_ssp, with_backup
 from psgdsim.strategies.server.server import Rule, Server, SynchronousServer
 from psgdsim.strategies.server.shards import ShardServer, check_shards
 from psgdsim.strategies.server.sync_modes import BoundedServer, RestartingServer, RingmasterServer
@@ -71,6 +73,16 @@ Servers = Annotated[int, Field(ge=1, le=10_000)]
 
 
 @register_strategy("parameter_server")
+@also_called(
+    "ps param_server",
+    {
+        "mode consistency": "sync",
+        "staleness s bound slack": "staleness_bound",
+        "backup_workers num_backup_workers num_backup": with_backup,
+        "async asynchronous": Differs("sync says who waits", "sync: async"),
+        "max_staleness": bound_of_ssp,
+    },
+)
 def parameter_server(
     sync: Sync = "bsp",
     on_peer_loss: OnPeerLoss = "fail",

@@ -9,6 +9,7 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.base.lazy import jnp
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.types import Array
 from psgdsim.base.units import Duration, Size
 from psgdsim.codecs.base import Codec
@@ -31,6 +32,17 @@ from psgdsim.strategies.sync.sharded_means import is_cast, sharded_mean
 
 
 @register_strategy("all_reduce")
+@also_called(
+    "sync synchronous sync_sgd synchronous_sgd minibatch_sgd data_parallel horovod "
+    "MirroredStrategy MultiWorkerMirroredStrategy",
+    {
+        "overlap overlap_comm": Differs("buckets overlap the sums with the backward pass", "bucket_size: 25 MiB"),
+        "backup backup_workers": Differs(
+            "only a server can leave out the slowest", at_top="strategy: {kind: backup_workers, backup: $value}"
+        ),
+        "stage zero_stage": "shard.stage",
+    },
+)
 def all_reduce(
     algorithm: Algorithm = "auto",
     redundancy: Annotated[int, Field(ge=1)] = 1,
@@ -51,8 +63,8 @@ def all_reduce(
 ) -> Strategy:
     """Average the gradients of all ranks in every step: synchronous SGD without a server.
 
-    `w <- w - eta sum_b (samples_b / samples) g_b(w)` over all blocks b of samples. docs/strategies.md lists the time
-    and the bytes of each algorithm.
+    `w <- w - eta sum_b (samples_b / samples) g_b(w)` over all blocks b of samples. docs/details/methods.md lists the
+    time and the bytes of each algorithm.
 
     With `bucket_size`, communication overlaps with the backward pass. A third of the compute time goes to the forward
     pass; the rest is divided among the model's stages by their number of multiplications, from the last stage to the

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import flatten_util, jnp
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count, Decay, Positive
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -21,6 +22,7 @@ from psgdsim.strategies.common.uncoded_means import RING, world_mean
 
 
 @register_strategy("one_bit_adam")
+@also_called("1bit_adam", {"freeze_step": "warmup_steps"})
 def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.999, eps: Positive = 1e-8) -> Strategy:
     """Run Adam for a while, then freeze its second moment and average momenta at one bit per value: 1-bit Adam.
 

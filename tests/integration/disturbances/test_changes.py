@@ -335,7 +335,7 @@ def mean_time(nbytes, probability, latency):
 
 @pytest.mark.parametrize(("nbytes", "seconds"), [(4096, 0.07), (5696, 0.09)])
 def test_messages_take_as_long_as_in_linux_where_a_fifth_is_lost(nbytes, seconds):
-    """The means were measured with Linux' TCP; docs/models_of_time.md has them, too."""
+    """The means were measured with Linux' TCP; docs/evidence/time.md has them, too."""
     assert mean_time(nbytes, 0.2, latency=0.01) == pytest.approx(seconds, rel=0.2)
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 ROOT = Path(__file__).parents[3]
 FILE = ROOT / "tests" / "durations.json"
-INPUTS = ("pyproject.toml", "README.md", "docs/*.md", "notebooks/*.ipynb", "scenarios/**/*.yaml")
+INPUTS = ("pyproject.toml", "README.md", "docs/**/*.md", "notebooks/*.ipynb", "scenarios/**/*.yaml")
 """A test counts as changed if one of these files has changed and its path is among the test's parameters."""
 
 SOURCES = "psgdsim/"

@@ -150,12 +150,44 @@ def test_schema_is_json(call: Any) -> None:
     assert json.loads(out)["title"] == "psgdsim scenario"
 
 
-def test_list_in_a_pipe_is_plain(call: Any) -> None:
-    code, out, err = call("list", "topologies")
+def test_list_is_an_index_of_one_screen(call: Any) -> None:
+    code, out, err = call("list")
     assert (code, err) == (0, "")
-    lines = out.split("\n")
-    assert lines[0] == "topologies:"
-    assert "    bandwidth: bandwidth or null  bandwidth of each host's link, per direction; null for no limit." in lines
+    assert len(out.splitlines()) <= 23
+    assert re.search(r"^codecs +\d+  top_k, ", out, re.MULTILINE)
+
+
+def test_list_of_a_family_has_its_parts_and_presets(call: Any) -> None:
+    code, out, err = call("list", "strategy")
+    assert (code, err) == (0, "")
+    assert re.search(r"^local_sgd +Train locally", out, re.MULTILINE)
+    assert re.search(r"^fedprox +{kind: fedavg, proximal: 0.01}$", out, re.MULTILINE)
+
+
+@pytest.mark.parametrize(
+    ("name", "first", "later"),
+    [
+        ("FedProx", "fedprox is short for {kind: fedavg, proximal: 0.01}", "Also called mu, proximal_mu"),
+        ("randk", "random_k (codecs)", "Also called: rand_k."),
+        ("checkpoint", "checkpoint: mapping or null = null", "checkpoint.keep: int in [1, 1000] = 2"),
+        ("num_clients", "world_size: int >= 1, required", "number of workers"),
+        ("lr", "optimizer.learning_rate: float > 0", "step size."),
+        ("ccdc_8nodes", "# Question: ", "world_size: 8"),
+    ],
+)
+def test_list_explains_any_name(call: Any, name: str, first: str, later: str) -> None:
+    code, out, _ = call("list", name)
+    assert code == 0
+    assert out.startswith(first)
+    assert later in out
+
+
+def test_every_list_fits_the_terminal(call: Any) -> None:
+    from psgdsim.cli.listing import USUAL
+
+    parts = [row["kind"] for row in json.loads(call("list", "--json")[1]) if row["module"].startswith("psgdsim.")]
+    lines = call("list", *USUAL, *set(parts), "real", "network")[1].splitlines()
+    assert [line for line in lines if len(line) > 80] == []
 
 
 def test_list_as_json(call: Any) -> None:
@@ -177,7 +209,7 @@ def test_list_of_one_part_says_all_about_it(call: Any) -> None:
     assert (code, err) == (0, "")
     assert out.startswith("top_k (codecs)\n\nSend the k values of largest magnitude")
     assert "Wire size" in out
-    assert "  ratio: float in (0, 1] = 0.01\n      share of the values that is sent, k/D.\n" in out
+    assert "\nratio: float in (0, 1] = 0.01\n    share of the values that is sent, k/D.\n" in out
 
 
 def test_list_of_an_unknown_family(call: Any) -> None:
@@ -212,9 +244,9 @@ def test_usage_errors(call: Any, arguments: list[str]) -> None:
 def test_run_prints_a_short_summary(call: Any, good: Path, tmp_path: Path) -> None:
     code, out, err = call("run", good, "--out", tmp_path / "a", "--seed", 5)
     assert (code, err) == (0, "")
-    assert "status         completed\n" in out
-    assert "steps          2\n" in out
-    assert f"folder         {tmp_path / 'a'}\n" in out
+    assert "status          completed\n" in out
+    assert "steps           2, ended by max_steps\n" in out
+    assert f"folder          {tmp_path / 'a'}\n" in out
     assert json.loads((tmp_path / "a" / "summary.json").read_text())["seed"] == 5
 
 
@@ -437,7 +469,7 @@ def test_scenarios_that_come_along(call: Any, tmp_path: Path, monkeypatch: pytes
     monkeypatch.chdir(tmp_path)
     code, out, _ = call("list", "scenarios")
     assert code == 0
-    assert re.search(r"^  ring_8nodes +how fast is synchronous SGD .*\?$", out, re.MULTILINE)
+    assert re.search(r"^ring_8nodes +how fast is synchronous SGD ", out, re.MULTILINE)
     assert call("check", "ring_8nodes")[0] == 0
     assert "`psgdsim init ring_8nodes` writes ./ring_8nodes.yaml" in call("check", "ring_8nodes.yaml")[2]
     assert call("init", "ring_8nodes") == (0, "wrote ring_8nodes.yaml; `psgdsim run ring_8nodes.yaml` runs it\n", "")
@@ -453,8 +485,10 @@ def test_help_says_in_a_line_each_what_the_commands_do(call: Any) -> None:
     assert [line.split()[0] for line in commands.split("\n")[:4]] == ["init", "list", "check", "run"]
 
 
-def test_list_names_all_families_in_its_help() -> None:
-    from psgdsim.cli.scenarios import FAMILY_NAMES
+def test_the_index_names_all_families_and_only_what_exists(call: Any) -> None:
+    from psgdsim.cli.listing import USUAL
     from psgdsim.scenario.parts.families import FAMILIES
 
-    assert tuple(FAMILIES) == FAMILY_NAMES
+    assert set(USUAL) == {*FAMILIES, "scenarios", "keys"}
+    for name, usual in USUAL.items():
+        assert set(usual.split(", ")) <= {line.partition(" ")[0] for line in call("list", name)[1].splitlines()}

@@ -11,6 +11,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, json_schema
 from psgdsim.scenario.catalogue import catalogue, type_text
 from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.vocabulary import presets_of
 from psgdsim.scenario.yaml.reader import parse
 
 
@@ -65,7 +66,7 @@ def test_every_part_is_there_with_help_and_written_defaults() -> None:
     definitions = json_schema()["$defs"]
     for family in FAMILIES.values():
         kinds = [part["properties"]["kind"]["const"] for part in definitions[family.name.replace(" ", "_")]["oneOf"]]
-        assert kinds == [part.name for part in family]
+        assert kinds == [*(part.name for part in family), *(row.names[0] for row in presets_of(family))]
     real = definitions["RealMode"]["properties"]
     assert real["heartbeat_timeout"]["default"] == "10 s"
     sgd = next(part for part in definitions["optimizer"]["oneOf"] if part["title"] == "sgd")

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from psgdsim.base.names import also_called
 from psgdsim.base.settings import DataPath
 from psgdsim.models import hub
 from psgdsim.models.base import Model, Problem, Setup, StateKept, register_model
@@ -20,6 +21,7 @@ from psgdsim.models.pytorch.hugging_face.tasks import task_of
 
 
 @register_model("hugging_face")
+@also_called("hf transformers", {"model_name model_name_or_path model_id pretrained_model_name_or_path": "name"})
 def hugging_face(
     name: DataPath,
     dtype: Literal["float32", "bfloat16"] = "float32",
@@ -31,7 +33,7 @@ def hugging_face(
     revision: Annotated[str, Field(min_length=1)] | None = None,
     head: Head = "auto",
 ) -> Model:
-    """Fine-tune a model of Hugging Face's `transformers` in PyTorch; needs `pip install -e ".[hugging-face]"`.
+    """Fine-tune a model of Hugging Face's `transformers` in PyTorch; needs the extra `hugging-face`.
 
     The data decides the task: data `text` trains a causal language model, a table's `text` column a text classifier,
     and images an image classifier. A classifier gets a new head unless the checkpoint has one of the right size. Only
@@ -55,7 +57,7 @@ def hugging_face(
                 "expected data without collate_fn; for such data, wrap the model with from_torch and loss="
             )
         if not all(map(importlib.util.find_spec, ("torch", "transformers", "peft"))):
-            raise ValueError(hub.MISSING_EXTRA)
+            raise ValueError(hub.missing_extra())
         task = task_of(problem)
         loss, is_correct = losses_of(task.predict)
         model = replace(

@@ -4,6 +4,6 @@ model: {kind: softmax_regression}
 data: {kind: digits}
 batch_size: 8
 optimizer: {kind: sgd, learning_rate: 0.1}
-strategy: {algorithm: ring}
+strategy: {period: 4, post_local: 8}
 topology: {kind: star, bandwidth: 1 Gbit/s, latency: 50 us}
 epochs: 1

@@ -6,4 +6,4 @@ batch_size: 8
 optimizer: {kind: sgd, learning_rate: -0.1}
 strategy: {kind: all_reduce}
 topology: {kind: star, bandwidth: 1 GBPS, latency: 50 us}
-epoch: 1
+epohcs: 1

@@ -7,4 +7,4 @@ optimizer: {kind: sgd, learning_rate: 0.1}
 strategy: {kind: all_reduce}
 topology: {kind: star, bandwidth: 1 Gbit/s, latency: 50 us}
 epochs: 1
-codec: {kind: error_feedback, codec: {kind: topk}}
+codec: {kind: error_feedback, codec: {kind: tpo_k}}

@@ -1,6 +1,6 @@
 name: broken
 world_size: 4
-model: {kind: mlp, hidden: 128}
+model: {kind: mlp, hidden: 128 128}
 data: {kind: digits}
 batch_size: 8
 optimizer: {kind: sgd, learning_rate: 0.1}

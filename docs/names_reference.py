@@ -1,0 +1,69 @@
+"""The other names of parts and keys as Markdown, from their declarations; `make_reference.py` writes it to a file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from python_reference import escape
+
+from psgdsim.base.names import Differs, key_of, names_of
+from psgdsim.base.registry import Family
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.reading.advice import refusal
+from psgdsim.scenario.schema import Scenario
+from psgdsim.scenario.vocabulary import other_kinds, other_names, presets_of
+
+HEAD = """# Names in other tools and in papers
+
+What psgdsim makes of the names in PyTorch, Flower, transformers and papers. A name is accepted if it can mean only one
+thing; otherwise the error says what to write, with your value in place of X.
+[Scenario files](../formats/scenario.md#your-own-words) has the rules.
+"""
+
+
+def names_page() -> str:
+    """Return the page."""
+    keys = names_of(Scenario).keys
+    lines = [HEAD, "## Keys at the top", ""]
+    lines += _table(("you write", "it means"), ((_codes(names), _codes([key])) for key, names in other_names().items()))
+    lines += _table(("refused", "why"), _refused(keys))
+    for name, family in FAMILIES.items():
+        if tables := list(_family(family)):
+            lines += [f"## {name.capitalize().replace('_', ' ')}", "", *tables]
+    return "\n".join(lines)
+
+
+def _family(family: Family) -> Iterator[str]:
+    parts = [part for part in family if part.is_built_in and not part.module.startswith("psgdsim.testing")]
+    kinds = [(_codes(row.names), f"`{row.spec}`") for row in presets_of(family)]
+    kinds += [(_codes(other_kinds(part)), f"`{part.name}`") for part in parts if other_kinds(part)]
+    yield from _table(("kind", "it means"), kinds)
+    owners = {"any": family.names.keys} | {f"`{part.name}`": names_of(part.factory).keys for part in parts}
+    accepted = [(owner, *row) for owner, table in owners.items() for row in _accepted(table)]
+    yield from _table(("in", "key", "it means"), accepted)
+    refused = [("kind", *row) for row in _refused(family.names.kinds)]
+    refused += [(f"key in {owner}", *row) for owner, table in owners.items() for row in _refused(table)]
+    yield from _table(("", "refused", "why"), refused)
+
+
+def _accepted(table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    for names, meaning in table.items():
+        if not isinstance(meaning, Differs):
+            key = key_of(meaning)
+            yield _codes(names.split()), escape(meaning.__doc__ or "") if key is None else f"`{key}`"
+
+
+def _refused(table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    for names, meaning in table.items():
+        if isinstance(meaning, Differs):
+            yield _codes(names.split()), escape(refusal(meaning, "X"))
+
+
+def _codes(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _table(head: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> list[str]:
+    lines = [f"| {' | '.join(row)} |" for row in rows]
+    return [f"| {' | '.join(head)} |", "|---" * len(head) + "|", *lines, ""] if lines else []

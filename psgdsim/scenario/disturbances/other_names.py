@@ -1,0 +1,36 @@
+"""The names that several faults or changes of the network share."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from psgdsim.base.names import Differs, FamilyNames, Meaning, as_list
+
+FAULT_NAMES: Final = FamilyNames(
+    {
+        "dropout client_dropout churn spot": Differs(
+            "workers that come and go crash at random; the strategy needs on_peer_loss: drop",
+            "{kind: crash, mtbf: 10 min, mttr: 1 min}",
+        ),
+    },
+    {
+        "worker node client": "rank",
+        "workers nodes clients": "ranks",
+        "time at_time start": "at",
+        "step": "at_step",
+        "duration": "for",
+        "mttf": "mtbf",
+        "recovery_time repair_time": "mttr",
+        "probability prob p rate": Differs("random faults have a mean time between them", "mtbf: 10 min"),
+        "epoch at_epoch round at_round": Differs("a fault begins at a time or a step", "at_step: 100"),
+        "count fraction num_workers num_clients num_ranks": Differs(
+            "name the workers: a fault has a rank, or a list of ranks"
+        ),
+    },
+    line="faults: [$value]",
+)
+
+OF_RANKS: Final[dict[str, Meaning]] = {"ranks": as_list("ranks"), "rank worker": "ranks"}
+"""For a fault that has a list of ranks."""
+
+CHANGE_NAMES: Final = FamilyNames(keys={"duration": "for", "start": "at", "link": "links"}, line="changes: [$value]")

@@ -1,0 +1,217 @@
+"""The other names at the top of a scenario: those of transformers, Flower, DeepSpeed and papers."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.names import Differs, Given, In, Meaning, Refusal, Translation, only
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.spec import read_spec
+
+_ROUNDS: Final = re.compile(r"\s*(\d{1,12})\s+rounds?\s*")
+_USUAL_METRICS: Final = ("accuracy", "loss", "train_loss", "test_loss", "test_accuracy")
+_SLOW: Final = "faults: [{kind: slow, rank: 0, at: 0 s, factor: 4}]"
+_PRIVATE: Final = "strategy: {kind: fedavg, privacy: {clip: 1.0, noise: 1.0}}"
+
+
+def _steps_of_rounds(given: Given) -> dict[str, Any]:
+    """Read `max_steps: 10 rounds`. A round is the strategy's `period` of local steps, or else one step."""
+    found = _ROUNDS.fullmatch(given.value) if isinstance(given.value, str) else None
+    if found is None:
+        return {"max_steps": given.value}
+    if given.beside.get("epochs") is not None and not given.is_override:
+        why = "rounds and epochs both end the run, so remove one. If you mean the epochs of a round in fedavg,"
+        raise Refusal(Differs(why, f"local_epochs: {given.beside['epochs']}"))
+    if given.beside.get("script") is not None:
+        raise Refusal(Differs("the rounds of a script are unknown; count its steps", "max_steps: 100"))
+    try:
+        keys = read_spec(FAMILIES["strategies"], given.beside.get("strategy")).parameters
+    except (ValueError, PsgdsimError):  # validation reports the strategy
+        keys = {}
+    period = keys["period"] if isinstance(keys.get("period"), int) else 1
+    steps = {"max_steps": keys.get("post_local", 0) + int(found[1]) * period}
+    return steps if given.beside.get("epochs") is None else {**steps, "epochs": None}
+
+
+def _refuse_full_batch(given: Given) -> dict[str, Any]:
+    if given.value in ("full", "all", -1):
+        why = "expected a number of samples, such as all of a worker's; in fedavg,"
+        raise Refusal(Differs(why, "strategy.full_batch: true"))
+    return {"batch_size": given.value}
+
+
+def _network(given: Given) -> dict[str, Any]:
+    """Read `network` as `topology` if it describes the links, and not how messages share them."""
+    value = given.value
+    is_topology = isinstance(value, str) or (
+        isinstance(value, dict) and value.keys() & {"kind", "bandwidth", "latency"}
+    )
+    return {"topology" if is_topology else "network": value}
+
+
+def without_usual_metrics(given: Given) -> dict[str, Any]:
+    """Leave out the metrics that every evaluation has."""
+    if not isinstance(given.value, list | tuple):
+        return {"metrics": given.value}
+    usual = [{"kind": kind} for kind in _USUAL_METRICS if kind not in FAMILIES["metrics"]]
+    return {"metrics": type(given.value)(each for each in given.value if each not in usual)}
+
+
+def _or_only(section: str, key: str) -> Translation:
+    """Return the translation for a section that may be written as the value of its main key."""
+    return lambda given: {f"{section}.{key}" if isinstance(given.value, str) else section: given.value}
+
+
+def _in(section: str, names: str) -> dict[str, Meaning]:
+    """Return keys that belong into a section, which knows what they mean."""
+    return {name: f"{section}.{name}" for name in names.split()}
+
+
+_RENAMED: Final[dict[str, Meaning]] = {
+    "run_name experiment experiment_name": "name",
+    "random_seed random_state seed_everything manual_seed": "seed",
+    "workers num_workers n_workers clients num_clients n_clients num_supernodes num_processes num_gpus": "world_size",
+    "batch_size": _refuse_full_batch,
+    "dataset": "data",
+    "per_device_train_batch_size per_device_batch_size local_batch_size batch_size_per_worker batch": "batch_size",
+    "total_batch_size effective_batch_size": "global_batch_size",
+    "optimiser optim inner_optimizer client_optimizer": "optimizer",
+    "algorithm method": "strategy",
+    "compression compressor comm_hook gradient_compression": "codec",
+    "network": _network,
+    "script": _or_only("script", "path"),
+    "evaluate": _or_only("evaluate", "every"),
+    "checkpoint": _or_only("checkpoint", "every"),
+    "fault failures": "faults",
+    "compute_time step_time": "compute",
+    "epoch num_epochs n_epochs max_epochs num_train_epochs": "epochs",
+    "steps num_steps total_steps iterations num_iterations max_iters max_iterations train_steps": "max_steps",
+    "rounds num_rounds n_rounds max_rounds num_server_rounds communication_rounds": In("max_steps", "rounds"),
+    "max_steps": _steps_of_rounds,
+    "time_limit time_budget": "max_time",
+    "target_acc stop_at_accuracy": "target_accuracy",
+    "evaluation eval": "evaluate",
+    "checkpoints checkpointing": "checkpoint",
+    "plugin": "plugins",
+}
+
+_MOVED: Final[dict[str, Meaning]] = {
+    "lr learning_rate inner_lr client_lr local_lr": "optimizer.learning_rate",
+    "max_grad_norm gradient_clipping grad_clip clip_grad_norm gradient_clip_val clip_norm": "optimizer.clip_norm",
+    "schedule scheduler lr_schedule lr_scheduler": "optimizer.schedule",
+    **_in("optimizer", "weight_decay momentum adam_beta1 adam_beta2 adam_epsilon warmup_steps"),
+    **_in("strategy", "local_steps inner_steps local_epochs client_fraction fraction_fit fraction_train"),
+    **_in("strategy", "clients_per_round proximal_mu server_optimizer server_lr outer_optimizer outer_lr"),
+    **_in("strategy", "aggregation aggregator accumulation bucket_cap_mb"),
+    "partition partitioner": "data.partition",
+    "lora peft": "model.lora",
+    **_in("data", "shuffle test_size"),
+    "error_feedback": "codec.error_feedback",
+    "bandwidth": "topology.bandwidth",
+    "latency": "topology.latency",
+    "nproc_per_node gpus_per_node workers_per_node": "hosts.ranks_per_host",
+    "metrics": "evaluate.metrics",
+    "eval_every eval_interval eval_freq eval_frequency evaluate_every val_check_interval": "evaluate.every",
+    "checkpoint_every checkpoint_interval save_every save_interval": "checkpoint.every",
+    "loss loss_fn criterion": "model.loss",
+    "eval_steps": In("evaluate.every", "steps"),
+    "check_val_every_n_epoch validation_freq": In("evaluate.every", "epochs"),
+    "eval_on_start": "evaluate.at_start",
+    "save_steps": In("checkpoint.every", "steps"),
+    "save_total_limit": "checkpoint.keep",
+    "max_restarts": "real.restarts",
+}
+
+_REFUSED: Final[dict[str, Meaning]] = {
+    "nodes num_nodes nnodes devices gpus": Differs(
+        "world_size counts workers, and a machine may have several (hosts.ranks_per_host)", "world_size: $value"
+    ),
+    "train_batch_size": Differs(
+        "DeepSpeed counts all workers' samples, and transformers one worker's (batch_size); for all,",
+        "global_batch_size: $value",
+    ),
+    "micro_batch_size train_micro_batch_size_per_gpu": Differs(
+        "batch_size counts all micro-batches of a worker's step (strategy.accumulation); for one,", "batch_size: $value"
+    ),
+    "gradient_accumulation_steps accumulation_steps gradient_accumulation grad_accum accumulate_grad_batches": Differs(
+        "in psgdsim, batch_size counts all micro-batches, so multiply it by $value", "strategy.accumulation: $value"
+    ),
+    "lr_scheduler_type": Differs(
+        "transformers takes the length from the run, and starts a warm-up at 0",
+        "optimizer.schedule: {kind: $value, total_steps: 1000, warmup_steps: 100, warmup_from_zero: true}",
+    ),
+    "warmup_ratio warmup_epochs warmup": Differs("a warm-up is given in steps", "warmup_steps: 100"),
+    "eval_strategy evaluation_strategy": Differs("give steps, epochs or a time", "evaluate.every: 1 epoch"),
+    "save_strategy": Differs("give steps, epochs or a time", "checkpoint.every: 1 epoch"),
+    "load_best_model_at_end metric_for_best_model": Differs(
+        "the best model is saved beside the final one", "evaluate.keep_best: test_accuracy"
+    ),
+    "early_stopping early_stopping_patience patience": Differs(
+        "early stopping is a target", "target: {metric: test_loss, patience: 3}"
+    ),
+    "target_loss": Differs("say which loss", "target: {metric: test_loss, value: $value}"),
+    "stop stop_at until": Differs(
+        "a run ends by epochs, max_steps, max_time or a target", "target: {metric: test_loss, value: 0.1}"
+    ),
+    "timeout round_timeout deadline": Differs(
+        "max_time ends the run; to end a round,", "strategy: {kind: fedavg, timeout: 10 s, quorum: 0.5}"
+    ),
+    "model_name model_name_or_path pretrained": Differs(
+        "a pretrained model is a kind of model", "model: {kind: hugging_face, name: $value}"
+    ),
+    "fp16 bf16 amp mixed_precision precision dtype": Differs(
+        "resnet, transformer and hugging_face have model.dtype; to send 16 bits with any model,", "codec: bf16"
+    ),
+    "device gpu accelerator": Differs(
+        "psgdsim computes on the devices that it finds; to simulate a GPU's speed,",
+        "compute: {kind: flops, device: a100}",
+    ),
+    "backend": Differs("a simulation needs none; for real mode,", "real.collectives: gloo"),
+    "zero_optimization zero_stage zero deepspeed fsdp sharding sharding_strategy": Differs(
+        "sharding is a part of the strategy", "strategy: {kind: all_reduce, shard: {stage: 2}}"
+    ),
+    "staleness max_staleness": Differs("a server bounds it", "strategy: {kind: ssp, staleness_bound: $value}"),
+    "iid non_iid heterogeneity dirichlet_alpha": Differs(
+        "the partition decides that", "data.partition: {kind: dirichlet_per_class, alpha: 0.5}"
+    ),
+    "straggler stragglers slow_workers slowdown": Differs(
+        "random delays are `compute: {kind: bernoulli_slowdown, time: 10 ms, delay: 100 ms, probability: 0.1}`; "
+        "for each worker that is always slow,",
+        _SLOW,
+    ),
+    "client_dropout dropout_rate failure_rate churn": Differs(
+        "workers crash at random times, which needs strategy.on_peer_loss: drop",
+        "faults: [{kind: crash, mtbf: 10 min, mttr: 1 min}]",
+    ),
+    "byzantine attack attackers malicious_clients num_byzantine": Differs(
+        "wrong updates are a fault", "faults: [{kind: byzantine, ranks: [0, 1]}]"
+    ),
+    "overlap overlap_comm": Differs("buckets overlap the sums with the backward pass", "strategy.bucket_size: 25 MiB"),
+    "elastic fault_tolerance": Differs("the strategy decides that", "strategy.on_peer_loss: drop"),
+    "jitter": Differs("jitter is a change of the network", "changes: [{kind: jitter, mean: $value}]"),
+    "packet_loss": Differs("packet loss is a change of the network", "changes: [{kind: loss, probability: $value}]"),
+    "privacy dp differential_privacy dp_sgd noise_multiplier": Differs(
+        "psgdsim's privacy is a part of fedavg; it protects whole clients, not single samples", _PRIVATE
+    ),
+    "secure_aggregation encryption": only(False, Differs("psgdsim does not simulate it")),
+    "seeds num_seeds repeats": Differs("`psgdsim sweep` repeats a run for a number of seeds", "sweep.seeds: 3"),
+    "label_smoothing label_smoothing_factor": Differs(
+        "the model has its loss; a PyTorch model may bring any (docs/pytorch.md)"
+    ),
+    "logging_steps log_every log_every_n_steps log_interval logging verbose": Differs(
+        "every step has a row in steps.csv; remove it"
+    ),
+    "report_to wandb tensorboard mlflow logger": Differs("trackers are an option of the command: --track wandb"),
+    "output_dir output out out_dir save_dir log_dir": Differs("the folder is an option of the command: --out DIR"),
+    "resume resume_from resume_from_checkpoint": Differs(
+        "`psgdsim resume RUN` continues a run; to start from its weights,", "model.weights: runs/first"
+    ),
+    "validation_split val_split": Differs("data sets have test samples only; data.test_share divides a file"),
+    "callbacks": Differs("evaluate, checkpoint and target do what the usual callbacks do"),
+    "mode": Differs("the mode is an option of the command: --mode sim or --mode real"),
+    "description notes comment tags": Differs("write it as a comment, after #"),
+}
+
+TOP_LEVEL: Final = _RENAMED | _MOVED | _REFUSED

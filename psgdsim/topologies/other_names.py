@@ -1,0 +1,56 @@
+"""The names that all networks share, and the advice on those that are written in another way."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from psgdsim.base.names import Differs, FamilyNames
+
+
+def _link(bandwidth: str, latency: str) -> Differs:
+    return Differs(
+        "give the speed of your links, for example,", f"{{kind: star, bandwidth: {bandwidth}, latency: {latency}}}"
+    )
+
+
+NAMES: Final = FamilyNames(
+    {
+        "ethernet lan datacenter": _link("10 Gbit/s", "50 us"),
+        "infiniband ib roce": _link("200 Gbit/s", "2 us"),
+        "nvlink": Differs(
+            "NVLink joins the workers inside a host",
+            at_top="hosts: {ranks_per_host: 8, loopback: {bandwidth: 450 GB/s, per_rank: true}}",
+        ),
+        "wifi wireless": Differs(
+            "workers on one radio channel share it", "{kind: shared_medium, bandwidth: 100 Mbit/s, latency: 5 ms}"
+        ),
+        "hierarchical two_level multi_node cluster": Differs(
+            "topology joins the hosts, and hosts says what is inside each",
+            "{kind: star, bandwidth: 25 Gbit/s, latency: 10 us}",
+            "hosts: {ranks_per_host: 4, loopback: {bandwidth: 300 GB/s, per_rank: true}}",
+        ),
+        "erdos_renyi random random_regular expander exponential small_world hypercube": Differs(
+            "topology is the physical network, and a gossip strategy has its own graph; for example,",
+            "{kind: star, bandwidth: 1 Gbit/s, latency: 50 us}",
+            "strategy: {kind: d_psgd, graph: random_regular, degree: 3}",
+        ),
+        "mesh grid": Differs(
+            "choose full_mesh, or torus for a grid", "{kind: full_mesh, bandwidth: 1 Gbit/s, latency: 50 us}"
+        ),
+    },
+    {
+        "bw link_bandwidth": "bandwidth",
+        "delay link_latency": "latency",
+        "rtt ping round_trip_time": Differs("latency is one way, so half of $value; for example,", "latency: 10 ms"),
+        "jitter": Differs("jitter is a change of the network", at_top="changes: [{kind: jitter, mean: $value}]"),
+        "loss packet_loss loss_rate drop_rate": Differs(
+            "packet loss is a change of the network", at_top="changes: [{kind: loss, probability: $value}]"
+        ),
+        "uplink downlink upload download uplink_bandwidth downlink_bandwidth server_bandwidth": Differs(
+            "all links are equal; to slow down some, such as the uplinks of a star,",
+            at_top='changes: [{kind: bandwidth_trace, rows: [[0 s, "*.up", 5 Mbit/s]]}]',
+        ),
+        "gpus_per_node workers_per_node": Differs("hosts has the machines", at_top="hosts.ranks_per_host: $value"),
+    },
+    line="topology: $value",
+)
