@@ -1,4 +1,4 @@
-"""How much loss do DiLoCo and PowerSGD cost a small transformer, at equal tokens? The table in docs/large_models.md.
+"""How much loss do DiLoCo and PowerSGD cost a small transformer, at equal tokens? See docs/evidence/methods.md.
 
     python benchmarks/small_models.py kjv.txt [--widths 32 64] [--steps 720] [--seeds 2] [--out DIR]
 

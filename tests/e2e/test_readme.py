@@ -5,7 +5,8 @@ The blocks of a page run in order, in one folder of their own that has the repos
 - ```bash is run by bash, ```python by Python; a ```text right after one is what it prints, to the letter;
 - a block whose first line is `# file: NAME` is written to that file;
 - ```yaml that is no file is a whole scenario and must be valid;
-- ```console and ```json are only to be read.
+- ```console and ```json are only to be read, except in the README: there, each `$` line is run, and prints the lines
+  below it. `...` stands for any lines, and a measured time for any other.
 
 `make demo` is run for real, with an environment that is installed already and XLA's default flags; of `make test` only
 the command is looked at, since it is what runs this file.
@@ -19,6 +20,7 @@ import os
 import re
 import shutil
 import subprocess
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -29,13 +31,17 @@ from compiler_flags import users_environment
 from psgdsim import scenario
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
-SUBPAGES = sorted(ROOT.glob("docs/*/*.md"))
+DOCS = ROOT / "docs"
+GUIDES = sorted(DOCS.glob("*.md"))
+LOOK_UP = [page for folder in ("details", "formats", "evidence") for page in sorted(DOCS.glob(f"{folder}/*.md"))]
+README = ROOT / "README.md"
+PAGES = [README, *GUIDES, *LOOK_UP]
+SUBPAGES = sorted(set(DOCS.glob("*/*.md")) - set(LOOK_UP))
 TEXTS = [*PAGES, *SUBPAGES, ROOT / "CONTRIBUTING.md", ROOT / "tests/README.md", ROOT / "benchmarks/README.md"]
 TIMEOUT = 600
 """For a run of eight processes, each with its own compilation, on a machine with other work to do [s]."""
 
-READ_ONLY = {"console", "json", "text", "{toctree}", "{eval-rst}"}
+READ_ONLY = {"console", "json", "text"}
 
 _BLOCK = re.compile(r"^```(\S*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _LINK = re.compile(r"\]\(([^)#\s]*)(?:#([^)]*))?\)")
@@ -101,6 +107,20 @@ def perform(block: Block, place: Path, bin_folder: Path) -> None:
     assert block.output is None or ended.stdout.rstrip() == block.output.rstrip()
 
 
+def perform_session(block: Block, place: Path, bin_folder: Path) -> None:
+    """Run the commands of a console block, and find their outputs."""
+    for command, output in re.findall(r"^\$ (.*)\n((?:[^$].*\n)*)", block.content, re.MULTILINE):
+        ended = execute(["bash", "-c", command], place, bin_folder, users_environment())
+        assert ended.returncode == 0, ended.stdout + ended.stderr
+        assert re.fullmatch("".join(map(pattern_of, output.splitlines())), ended.stdout), ended.stdout
+
+
+def pattern_of(line: str) -> str:
+    if line == "...":
+        return r"(?:.*\n)*"
+    return re.sub(r"\d+\\\.\d+", r"[\\d.]+", re.escape(line)) + "\n" if "measured" in line else re.escape(line) + "\n"
+
+
 def assert_runs_completed(place: Path) -> None:
     """Find no run that failed or left nothing: what a shell starts in the background fails silently."""
     folders = [each for each in place.glob("runs/*/") if "-estimate" not in each.name]  # those have only scenarios
@@ -113,29 +133,34 @@ def assert_runs_completed(place: Path) -> None:
         assert summary["status"] == "completed", f"{folder}: {summary.get('error')}"
 
 
+def name_of(page: Path) -> str:
+    return page.relative_to(ROOT).as_posix().removeprefix("docs/")
+
+
 def page_params() -> list[Any]:
     """Return the pages, those marked whose examples start processes."""
     texts = {page: page.read_text(encoding="utf-8") for page in PAGES}
-    signs = ("--mode real", "--mode $mode", "psgdsim server")
+    signs = ("--mode real", "--mode $mode", "psgdsim server", "--emulate")
     is_real = {page: any(sign in text for sign in signs) for page, text in texts.items()}
-    return [pytest.param(page, id=page.name, marks=[pytest.mark.real] * is_real[page]) for page in PAGES]
+    return [pytest.param(page, id=name_of(page), marks=[pytest.mark.real] * is_real[page]) for page in PAGES]
 
 
 @pytest.mark.timeout(2 * TIMEOUT)
 @pytest.mark.parametrize("page", page_params())
 def test_examples_run(page: Path, place: Path, bin_folder: Path) -> None:
     for block in blocks(page):
-        if block.language in READ_ONLY or block.content.startswith("make "):
+        is_session = block.language == "console" and page == README
+        if (block.language in READ_ONLY and not is_session) or block.content.startswith("make "):
             continue
         try:
-            perform(block, place, bin_folder)
+            (perform_session if is_session else perform)(block, place, bin_folder)
             assert_runs_completed(place)
         except Exception as error:
             error.add_note(f"{page.name}:{block.line}: this example:\n{block.content}")
             raise
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=name_of)
 def test_every_block_is_of_a_known_language(page: Path) -> None:
     languages = {block.language for block in blocks(page)}
     assert languages <= {"bash", "python", "yaml", *READ_ONLY}
@@ -155,9 +180,33 @@ def is_there(file: Path, anchor: str) -> bool:
     return anchor in {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+def test_every_page_is_in_one_group_of_at_most_seven() -> None:
+    _, *groups = (DOCS / "index.md").read_text(encoding="utf-8").split("\n## ")
+    linked = [[DOCS / file for file, _ in _LINK.findall(group)] for group in groups]
+    assert max(map(len, linked)) <= 7
+    pages = Counter(page for group in linked for page in group)
+    assert set(pages.values()) == {1}
+    assert set(pages) >= {*GUIDES, *LOOK_UP} - {DOCS / "index.md"}
+
+
+def test_the_guides_stay_short() -> None:
+    assert sum(len(page.read_text(encoding="utf-8").split()) for page in GUIDES) <= 30_000
+
+
+def test_pages_that_the_package_names_exist() -> None:
+    files = [*ROOT.glob("psgdsim/**/*.py"), *ROOT.glob("scenarios/**/*.yaml")]
+    named = {name for file in files for name in re.findall(r"docs/[\w/]+\.md", file.read_text(encoding="utf-8"))}
+    assert named
+    assert [name for name in named if not (ROOT / name).exists()] == []
+
+
 def test_first_commands_of_the_readme() -> None:
-    first = next(blocks(ROOT / "README.md"))
-    assert first.content.splitlines() == ["make demo", "make test"]
+    assert next(blocks(README)).content.splitlines() == ["make demo", "make test"]
+
+
+def test_the_readme_shows_the_scenario_that_it_runs() -> None:
+    shown = next(block for block in blocks(README) if block.language == "yaml")
+    assert scenario.loads(shown.content) == scenario.load("ccdc_8nodes")
 
 
 @pytest.mark.real
