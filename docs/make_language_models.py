@@ -1,4 +1,4 @@
-"""Draw the picture of docs/language_models.md, or print the table of bandwidths of docs/large_models.md.
+"""Draw the plots of a small GPT on distant machines, or print the bandwidths that DiLoCo needs.
 
 python docs/make_language_models.py SWEEP [EMULATED]     # a picture, from sweeps of `diloco_gpt_8nodes`
 python docs/make_language_models.py                      # the table

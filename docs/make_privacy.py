@@ -1,4 +1,4 @@
-"""Draw the plot of docs/privacy.md.
+"""Draw images/privacy.png.
 
 python docs/make_privacy.py SWEEP     # a sweep of `private_700clients_sweep`
 """

@@ -1,4 +1,4 @@
-"""Draw the plots of docs/spot.md, and print their numbers.
+"""Draw the plots of spot machines and checkpoint intervals, and print their numbers.
 
 python docs/make_spot.py methods SWEEP      # a sweep of `spot_16nodes_sweep`
 python docs/make_spot.py intervals SWEEP    # a sweep of `checkpoints_4nodes_sweep`

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from psgdsim.report.plots.colours import method_styles
+from psgdsim.report.plots.colours import Style, method_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.legends import legend_below
 from psgdsim.report.plots.text import as_label
@@ -27,7 +27,7 @@ def plot_codecs(points: Mapping[str, tuple[float, float]], *, ax: Axes | None = 
     least = min([error for _, error in points.values() if error > 0], default=1e-3) / 3
     styles = method_styles(points)
     for name, (bits, error) in points.items():
-        style = styles[name] | {"linestyle": "none", "markersize": 8}
+        style: Style = styles[name] | {"linestyle": "none", "markersize": 8}
         axes.plot([bits], [max(error, least)], label=as_label(name), **style)
     axes.set_xscale("log", base=2)
     axes.set(yscale="log", xlabel="bits per value", ylabel="relative error")

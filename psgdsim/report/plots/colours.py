@@ -213,7 +213,7 @@ def _shaded(colour: str, share: float) -> str:
 def curve_style(place: int, variant: int = 0) -> Style:
     """Return the style of a curve by its place in the palette; variants differ in marker and line."""
     turn, index = divmod(place, len(_PALETTE))
-    shift = index + index // len(MARKERS) + turn + variant  # so that similar colours do not share a marker
+    shift = index + index // len(MARKERS) % 2 + turn + variant  # so that similar colours do not share a marker
     return {
         "color": _PALETTE[index],
         "marker": MARKERS[shift % len(MARKERS)],
