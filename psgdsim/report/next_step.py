@@ -41,7 +41,7 @@ def _about_results(folder: Path, *, is_script: bool, has_free_gradients: bool) -
         return _line(f"try {_BATCH_TIME} per gradient", call)
     if is_script or _has_timeline(folder):
         return _line("see where the time went", _call("explain", folder))
-    return _line("see plots of it", _call("report", folder))
+    return _line("see plots of it", _call("report", folder, arguments=', out="report.html"', function="save_report"))
 
 
 def _line(purpose: str, command: str) -> str:

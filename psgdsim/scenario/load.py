@@ -23,7 +23,7 @@ from psgdsim.scenario.parts.families import import_installed_plugins, import_plu
 from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer_plugins
 from psgdsim.scenario.reading.diagnostics import Problem, problems_of, scenario_error
 from psgdsim.scenario.reading.objects import WithObjects, held_objects, homes, known
-from psgdsim.scenario.reading.overrides import apply_overrides
+from psgdsim.scenario.reading.overrides import apply_overrides, section_of
 from psgdsim.scenario.reading.own_parts import is_current
 from psgdsim.scenario.reading.script_text import read_script_as_written
 from psgdsim.scenario.reading.spelling import resolve_names, respell, respell_top
@@ -219,7 +219,7 @@ def _resolve(
         apply_overrides(document, [change])
         _include(document, Path())
     # Which modules are plugins comes first: the other overrides are judged by the parts that these bring.
-    of_plugins = [change for change in changes if change.partition("=")[0].strip().split(".")[0] == "plugins"]
+    of_plugins = [change for change in changes if section_of(change) == "plugins"]
     apply_overrides(document, of_plugins)
     respell_top(document)
     given = given or WithObjects(None, {})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Final
 
@@ -61,16 +61,23 @@ def combinations(sweep: Sweep, others: Mapping[str, Sequence[str]]) -> Iterator[
     every = {label: _read(label, entries) for label, entries in lists.items() if entries}
     chosen = {label: others[label] for label in every if label in others and _selects(label, every[label], others)}
     settings = [_selected(label, entries, chosen.get(label)) for label, entries in every.items()]
-    axes = {
-        standard_key(key): [standard_setting(key, value)[1] for value in values]
-        for key, values in [*grid.items(), *others.items()]
-        if key not in chosen
-    }
+    axes = {key: values for key, values in standard_axes({**grid, **others}, chosen).items() if key not in chosen}
     _refuse_common_keys(settings)
     for together in itertools.product(*settings):
         merged = {key: value for setting in together for key, value in setting.items()}
         for values in itertools.product(*axes.values()):
             yield {**merged, **dict(zip(axes, values, strict=True))}
+
+
+def standard_axes(axes: Mapping[str, Sequence[str]], labels: Collection[str]) -> dict[str, Sequence[str]]:
+    """Return axes with standard keys, which reports know. A label stays, even if it is another name of a key."""
+    found: dict[str, Sequence[str]] = {}
+    for key, values in axes.items():
+        if key in labels:
+            found[key] = values
+        else:
+            found[standard_key(key)] = [standard_setting(key, value)[1] for value in values]
+    return found
 
 
 def _selects(label: str, entries: list[Setting], axes: Mapping[str, Sequence[str]]) -> bool:

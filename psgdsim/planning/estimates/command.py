@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -30,7 +29,7 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.load import Source
 from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.diagnostics import override_label
-from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.reading.overrides import Overrides, assignments_of, section_of
 from psgdsim.sim.garbage import rare_collections
 
 Over = str | Sequence[str] | Mapping[str, str | Sequence[Any]]
@@ -139,7 +138,7 @@ def estimate(
 def _divided(overrides: Sequence[str], names: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the overrides of the job, and those that change the named methods instead of its own."""
     are_usual = bool(names) and slug_of(OWN) not in map(slug_of, map(str, names))
-    of_methods = [each for each in overrides if are_usual and re.match(r"\s*(strategy|codec)\b", each)]
+    of_methods = [each for each in overrides if are_usual and section_of(each) in ("strategy", "codec")]
     return [each for each in overrides if each not in of_methods], of_methods
 
 

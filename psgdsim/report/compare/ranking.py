@@ -27,11 +27,15 @@ _TIME: Final = MEASURES["time [s]"]
 _SENT: Final = MEASURES["sent [MB]"]
 
 
+def key_as_swept(name: str, runs: Sequence[Run]) -> str:
+    """Return the key under which some runs have a setting that the user calls by any of its names."""
+    return name if any(name in run.settings for run in runs) else standard_key(name)
+
+
 def varying_keys(runs: Sequence[Run], option: str, given: str | None) -> tuple[str, ...]:
     """Return the comma-separated keys of an option; raise `PsgdsimError` unless the runs differ in each."""
     known = dict.fromkeys(key for run in runs for key in run.settings if key != SEED)
-    names = [] if given is None else [name.strip() for name in given.split(",")]
-    keys = tuple(name if name in known else standard_key(name) for name in names)
+    keys = () if given is None else tuple(key_as_swept(name.strip(), runs) for name in given.split(","))
     for key in keys:
         if key not in known:
             raise PsgdsimError(f"{option}: the runs do not differ in {key!r}; {nearest(key, known)}")

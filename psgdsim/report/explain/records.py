@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -28,6 +27,7 @@ from psgdsim.scenario.experiment import MAX_FULL, Experiment, build, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import Objects, WithObjects
+from psgdsim.scenario.reading.overrides import section_of
 from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import scenario_data
@@ -169,7 +169,7 @@ def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:
     identity.import_plugins()
     data = dict(parse(read_text(file), str(file)).data)
     data |= {key: None for key in NULL_IN_REAL_MODE if key in identity.derived}  # a real run has ignored them
-    keys = {re.split(r"[.=]", change)[0].strip() for change in changes}
+    keys = set(map(section_of, changes))
     if "compute" in identity.derived and not keys & {*BATCH_TIME_KEYS, "include"}:
         data["compute"] = identity.derived["compute"]  # a new measurement would only add noise
     return data

@@ -25,7 +25,7 @@ from psgdsim.report.compare.groups import (
     without,
 )
 from psgdsim.report.compare.plans import plan_among
-from psgdsim.report.compare.ranking import Ranking, split
+from psgdsim.report.compare.ranking import Ranking, key_as_swept, split
 from psgdsim.report.compare.speedup import baseline_warnings, is_scaling
 from psgdsim.report.compare.table import options_for, tuned_and_split
 from psgdsim.report.metrics import LOSSES, Quantity, check_target, first_metric, label_of, own_target, require_metric
@@ -118,6 +118,7 @@ def plot(
     check_target(target, y)
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
     reading = read_named(given).announced()
+    over = over and key_as_swept(over, reading.runs)
     y, target = _with_own_target(reading.runs, kind, over, y, target)
     is_default = kind is None
     kind = kind or default_kind(reading.runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)

@@ -10,6 +10,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs.sweeps.plan import Job, Source, job_with
 from psgdsim.runs.sweeps.result import load_sweep
 from psgdsim.runs.sweeps.table import Record, read_added, read_record
+from psgdsim.scenario.sweep import standard_axes
 
 
 def earlier_jobs(source: Source, axes: Mapping[str, Sequence[str]], mode: str, folder: Path) -> list[Job]:
@@ -18,8 +19,9 @@ def earlier_jobs(source: Source, axes: Mapping[str, Sequence[str]], mode: str, f
     That is so if they give one new value to a key that the table varies, and vary no other keys than it does. Runs of
     a changed scenario are left out.
     """
+    records = _listed(folder) if any(len(values) == 1 for values in axes.values()) else []
+    axes = standard_axes(axes, labels={key for record in records for key in record.settings})
     single = {key: values[0] for key, values in axes.items() if len(values) == 1}
-    records = _listed(folder) if single else []
     added = read_added(folder)  # so that the same addition can be repeated
     grid = [record.settings for record in records if record.folder.name not in added]
     swept = {key: {each.get(key) for each in grid} for key in axes}

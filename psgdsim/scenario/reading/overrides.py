@@ -10,7 +10,7 @@ from psgdsim.base.names import Differs, In, Preset, key_of, plain
 from psgdsim.scenario.reading.advice import about_unknown_key
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.keys import KIND, Keys, family_at, keys_at, keys_of_part, names_at, part_called, value_at
-from psgdsim.scenario.reading.spelling import NAMES_OF_KIND, respell
+from psgdsim.scenario.reading.spelling import NAMES_OF_KIND, respell, standard_key
 from psgdsim.scenario.yaml.document import Document, Path, path_of, path_text
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
@@ -41,6 +41,16 @@ def assignments_of(overrides: Overrides | None) -> list[str]:
         if not isinstance(each, str):
             raise ScenarioError(f'overrides: expected a mapping such as {{"world_size": 4}}; got {shown(each)}')
     return found
+
+
+def section_of(assignment: str) -> str:
+    """Return the key at the top of a scenario that an override changes.
+
+    Example:
+        >>> section_of("topology.latency=5 ms"), section_of("lr=0.1")
+        ('topology', 'optimizer')
+    """
+    return standard_key(assignment.partition("=")[0].strip()).partition(".")[0]
 
 
 def apply_overrides(document: Document, assignments: Iterable[str], *, respells: bool = False) -> None:

@@ -162,9 +162,7 @@ def test_ratios_are_labelled_as_they_are_spoken() -> None:
     assert [axes.yaxis.get_major_formatter()(value) for value in (8, 1, 0.5, 0.125)] == ["8", "1", "1/2", "1/8"]
 
 
-@pytest.mark.parametrize(
-    ("x", "label"), [("step", "step"), ("time", "time [s]"), ("bytes", "total bytes sent [MB]")]
-)
+@pytest.mark.parametrize(("x", "label"), [("step", "step"), ("time", "time [s]"), ("bytes", "total bytes sent [MB]")])
 def test_accuracy_picture_is_the_evaluations(
     tiny: dict[str, Any], tmp_path: Path, x: metrics.Quantity, label: str
 ) -> None:

@@ -98,6 +98,7 @@ def test_the_advice_for_free_gradients_can_be_followed(tiny, tmp_path, capsys):
 
 def test_python_is_told_a_call(tmp_path):
     assert last_line(tmp_path, {}, TIMELINE) == "next, see where the time went: psgdsim.explain('RUN')"
+    assert last_line(tmp_path, {}, {"trace.json": "{}"}).endswith("""psgdsim.save_report('RUN', out="report.html")""")
 
 
 def test_a_failure_without_a_checkpoint_suggests_nothing(tmp_path):
