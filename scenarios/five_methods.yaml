@@ -1,6 +1,6 @@
-# Question: which of five common methods reaches a training loss of 0.05 first, on links from 1 Mbit/s to 1 Gbit/s?
-# See: DiLoCo on the slowest links, and all-reduce or PowerSGD on the fastest. At 10 Mbit/s, all-reduce takes about 10 s,
-# and DiLoCo about 3.4 s. Each method has the best of the learning rates 0.01, 0.03 and 0.1.
+# Question: which of five common methods is the fastest on slow and fast links?
+# See: DiLoCo on the slowest links, and all-reduce or PowerSGD on the fastest. At 10 Mbit/s and with one seed, all-reduce
+# reaches the target in about 10 s, and DiLoCo in 3.4 s. Each method has the best of the learning rates 0.01, 0.03 and 0.1.
 # To compare the methods: psgdsim sweep five_methods --out runs/five
 # To plot them: psgdsim plot runs/five --over topology.bandwidth
 name: five-methods
