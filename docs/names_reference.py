@@ -27,6 +27,8 @@ def names_page() -> str:
     keys = names_of(Scenario).keys
     lines = [HEAD, "## Keys at the top", ""]
     lines += _table(("you write", "it means"), ((_codes(names), _codes([key])) for key, names in other_names().items()))
+    translated = {names: meaning for names, meaning in keys.items() if callable(meaning) and meaning.__doc__}
+    lines += _table(("key", "what psgdsim does"), _accepted(translated))
     lines += _table(("refused", "why"), _refused(keys))
     for name, family in FAMILIES.items():
         if tables := list(_family(family)):

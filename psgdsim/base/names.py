@@ -30,11 +30,13 @@ class Differs(NamedTuple):
         why: how its meaning differs, or that psgdsim lacks it. If it ends with a comma, the advice continues it.
         write: what to write in its place: keys of the same mapping, or for a kind, a spec.
         at_top: what to write at the top of the scenario instead; a key may be dotted.
+        is_exact: whether the numbers in these lines follow from the scenario; otherwise they are examples.
     """
 
     why: str
     write: str = ""
     at_top: str = ""
+    is_exact: bool = False
 
 
 class Refusal(ValueError):
@@ -107,10 +109,12 @@ class Names:
     Attributes:
         kinds: the other names of a part itself.
         keys: the meanings of other keys. A `Translation` may also be given for a key of its own.
+        unlike: for parameters whose default differs from a library's, the library and its default.
     """
 
     kinds: str = ""
     keys: Mapping[str, Meaning] = field(default_factory=dict)
+    unlike: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -134,12 +138,16 @@ class FamilyNames:
     others: str = ""
 
 
-def also_called(kinds: str = "", keys: Mapping[str, Meaning] | None = None) -> Callable[[Named], Named]:
+def also_called(
+    kinds: str = "", keys: Mapping[str, Meaning] | None = None, unlike: Mapping[str, str] | None = None
+) -> Callable[[Named], Named]:
     """Return a decorator that declares other names for a part and its parameters; put it below the one that registers.
 
     Args:
         kinds: other names of the part, between spaces.
         keys: for other names of parameters, between spaces, the parameter that they stand for.
+        unlike: for parameters with another default elsewhere, a text such as `0.01 in PyTorch`. A scenario that uses
+            other names, and leaves such a parameter out, gets a note.
 
     Example:
         >>> @also_called("halving", {"n repeats": "times"})
@@ -149,7 +157,7 @@ def also_called(kinds: str = "", keys: Mapping[str, Meaning] | None = None) -> C
     """
 
     def decorate(named: Named) -> Named:
-        setattr(named, _ATTRIBUTE, Names(kinds, keys or {}))
+        setattr(named, _ATTRIBUTE, Names(kinds, keys or {}, unlike or {}))
         return named
 
     return decorate

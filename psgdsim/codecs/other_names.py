@@ -28,9 +28,8 @@ def _error_feedback(given: Given) -> dict[str, Any]:
 def _sparsity(given: Given) -> dict[str, Any]:
     """Refuse it, because papers use it for the share that is sent and for the rest; give the `ratio`."""
     kept = min(share := Decimal(str(given.number)), abs(1 - share)) or 1
-    raise Refusal(
-        Differs("papers use it for the share that is dropped, and for the share that is sent", f"ratio: {kept}")
-    )
+    why = "papers use it for the share that is dropped, and for the share that is sent"
+    raise Refusal(Differs(why, f"ratio: {kept}", is_exact=True))
 
 
 def levels_of_bits(given: Given) -> dict[str, int]:

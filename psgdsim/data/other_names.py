@@ -53,7 +53,7 @@ DATASET_NAMES: Final = FamilyNames(
         "n_features dim": "num_features",
         "n_classes classes": "num_classes",
         "max_length max_seq_length seq_len": "length",
-        "shuffle": only(True, Differs("every epoch is shuffled, by the scenario's seed; remove it")),
+        "shuffle": only(True, Differs("every epoch is shuffled; only a stream keeps its order (docs/data.md)")),
         "drop_last": only(True, Differs("an epoch has only full batches, except in fedavg (strategy.drop_last)")),
         "augment augmentation transform transforms": Differs(
             "images can be cropped and flipped", "crop: 4, flip: true"
@@ -76,6 +76,7 @@ PARTITION_NAMES: Final = FamilyNames(
         "concentration beta": "alpha",
         "shards_per_client shards_per_worker num_shards_per_partition": "shards_per_block",
         "classes_per_client classes_per_worker": "classes_per_block",
+        "partition_by": only("label", Differs("skew follows the labels; to divide by a column,", "kind: by_group")),
         "num_partitions num_clients": Differs("there is one for each worker", at_top="world_size: $value"),
     },
     line="data.partition: $value",

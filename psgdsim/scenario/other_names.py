@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.names import Differs, Given, In, Meaning, Refusal, Translation, only
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
+from psgdsim.scenario.trainer_names import OF_TRAINERS
 
 _ROUNDS: Final = re.compile(r"\s*(\d{1,12})\s+rounds?\s*")
 _USUAL_METRICS: Final = ("accuracy", "loss", "train_loss", "test_loss", "test_accuracy")
@@ -17,22 +19,50 @@ _PRIVATE: Final = "strategy: {kind: fedavg, privacy: {clip: 1.0, noise: 1.0}}"
 
 
 def _steps_of_rounds(given: Given) -> dict[str, Any]:
-    """Read `max_steps: 10 rounds`. A round is the strategy's `period` of local steps, or else one step."""
-    found = _ROUNDS.fullmatch(given.value) if isinstance(given.value, str) else None
-    if found is None:
-        return {"max_steps": given.value}
+    """Read `10 rounds`, and -1 for no limit. A round is the strategy's `period` of local steps, or else one step."""
+    if (rounds := _rounds(given)) is None:
+        return {"max_steps": None if given.value == -1 and given.beside.get("epochs") else given.value}
     if given.beside.get("epochs") is not None and not given.is_override:
         why = "rounds and epochs both end the run, so remove one. If you mean the epochs of a round in fedavg,"
-        raise Refusal(Differs(why, f"local_epochs: {given.beside['epochs']}"))
-    if given.beside.get("script") is not None:
-        raise Refusal(Differs("the rounds of a script are unknown; count its steps", "max_steps: 100"))
-    try:
-        keys = read_spec(FAMILIES["strategies"], given.beside.get("strategy")).parameters
-    except (ValueError, PsgdsimError):  # validation reports the strategy
-        keys = {}
-    period = keys["period"] if isinstance(keys.get("period"), int) else 1
-    steps = {"max_steps": keys.get("post_local", 0) + int(found[1]) * period}
+        raise Refusal(Differs(why, f"local_epochs: {given.beside['epochs']}", is_exact=True))
+    steps = {"max_steps": _strategy(given).get("post_local", 0) + rounds * _period(given)}
     return steps if given.beside.get("epochs") is None else {**steps, "epochs": None}
+
+
+def every_in_rounds(given: Given) -> dict[str, Any]:
+    """Read `5 rounds` as their steps."""
+    rounds = _rounds(given)
+    return {"every": given.value if rounds is None else f"{rounds * _period(given)} steps"}
+
+
+def _rounds(given: Given) -> int | None:
+    found = _ROUNDS.fullmatch(given.value) if isinstance(given.value, str) else None
+    return None if found is None else int(found[1])
+
+
+def _strategy(given: Given) -> Mapping[str, Any]:
+    """Return the kind and the parameters of the scenario's strategy; nothing if validation will refuse it."""
+    try:
+        spec = read_spec(FAMILIES["strategies"], given.scenario.get("strategy"))
+    except (ValueError, PsgdsimError):
+        return {}
+    return {**spec.parameters, "kind": spec.kind}
+
+
+def _period(given: Given) -> int:
+    if given.scenario.get("script") is not None:
+        raise Refusal(Differs("the rounds of a script are unknown; count its steps"))
+    period = _strategy(given).get("period")
+    return period if isinstance(period, int) else 1
+
+
+def _stragglers(given: Given) -> dict[str, Any]:
+    """Refuse it, and give the ways to slow workers down."""
+    if _strategy(given).get("kind") == "fedavg" and isinstance(given.value, float):
+        why = "slow machines are `faults`; for clients that do only a part of their work, as in FedProx,"
+        raise Refusal(Differs(why, "strategy.stragglers: $value"))
+    delays = "compute: {kind: bernoulli_slowdown, time: 10 ms, delay: 100 ms, probability: 0.1}"
+    raise Refusal(Differs(f"random delays are `{delays}`; for each worker that is always slow,", _SLOW))
 
 
 def _refuse_full_batch(given: Given) -> dict[str, Any]:
@@ -104,10 +134,10 @@ _MOVED: Final[dict[str, Meaning]] = {
     **_in("optimizer", "weight_decay momentum adam_beta1 adam_beta2 adam_epsilon warmup_steps"),
     **_in("strategy", "local_steps inner_steps local_epochs client_fraction fraction_fit fraction_train"),
     **_in("strategy", "clients_per_round proximal_mu server_optimizer server_lr outer_optimizer outer_lr"),
-    **_in("strategy", "aggregation aggregator accumulation bucket_cap_mb"),
+    **_in("strategy", "aggregation aggregator accumulation bucket_cap_mb mu stragglers_fraction drop_client"),
     "partition partitioner": "data.partition",
     "lora peft": "model.lora",
-    **_in("data", "shuffle test_size"),
+    **_in("data", "shuffle test_size max_seq_length block_size"),
     "error_feedback": "codec.error_feedback",
     "bandwidth": "topology.bandwidth",
     "latency": "topology.latency",
@@ -135,16 +165,7 @@ _REFUSED: Final[dict[str, Meaning]] = {
     "micro_batch_size train_micro_batch_size_per_gpu": Differs(
         "batch_size counts all micro-batches of a worker's step (strategy.accumulation); for one,", "batch_size: $value"
     ),
-    "gradient_accumulation_steps accumulation_steps gradient_accumulation grad_accum accumulate_grad_batches": Differs(
-        "in psgdsim, batch_size counts all micro-batches, so multiply it by $value", "strategy.accumulation: $value"
-    ),
-    "lr_scheduler_type": Differs(
-        "transformers takes the length from the run, and starts a warm-up at 0",
-        "optimizer.schedule: {kind: $value, total_steps: 1000, warmup_steps: 100, warmup_from_zero: true}",
-    ),
-    "warmup_ratio warmup_epochs warmup": Differs("a warm-up is given in steps", "warmup_steps: 100"),
-    "eval_strategy evaluation_strategy": Differs("give steps, epochs or a time", "evaluate.every: 1 epoch"),
-    "save_strategy": Differs("give steps, epochs or a time", "checkpoint.every: 1 epoch"),
+    "warmup_epochs warmup": Differs("a warm-up is given in steps", "warmup_steps: 100"),
     "load_best_model_at_end metric_for_best_model": Differs(
         "the best model is saved beside the final one", "evaluate.keep_best: test_accuracy"
     ),
@@ -161,26 +182,16 @@ _REFUSED: Final[dict[str, Meaning]] = {
     "model_name model_name_or_path pretrained": Differs(
         "a pretrained model is a kind of model", "model: {kind: hugging_face, name: $value}"
     ),
-    "fp16 bf16 amp mixed_precision precision dtype": Differs(
-        "resnet, transformer and hugging_face have model.dtype; to send 16 bits with any model,", "codec: bf16"
-    ),
     "device gpu accelerator": Differs(
         "psgdsim computes on the devices that it finds; to simulate a GPU's speed,",
         "compute: {kind: flops, device: a100}",
     ),
     "backend": Differs("a simulation needs none; for real mode,", "real.collectives: gloo"),
-    "zero_optimization zero_stage zero deepspeed fsdp sharding sharding_strategy": Differs(
-        "sharding is a part of the strategy", "strategy: {kind: all_reduce, shard: {stage: 2}}"
-    ),
     "staleness max_staleness": Differs("a server bounds it", "strategy: {kind: ssp, staleness_bound: $value}"),
     "iid non_iid heterogeneity dirichlet_alpha": Differs(
         "the partition decides that", "data.partition: {kind: dirichlet_per_class, alpha: 0.5}"
     ),
-    "straggler stragglers slow_workers slowdown": Differs(
-        "random delays are `compute: {kind: bernoulli_slowdown, time: 10 ms, delay: 100 ms, probability: 0.1}`; "
-        "for each worker that is always slow,",
-        _SLOW,
-    ),
+    "straggler stragglers slow_workers slowdown": _stragglers,
     "client_dropout dropout_rate failure_rate churn": Differs(
         "workers crash at random times, which needs strategy.on_peer_loss: drop",
         "faults: [{kind: crash, mtbf: 10 min, mttr: 1 min}]",
@@ -214,4 +225,4 @@ _REFUSED: Final[dict[str, Meaning]] = {
     "description notes comment tags": Differs("write it as a comment, after #"),
 }
 
-TOP_LEVEL: Final = _RENAMED | _MOVED | _REFUSED
+TOP_LEVEL: Final = _RENAMED | _MOVED | _REFUSED | OF_TRAINERS

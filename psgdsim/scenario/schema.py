@@ -39,7 +39,7 @@ from psgdsim.scenario.checks import broken_rules, misfits
 from psgdsim.scenario.declarations import declarations_of, declared, key
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault
-from psgdsim.scenario.other_names import TOP_LEVEL, without_usual_metrics
+from psgdsim.scenario.other_names import TOP_LEVEL, every_in_rounds, without_usual_metrics
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.script import STAND_INS, Script, misfits_of_script, with_stand_ins
 from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, blame, custom, read_spec
@@ -140,6 +140,7 @@ class Target(Section):
 
 @also_called(
     keys={
+        "every": every_in_rounds,
         "interval frequency": "every",
         "every_steps steps": In("every", "steps"),
         "metrics": without_usual_metrics,
@@ -184,6 +185,7 @@ class Evaluation(Section):
 
 @also_called(
     keys={
+        "every": every_in_rounds,
         "interval frequency": "every",
         "every_steps every_n_train_steps": In("every", "steps"),
         "every_epochs every_n_epochs": In("every", "epochs"),

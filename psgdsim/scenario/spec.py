@@ -241,7 +241,7 @@ def read_spec(family: Family, value: object) -> PartSpec:
 def _split(family: Family, value: object) -> tuple[str, dict[str, Any]]:
     """Return the kind and the parameters that a raw spec holds."""
     if not isinstance(value, Mapping):
-        raise custom("expected", f"expected the name of a {family.name}, or a mapping with a kind and its parameters")
+        raise custom("expected", f"expected the {family.name}'s name, or a mapping with a kind and its parameters")
     shorthand = shorthand_kind(family, value)
     if shorthand is not None:
         return shorthand, dict(value)
@@ -253,7 +253,7 @@ def _split(family: Family, value: object) -> tuple[str, dict[str, Any]]:
             f"required: which {family.name} it is; valid: {', '.join(_names(family))}",
         )
     if not isinstance(value["kind"], str):
-        raise _at("kind", value["kind"], "expected", f"expected the name of a {family.name}")
+        raise _at("kind", value["kind"], "expected", f"expected the {family.name}'s name")
     return value["kind"], {key: item for key, item in value.items() if key != "kind"}
 
 

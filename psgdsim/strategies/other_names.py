@@ -189,7 +189,8 @@ OF_CLIENTS: Final[dict[str, Meaning]] = {
     "mu proximal_mu prox_mu": "proximal",
     "B local_batch_size": Differs("the clients' batch is the scenario's", at_top="batch_size: $value"),
     "min_fit_clients min_train_nodes": Differs(
-        "a round always has client_fraction of the clients; for a fixed number,", "clients_per_round: $value"
+        "Flower takes the larger of a share and a number, but psgdsim only one; for a number in place of the share,",
+        "clients_per_round: $value",
     ),
     "min_available_clients min_available_nodes": Differs("all world_size clients are available; remove it"),
     "fraction_evaluate fraction_eval min_evaluate_clients": Differs(

@@ -61,6 +61,7 @@ def adam(
 
 
 @register_optimizer("adamw")
+@also_called(unlike={"weight_decay": "0.01 in PyTorch"})
 def adamw(
     *,
     learning_rate: LearningRate = 1e-3,

@@ -112,7 +112,7 @@ def _after_warmup(
 
 
 @register_schedule("warmup")
-@also_called("linear_warmup constant_with_warmup", {"warmup_steps num_warmup_steps": "steps"})
+@also_called("linear_warmup", {"warmup_steps num_warmup_steps": "steps"})
 def warmup(steps: Count) -> LearningRateSchedule:
     """Increase the learning rate linearly over the first steps (Goyal et al. 2017, arXiv 1706.02677, section 2.2).
 

@@ -8,6 +8,7 @@ from psgdsim.base.names import WHOLE, Differs, FamilyNames, Given, Meaning, Pres
 
 _COSINE: Final = "{kind: cosine, total_steps: 1000, warmup_steps: 100}"
 _IN_STEPS: Final = "PyTorch counts the scheduler's calls, often one per epoch, but psgdsim counts steps"
+_LOGARITHMIC: Final = "DeepSpeed's warm-up is logarithmic by default, but psgdsim's is linear"
 _OWN: Final = "a PyTorch model may bring its own (docs/training_step.md)"
 
 
@@ -47,7 +48,9 @@ OF_SGD: Final[dict[str, Meaning]] = {"momentum": _momentum, "nesterov": _nestero
 OPTIMIZER_NAMES: Final = FamilyNames(
     {
         "nesterov nag nesterov_sgd": Preset("momentum", {"nesterov": True}),
-        "adamw_torch adamw_torch_fused adamw_hf": Preset("adamw", defaults={"weight_decay": 0.0}),
+        "adamw_torch adamw_torch_fused adamw_hf": Preset(
+            "adamw", defaults={"weight_decay": 0.0, "no_decay": "vectors"}
+        ),
         "lars": Differs("psgdsim lacks LARS; LAMB is its successor for large batches", "{kind: lamb}"),
         "nadam radam adamax amsgrad adan lbfgs shampoo soap sophia yogi": Differs(
             f"psgdsim lacks this optimizer; {_OWN}"
@@ -88,7 +91,10 @@ SCHEDULE_NAMES: Final = FamilyNames(
         "inverse_sqrt inv_sqrt": Differs(
             "this is inverse_time with the power 0.5", "{kind: inverse_time, half_life: 100, power: 0.5}"
         ),
-        "WarmupLR": Differs("the warm-up is linear, from 0 to the learning rate", "{kind: warmup, steps: 100}"),
+        "constant_with_warmup": Differs("transformers' warm-up is one step later", "{kind: warmup, steps: 100}"),
+        "WarmupLR": Differs(_LOGARITHMIC, "{kind: warmup, steps: 100}"),
+        "WarmupDecayLR": Differs(_LOGARITHMIC, "{kind: linear_decay, total_steps: 1000, warmup_steps: 100}"),
+        "WarmupCosineLR": Differs(_LOGARITHMIC, _COSINE),
         "OneCycleLR one_cycle": Differs("psgdsim lacks it; the closest is a cosine after a warm-up", _COSINE),
         "ReduceLROnPlateau plateau CyclicLR cyclic cosine_with_restarts CosineAnnealingWarmRestarts": Differs(
             "psgdsim lacks this schedule; you can write your own (docs/parts.md)"

@@ -46,7 +46,7 @@ _Texts = list[Iterable[Iterable[str]]]
 
 
 @register_dataset("text")
-@also_called(keys={"block_size seq_len sequence_length": "context"})
+@also_called(keys={"block_size seq_len sequence_length max_length max_seq_length": "context"})
 def text(
     path: DataPath | None = None,
     context: Annotated[int, Field(ge=1, le=65536)] = 64,

@@ -51,7 +51,8 @@ def _when(
 ) -> When:
     given = [key for key, value in (("at", at), ("at_step", at_step), ("mtbf", mtbf)) if value is not None]
     if len(given) != 1:
-        raise ValueError(f"at: expected one of at, at_step and mtbf; got {' and '.join(given) or 'none of them'}")
+        got = " and ".join(given) or "none of them; for the start of the run, write `at: 0 s`"
+        raise ValueError(f"at: expected one of at, at_step and mtbf; got {got}")
     if mttr is not None and mtbf is None:
         raise ValueError(f"mttr: goes with mtbf; with {given[0]}, give {length_key}")
     if mttr is not None and length is not None:

@@ -29,6 +29,8 @@ from psgdsim.scenario.yaml.writer import as_yaml
 _MAX_VALUE: Final = 80
 """The longest value that advice repeats [character]."""
 
+_NUMBER: Final = re.compile(r": \[?\d")
+
 _WRAPPERS: Final = ("params", "args", "kwargs", "config", "options")
 """The keys under which other tools collect the parameters of a part."""
 
@@ -39,7 +41,9 @@ def refusal(differs: Differs, value: Any) -> str:
         *[f"`{differs.write}` instead"] * bool(differs.write),
         *[f"`{differs.at_top}` at the top level"] * bool(differs.at_top),
     ]
-    advice = f"{';' * (not differs.why.endswith(','))} write {', and '.join(lines)}" if lines else ""
+    is_example = not differs.is_exact and _NUMBER.search(differs.write + differs.at_top)
+    verb = "write something like" if is_example else "write"
+    advice = f"{';' * (not differs.why.endswith(','))} {verb} {', and '.join(lines)}" if lines else ""
     return Template(differs.why + advice).safe_substitute(value=in_advice(value))
 
 
@@ -143,7 +147,7 @@ def about_missing_kind(path: Path, data: Any) -> str | None:
     kinds = _kinds_with(spec, family) if isinstance(spec, Mapping) and spec else []
     if family is None or not kinds:
         return None
-    return f"required: which {family.name} it is; these have its keys: {', '.join(kinds)}"
+    return f"required: which {family.name} it is; your keys fit these kinds: {', '.join(kinds)}"
 
 
 def about_unknown_kind(path: Path, data: Any) -> str | None:

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any, Final
 
-from psgdsim.base.names import WHOLE, Differs, Given, In, Meaning, Preset, Refusal, Translation, key_of, plain
+from psgdsim.base.names import WHOLE, Differs, Given, In, Meaning, Preset, Refusal, Translation, key_of, names_of, plain
 from psgdsim.base.registry import Family, Part
 from psgdsim.scenario.reading.advice import in_advice, refusal, refusal_of_kind
 from psgdsim.scenario.reading.diagnostics import Problem
@@ -165,7 +165,16 @@ class _Pass:
             if KIND in spec and isinstance(meaning, Part):
                 self._set(spec, KIND, part.name)
             self._parameters(path, spec, family, part)
+        if self.is_last and self.document.is_respelled and (part := part_called(family, spec.get(KIND))):
+            self._note_defaults(path, spec, family, part)
         return spec
+
+    def _note_defaults(self, path: Path, spec: dict[str, Any], family: Family, part: Part) -> None:
+        """Warn someone who writes in a library's words, and so expects its defaults."""
+        for key, theirs in names_of(part.factory).unlike.items():
+            if key not in spec:
+                ours = in_advice(keys_of_part(family, part).slots[key].field.default)
+                self.document.notes[*path, key] = f"the default {key} of {part.name} is {ours} here, but {theirs}"
 
     def _parameters(self, path: Path, spec: dict[str, Any], family: Family, part: Part) -> None:
         kind = spec.get(KIND)

@@ -79,7 +79,8 @@ def _path_text(value: object) -> str:
     if not isinstance(value, os.PathLike):
         raise ScenarioError(
             f"expected numbers, text, lists and mappings as settings; got a {type(value).__name__}. Name a registered "
-            'part as {"kind": NAME, ...}; only model= and data= take objects'
+            'part as {"kind": NAME, ...}; only model= and data= take objects, and a PyTorch optimizer goes to '
+            "from_torch (docs/training_step.md)"
         )
     return str(os.fspath(value))
 

@@ -38,7 +38,16 @@ EPOCHS: Final = 5
 
 @register_strategy("fedavg")
 @also_called(
-    "federated federated_averaging", {**OF_CLIENTS, **OF_SERVER_OPTIMIZER, "round_timeout": "timeout", "dp": "privacy"}
+    "federated federated_averaging",
+    {
+        **OF_CLIENTS,
+        **OF_SERVER_OPTIMIZER,
+        "round_timeout": "timeout",
+        "dp": "privacy",
+        "stragglers_fraction": "stragglers",
+        "drop_client": "drop_stragglers",
+    },
+    unlike={"client_fraction": "1.0 in Flower"},
 )
 def fedavg(
     client_fraction: Share = 0.1,

@@ -115,7 +115,7 @@ def test_setting_one_batch_size_drops_the_other() -> None:
         ("data.kind=mnits", "--set data.kind: no dataset is called 'mnits'; did you mean 'mnist'? (valid: "),
         ("codec.codec.ratio=2", "--set codec.codec.ratio: expected at most 1; got 2"),
         ("codec={kind: top_k, ratio: 2}", "--set codec: codec.ratio: expected at most 1; got 2"),
-        ("codec=5", "--set codec: expected the name of a codec, or a mapping with a kind and its parameters; got 5"),
+        ("codec=5", "--set codec: expected the codec's name, or a mapping with a kind and its parameters; got 5"),
         ("optimizer.momentun=1", "--set optimizer.momentun: unknown key; did you mean 'momentum'? (valid: "),
         (
             "optimzer.momentum=1",

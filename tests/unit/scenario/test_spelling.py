@@ -65,6 +65,18 @@ SAME = [
     ),
     ("-world_size | num_clients: 6", "world_size: 6"),
     ("num_workers: 4", ""),
+    ("gradient_accumulation_steps: 1 | fp16: false | zero_optimization: {stage: 0} | save_strategy: 'no'", ""),
+    ("max_steps: -1 | num_train_epochs: 2 | eval_strategy: 'no'", "-max_steps | epochs: 2 | evaluate: {every: null}"),
+    ("save_strategy: steps | save_steps: 5", "checkpoint: {every: 5 steps}"),
+    (
+        "-batch_size | global_batch_size: 32 | gradient_accumulation_steps: 2",
+        "-batch_size | global_batch_size: 32 | strategy: {kind: all_reduce, accumulation: 2}",
+    ),
+    (
+        "strategy: {kind: local_sgd, H: 4} | eval_every: 2 rounds | checkpoint: 1 round",
+        "strategy: {kind: local_sgd, period: 4} | evaluate: {every: 8 steps} | checkpoint: {every: 4 steps}",
+    ),
+    ("optimizer: adamw_torch | weight_decay: 0.1", "optimizer: {kind: adamw, weight_decay: 0.1, no_decay: vectors}"),
     ("-max_steps | rounds: 5 | strategy: fedavg", "max_steps: 5 | strategy: {kind: fedavg}"),
     (
         "-max_steps | rounds: 5 | strategy: {kind: DiLoCo, inner_steps: 7}",
@@ -157,7 +169,13 @@ def test_the_last_override_wins_by_any_name(typed: str, overrides: list[str], st
 @pytest.mark.parametrize(
     ("typed", "advice"),
     [
-        ("gradient_accumulation_steps: 4", "so multiply it by 4; write `strategy.accumulation: 4` instead"),
+        ("gradient_accumulation_steps: 4", "so make it 64; write `strategy.accumulation: 4` instead"),
+        ("warmup_ratio: 0.3", "write `warmup_steps: 3` instead"),
+        ("warmup_ratio: 0.3 | -max_steps | epochs: 1", "write something like `warmup_steps: 300` instead"),
+        ("lr_scheduler_type: cosine | warmup_steps: 2", "{kind: cosine, total_steps: 8, warmup_steps: 2,"),
+        ("fsdp: full_shard auto_wrap", "write `strategy: {kind: all_reduce, shard: {stage: 3}}`"),
+        ("zero_optimization: {stage: 1}", "write `strategy: {kind: all_reduce, shard: {stage: 1}}`"),
+        ("strategy: fedavg | stragglers: 0.9", "write `strategy.stragglers: 0.9` instead"),
         ("codec: {kind: top_k, sparsity: 0.99}", "write `ratio: 0.01` instead"),
         ("strategy: krum", "write `strategy: {kind: parameter_server, aggregation: {kind: krum}}`"),
         ("strategy: PowerSGD", "that is a kind of codec: write `codec: {kind: power_sgd}`"),
@@ -214,9 +232,21 @@ def test_the_reading_is_said_and_the_text_is_standard(tmp_path) -> None:
     assert list(source.readings) == [
         "override strategy.kind: fedprox drops the scenario's algorithm, period",
         "fedprox means fedavg with proximal: 0.01",
+        "the default client_fraction of fedavg is 0.1 here, but 1.0 in Flower",
         "2 rounds means max_steps: 2",
     ]
     assert "strategy:\n  kind: fedavg\n  proximal: 0.01\n" in written
+
+
+@pytest.mark.parametrize(
+    ("typed", "is_said"),
+    [("optimizer: AdamW", True), ("optimizer: AdamW | weight_decay: 0.1", False), ("optimizer: {kind: adamw}", False)],
+)
+def test_a_default_that_differs_is_said_to_who_writes_in_other_words(typed: str, tmp_path, *, is_said: bool) -> None:
+    (path := tmp_path / "s.yaml").write_text(text(typed))
+    read_as_written(source := WithObjects(path, {}))
+    note = "the default weight_decay of adamw is 0.0001 here, but 0.01 in PyTorch"
+    assert (note in source.readings) == is_said
 
 
 def test_a_users_part_keeps_its_name_and_its_keys() -> None:

@@ -95,7 +95,7 @@ def test_every_line_that_is_advised_for_the_top_is_valid() -> None:
     everywhere = [table for family in FAMILIES.values() for table in (*tables(family), family.names.kinds)]
     lines = {each.at_top for table in everywhere for each in table.values() if isinstance(each, Differs)}
     lines |= {each.write for each in names_of(Scenario).keys.values() if isinstance(each, Differs)}
-    lines -= {"", "model: {kind: hugging_face, name: $value}"}  # it needs an extra
+    lines -= {"", "model: {kind: hugging_face, name: $value}", "model.dtype: mixed"}  # for other models
     assert [line for line in lines if all(error_with(line, value) for value in VALUES)] == []
 
 
@@ -111,7 +111,8 @@ def test_every_key_that_is_advised_for_a_part_is_known(family) -> None:
 @pytest.mark.parametrize("value", [None, True, -1, 1e300, "x", "", [], [1, "a"], {}, {"kind": 1}, {1: 2}], ids=repr)
 def test_any_value_of_a_translated_name_gives_a_scenario_or_its_error(value) -> None:
     places = [("strategy", "fedavg"), ("strategy", "ssp"), ("codec", "top_k"), ("codec", "qsgd"), ("optimizer", "sgd")]
-    scenarios = [BASE | {name: value} for name in ("rounds", "lr", "network", "metrics", "warmup_steps", "alpha.b")]
+    translated = [name for name, meaning in each_name(names_of(Scenario).keys) if callable(meaning)]
+    scenarios = [BASE | {name: value} for name in ("rounds", "lr", "metrics", "warmup_steps", "alpha.b", *translated)]
     for key, kind in [*places, ("model", "mlp"), ("data", "digits"), ("strategy", "fedadam")]:
         meanings = keys_at((key,), {key: {"kind": kind}}).meanings
         scenarios += [BASE | {key: {"kind": kind, name: value}} for name in meanings if callable(meanings[name])]
