@@ -3,7 +3,8 @@
 python docs/make_pictures.py [--folder FOLDER] [NAME...]
 
 A name is a key of `COMMANDS`, or `pictures` (the default) for the blocks of docs/pictures.md. A folder keeps the runs,
-so that a second call only draws. The other plots come from the other `make_*.py` and from notebooks/run.py.
+so that a second call reuses its sweeps; remove its runs/one first, because a single run is never overwritten.
+The other pictures come from the other `make_*.py` and from notebooks/run.py.
 """
 
 from __future__ import annotations

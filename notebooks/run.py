@@ -1,10 +1,13 @@
 """Rerun the notebooks, save their outputs, and copy the first plot of each to docs/images.
 
-python notebooks/run.py [NAME...]
+python notebooks/run.py [--folder FOLDER] [NAME...]
+
+A folder keeps the runs, so that a second call reuses them.
 """
 
 from __future__ import annotations
 
+import argparse
 import base64
 import io
 import os
@@ -71,19 +74,26 @@ def shrink(notebook: Any) -> None:
     """Store the plots of a notebook with a palette, in a third of the bytes."""
     for data, picture in zip(_plots(notebook), pictures(notebook), strict=True):
         small = io.BytesIO()
-        Image.open(io.BytesIO(picture)).convert("RGB").quantize(256).save(small, "PNG", optimize=True)
+        image = Image.open(io.BytesIO(picture)).convert("RGB")
+        image.quantize(256, Image.Quantize.MAXCOVERAGE).save(small, "PNG", optimize=True)  # keeps rare colours
         data["image/png"] = base64.b64encode(small.getvalue()).decode()
 
 
-def main(names: list[str]) -> None:
-    """Run the notebooks of these names, or all."""
-    for path in [FOLDER / f"{name}.ipynb" for name in names] or sorted(FOLDER.glob("*.ipynb")):
-        with tempfile.TemporaryDirectory() as folder:
-            notebook = execute(path, Path(folder))
+def main() -> None:
+    """Run the named notebooks, or all."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("names", nargs="*")
+    parser.add_argument("--folder", type=Path, help="keeps the runs")
+    options = parser.parse_args()
+    for path in [FOLDER / f"{name}.ipynb" for name in options.names] or sorted(FOLDER.glob("*.ipynb")):
+        with tempfile.TemporaryDirectory() as scratch:
+            folder = options.folder or Path(scratch)
+            folder.mkdir(parents=True, exist_ok=True)
+            notebook = execute(path, folder)
         shrink(notebook)
         nbformat.write(notebook, path)
         (IMAGES / f"{path.stem}.png").write_bytes(pictures(notebook)[0])
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    main()
