@@ -73,10 +73,10 @@ def fedavg(
     """Train a random subset of the clients on their local data, and average their models: FedAvg.
 
     The workers are the clients. In each round the server samples max(1, round(C K)) of the K clients and sends them w.
-    Client k trains for E epochs on its n_k samples, reshuffled each epoch and in batches of `batch_size`, and sends w_k
-    - w, encoded. Then `w <- w + sum_k (n_k / n) (w_k - w)`, where n is the sample count of all clients whose updates
-    are used. The data's `partition` decides how many samples each client has. With C = 1, E = 1 and `full_batch` this
-    is full-batch gradient descent.
+    Client k trains for E epochs on its n_k samples, reshuffled each epoch and in batches of `batch_size`, and sends
+    `w_k - w`, encoded. Then `w <- w + sum_k (n_k / n) (w_k - w)`, where n is the sample count of all clients whose
+    updates are used. The data's `partition` decides how many samples each client has. With C = 1, E = 1 and
+    `full_batch` this is full-batch gradient descent.
 
     Where the clients' data differ, each drifts towards its own optimum. Three remedies, which can be combined:
 
