@@ -29,9 +29,10 @@ sweep:
     - name: a worker per site
       strategy: {kind: diloco, period: 16, outer_momentum: 0.5, replicas: 4, algorithm: hierarchical, group_size: 4}
     - {name: SparseLoCo, strategy: {kind: sparse_loco, period: 16}}
-    - {name: SPARTA, strategy: {kind: sparta, density: 0.02, algorithm: leaders, group_size: 4}}
+    - name: SPARTA
+      strategy: {kind: sparta, density: 0.02, period: null, outer_momentum: 0.9, algorithm: leaders, group_size: 4}
     - {name: DES-LOC, strategy: {kind: des_loc, period: 16}, optimizer.eps: 0.0001}
     - {name: NoLoCo, strategy: {kind: no_loco, period: 16}}
     - {name: asynchronous, strategy: {kind: async_diloco, period: 16, outer_momentum: 0.5}}
-    - {name: decoupled, strategy: {kind: decoupled_diloco, period: 16, fragments: 2, quorum: 4}}
-    - {name: HALoS, strategy: {kind: halos, accumulation: 8}}
+    - {name: decoupled, strategy: {kind: decoupled_diloco, period: 16, outer_momentum: 0.9, fragments: 2, quorum: 4}}
+    - {name: HALoS, strategy: {kind: halos, period: 8, accumulation: 8}}

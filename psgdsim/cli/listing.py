@@ -65,22 +65,26 @@ def index() -> list[Block]:
     ]
 
 
-def page(name: str, width: int) -> list[Block]:
-    """Return the page of a list, a part or a key.
+def pages(names: Sequence[str], width: int) -> list[list[Block]]:
+    """Return the pages of lists, parts or keys; a part that has several of the names gets one page.
 
     Raises:
-        ScenarioError: nothing has this name.
+        ScenarioError: nothing has one of the names.
     """
+    found = [page for name in names for page in _pages(name, names, width)]
+    return [page for i, page in enumerate(found) if page not in found[:i]]
+
+
+def _pages(name: str, names: Sequence[str], width: int) -> list[list[Block]]:
     if name == KEYS:
-        return [Table(("key", ""), [(row.name, row.help) for row in _top_keys()])]
+        return [[Table(("key", ""), [(row.name, row.help) for row in _top_keys()])]]
     if name in examples():
-        return [Verbatim(examples()[name].read_text(encoding="utf-8").rstrip())]
+        return [[Verbatim(examples()[name].read_text(encoding="utf-8").rstrip())]]
     if (family := FAMILY_OF_KEY.get(name, name)) in (SCENARIOS, *FAMILIES):
-        return _family(family)
+        return [_family(family)]
     keys = rows_of_key(name)
     parts = catalogue([name], may_be_empty=bool(keys))
-    pages = [list(_part(row, name, width)) for row in parts] or [list(_parameters(keys, other_names(), width))]
-    return [line for each in pages for line in ("", *each)][1:]
+    return [list(_part(row, names, width)) for row in parts] or [list(_parameters(keys, other_names(), width))]
 
 
 def _top_keys() -> list[ParameterRow]:
@@ -94,13 +98,14 @@ def _family(name: str) -> list[Block]:
     return blocks
 
 
-def _part(row: PartRow, name: str, width: int) -> Iterator[Block]:
+def _part(row: PartRow, names: Sequence[str], width: int) -> Iterator[Block]:
     family = FAMILIES[row.family]
     part = family[row.kind]
     presets = [each for each in presets_of(family) if each.preset.kind == row.kind]
-    asked = [each for each in presets if each.preset is family.meaning_of(name)]
+    asked = [each for each in presets if any(each.preset is family.meaning_of(name) for name in names)]
     for each in asked:
-        yield from [*_lines(f"{each.names[0]} is short for {each.spec}", width), ""]
+        yield from _lines(f"{each.names[0]} is short for {each.spec}", width)
+    yield from [""] * bool(asked)
     yield Styled(f"{row.kind} ({row.family})", "head")
     for paragraph in filter(None, [row.summary, *row.description.split("\n\n"), _also(other_kinds(part), presets)]):
         yield from ["", *_paragraph(paragraph, width)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from psgdsim.scenario import Scenario
 
 SCENARIO_HELP = "A scenario file (YAML), or the name of a scenario that `psgdsim list scenarios` shows."
+
+MAX_CHECKED: Final = 200
+"""`check` validates at most this many settings of a sweep, to stay quick."""
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)]
 Folders = Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")]
@@ -66,6 +69,7 @@ def check(
     """Find mistakes in scenarios without running them.
 
     If the scenario file alone cannot be validated, the data is also read and described, and the model is traced on it.
+    The invalid settings of a sweep are listed; it is an error only if none is valid.
     """
     errors, checked = [], {}
     for file in files:
@@ -108,11 +112,11 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
     for line in source.readings:
         output.print_message(line)
     read_files(scenario)
+    of_sweep = "" if scenario.sweep is None else _check_sweep(file, overrides)
     if scenario.script is not None:
         check_script(scenario, "sim")
-        output.show(
-            f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.script.name}, which was not run"
-        )
+        what = f"{scenario.script.name}, which was not run"
+        output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {what}{of_sweep}")
         return scenario
     check_memory(scenario)
     if dry_run.is_needed(scenario):
@@ -121,8 +125,30 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
             lines = [*experiment.lines(), *example_lines(experiment.task.dataset), *warnings_before(experiment)]
         for line in lines:
             output.print_message(line)
-    output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}")
+    output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}{of_sweep}")
     return scenario
+
+
+def _check_sweep(file: Path, overrides: Sequence[str]) -> str:
+    """Print what `psgdsim sweep` would say about the settings, and return the end of the verdict."""
+    from psgdsim.runs.sweeps.outcome import refusals
+    from psgdsim.runs.sweeps.plan import validate
+    from psgdsim.runs.sweeps.replacements import replacement_notes
+    from psgdsim.scenario.reading.objects import WithObjects
+    from psgdsim.scenario.sweep import read_assignments
+
+    source, axes = WithObjects(file, {}), {key: [value] for key, value in read_assignments(overrides).items()}
+    try:
+        valid, refused, num = validate(source, axes, MAX_CHECKED)
+    except ScenarioError as error:
+        raise ScenarioError(f"{file}: {error}") from None
+    reasons = refusals((each.settings for each in valid), refused, "invalid:", "`psgdsim sweep` lists all")
+    for line in (*replacement_notes(source, valid), *reasons):
+        output.print_message(line)
+    checked = f"the first {MAX_CHECKED} of its {num:,}" if num > MAX_CHECKED else f"its {num}"
+    if refused:
+        return f"; but the sweep leaves out {len(refused)} of {checked} settings as invalid"
+    return f"; of the sweep, only {checked} settings were checked" if num > MAX_CHECKED else ""
 
 
 def schema(plugins: Plugins = None) -> None:
@@ -157,7 +183,7 @@ def list_parts(
     if as_json:
         output.print_json([asdict(row) for row in catalogue(names or [])])
         return
-    pages = [listing.page(name, output.page().width) for name in names or []] or [listing.index()]
+    pages = listing.pages(names or [], output.page().width) or [listing.index()]
     output.show(*[block for page in pages for block in ("", *page)][1:])
 
 

@@ -47,6 +47,7 @@ def sweep(
     Finished runs in the folder are reused, so the same command continues or extends a sweep.
     """
     from psgdsim.base.errors import PsgdsimError
+    from psgdsim.runs.sweeps import outcome
     from psgdsim.runs.sweeps import sweep as run_sweep
     from psgdsim.scenario.sweep import read_assignments
 
@@ -63,6 +64,8 @@ def sweep(
         baseline=baseline,
         announce=output.print_message,
     )
+    if names := outcome.refused_names(result.settings.values(), result.refused):
+        output.print_message(f"{outcome.left_out(names)} (the first lines say why)")
     typer.echo(result.folder / "sweep.csv")
     failed = int((result.table["status"] == "failed").sum())
     if failed:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from psgdsim.base.errors import listed
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.scenario.reading.diagnostics import override_label
-from psgdsim.scenario.sweep import telling_keys
+from psgdsim.scenario.sweep import Setting, telling_keys
 
 if TYPE_CHECKING:
+    from psgdsim.runs.sweeps.plan import Refused
     from psgdsim.runs.sweeps.result import SweepResult
 
 MAX_KINDS: Final = 5
@@ -24,12 +26,24 @@ def as_words(setting: Mapping[str, str]) -> str:
 
 def skipped(result: SweepResult) -> Iterator[str]:
     """Yield a line for each reason for which combinations are not valid."""
-    keys = telling_keys([*result.settings.values(), *(each.settings for each in result.refused)])
-    reasons = []
-    for setting, why in result.refused:
-        name = as_words({key: setting[key] for key in keys if key in setting})
-        reasons.append((name, why.removeprefix(override_label(""))))
-    return _by_kind(reasons, "skipped", "setting", "`refused` has all")
+    return refusals(result.settings.values(), result.refused, "skipped", "`refused` has all")
+
+
+def refusals(valid: Iterable[Setting], refused: Sequence[Refused], verb: str, rest: str) -> Iterator[str]:
+    """Yield a line that begins with `verb` for each kind of reason; `rest` says where to find those beyond a limit."""
+    reasons = [why.removeprefix(override_label("")) for _, why in refused]
+    return _by_kind(zip(refused_names(valid, refused), reasons, strict=True), verb, "setting", rest)
+
+
+def refused_names(valid: Iterable[Setting], refused: Sequence[Refused]) -> list[str]:
+    """Name each invalid combination by the keys that tell it from the others."""
+    keys = [key for key in telling_keys([*valid, *(each.settings for each in refused)]) if key != "seed"]
+    return [as_words({key: each[key] for key in keys if key in each} or each) for each, _ in refused]
+
+
+def left_out(names: Sequence[str]) -> str:
+    """Return the line that counts and names the invalid combinations of a sweep."""
+    return f"left out {len(names)} invalid setting{'s' * (len(names) > 1)}: {listed(names, separator='; ')}"
 
 
 def failures(result: SweepResult) -> Iterator[str]:

@@ -76,6 +76,14 @@ class Refused(NamedTuple):
     why: str
 
 
+class Variant(NamedTuple):
+    """A valid combination of settings, its scenario, and that scenario as the user wrote it."""
+
+    settings: Setting
+    resolved: Scenario
+    written: str
+
+
 Source = Scenario | Mapping[str, Any] | str | Path | WithObjects
 
 
@@ -95,9 +103,7 @@ def plan(
         ScenarioError: there are too many combinations, or none is valid.
     """
     check_seeds(seeds)
-    of_section = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
-    section = _section(source, {**axes, **of_section})
-    settings = list(combinations(section, {key: values for key, values in axes.items() if key not in of_section}))
+    section, settings = _combinations(source, axes)
     num = len(settings) * (seeds or section.seeds)
     if num > MAX_SETTINGS:
         raise ScenarioError(f"sweep: expected at most {MAX_SETTINGS} runs; got {num}")
@@ -106,8 +112,7 @@ def plan(
     how = mode_in_key(mode, hosts)
     for setting in settings:
         try:
-            overrides = _general_first(as_overrides(section, setting))
-            found, written = scenario.read_as_written(source, [*overrides, "sweep=null"])
+            _, found, written = _variant(source, section, setting)
             if hosts is not None:
                 place(found, hosts)
             for job in _jobs(found, written, setting, range(seeds or section.seeds), how):
@@ -117,6 +122,35 @@ def plan(
     if not jobs:
         raise _none_is_valid(why for _, why in refused)
     return list(named(list(jobs.values()))), refused
+
+
+def validate(source: Source, axes: Mapping[str, Sequence[str]], most: int) -> tuple[list[Variant], list[Refused], int]:
+    """Return the valid and the invalid ones of at most `most` combinations, and the number of all; no input is hashed.
+
+    Raises:
+        ScenarioError: no combination is valid.
+    """
+    section, settings = _combinations(source, axes)
+    valid, refused = [], []
+    for setting in settings[:most]:
+        try:
+            valid.append(_variant(source, section, setting))
+        except ScenarioError as error:
+            refused.append(Refused(setting, str(error).partition("\n")[0]))
+    if len(refused) == len(settings):
+        raise _none_is_valid(why for _, why in refused)
+    return valid, refused, len(settings)
+
+
+def _combinations(source: Source, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
+    of_section = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
+    section = _section(source, {**axes, **of_section})
+    return section, list(combinations(section, {key: values for key, values in axes.items() if key not in of_section}))
+
+
+def _variant(source: Source, section: Sweep, setting: Setting) -> Variant:
+    overrides = _general_first(as_overrides(section, setting))
+    return Variant(setting, *scenario.read_as_written(source, [*overrides, "sweep=null"]))
 
 
 def check_seeds(seeds: object) -> None:

@@ -32,11 +32,12 @@ from psgdsim.runs.sweeps import outcome, outdated
 from psgdsim.runs.sweeps.additions import earlier_jobs
 from psgdsim.runs.sweeps.executors import Executor, fitting, use_executor
 from psgdsim.runs.sweeps.groups import next_job, num_at_once
-from psgdsim.runs.sweeps.plan import Job, Source, mode_in_key, named, plan
+from psgdsim.runs.sweeps.plan import Job, Source, Variant, mode_in_key, named, plan
+from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import SweepResult
 from psgdsim.runs.sweeps.reuse import find
 from psgdsim.runs.sweeps.sharing import Sharing, grouped
-from psgdsim.runs.sweeps.table import TABLE, Record, Table, read_records, write_planned
+from psgdsim.runs.sweeps.table import TABLE, Record, Table, read_left_out, read_records, write_left_out, write_planned
 from psgdsim.runs.sweeps.tasks import RUNNING
 from psgdsim.runs.sweeps.workers import Worker, run_all
 from psgdsim.scenario.cluster.hosts import Hosts
@@ -123,14 +124,18 @@ def sweep(
         whole.say_readings()
         for note in whole.notes:
             logger.info(note)
+        replaced = replacement_notes(whole, (Variant(job.settings, job.resolved, job.written) for job in planned))
         chosen = fitting(place, whole.objects, [job.resolved for job in planned], mode, jobs)
         with session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
             how = mode_in_key(mode, machines)
-            ended = run(_with_earlier(planned, earlier_jobs(whole, axes, how, folder)))
+            earlier = earlier_jobs(whole, axes, how, folder)
+            left_out = read_left_out(folder) if earlier else []
+            ended = run(_with_earlier(planned, earlier))
             result = SweepResult(folder, tuple(refused), whole.objects)
+            write_left_out(folder, [*left_out, *outcome.refused_names(result.settings.values(), refused)])
             if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
                 baselines.add(whole, ended, how, result, run)
-        for line in outcome.warnings(result):
+        for line in (*outcome.warnings(result), *replaced):
             logger.warning(line)
         for line in (*outcome.skipped(result), *outcome.failures(result)):
             shown.say(line)

@@ -32,7 +32,7 @@ MIN_PERIOD: Final = 1.0
 """The minimum interval between two writes of the table [s]."""
 
 PLAN: Final = "plan.json"
-"""The file in the sweep's folder that holds the planned number of runs (`runs`), and the names of any `added` ones."""
+"""The file in the sweep's folder that holds the number of `runs`, and the names of any `added` or `left_out` ones."""
 
 BASELINE: Final = "baseline"
 """The subfolder of a sweep with the runs on one worker that it has added."""
@@ -128,6 +128,21 @@ def read_added(folder: Path) -> set[str]:
         return set(json.loads((folder / PLAN).read_text(encoding="utf-8"))["added"])
     except (OSError, ValueError, LookupError, TypeError):
         return set()
+
+
+def write_left_out(folder: Path, names: Sequence[str]) -> None:
+    """Add the names of the invalid settings, if there are any, to the file that `write_planned` has written."""
+    if names:
+        planned = json.loads((folder / PLAN).read_text(encoding="utf-8"))
+        write_text(folder / PLAN, json.dumps(planned | {"left_out": list(dict.fromkeys(names))}) + "\n")
+
+
+def read_left_out(folder: Path) -> list[str]:
+    """Return the names of the invalid settings that a sweep has left out."""
+    try:
+        return list(json.loads((folder / PLAN).read_text(encoding="utf-8"))["left_out"])
+    except (OSError, ValueError, LookupError, TypeError):
+        return []
 
 
 def text_columns(columns: Iterable[str]) -> list[str]:
