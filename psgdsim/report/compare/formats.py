@@ -11,11 +11,13 @@ from statistics import median
 from typing import Final, Literal
 
 from psgdsim.base.display import Block, Table, as_text
+from psgdsim.base.errors import listed
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.base.terminal import FILE, Page
 from psgdsim.base.text_tables import Styled
+from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.brief import brief_rows
-from psgdsim.report.compare.groups import short_value
+from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
 from psgdsim.report.compare.steps import STEADY_RATE, STEP, UTILISATION
 from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, Comparison, Row
@@ -68,7 +70,14 @@ def _text(found: Comparison, width: int | None) -> Iterator[Block]:
         if len(part) > 1 and found.rows[part[0]].measures[found.by].num:
             cells[part[0]][:num_keys] = [Styled(cell, "good") for cell in cells[part[0]][:num_keys]]
     yield Table(head, cells, [part[0] for part in found.parts[1:]], num_keys=num_keys)
-    yield from filter(None, [footnote(found), omitted])
+    yield from filter(None, [footnote(found), omitted, _hidden(found, head) if width else ""])
+
+
+def _hidden(found: Comparison, head: Sequence[str]) -> str:
+    """Return a line about the measures that differ between the rows but have no column; empty if there are none."""
+    names = [name for name in as_cells(found)[0] if name not in head]
+    how = for_caller("--wide", "to_pandas()")
+    return f"hidden columns: {listed(names, 3)}; {how} shows all" if names else ""
 
 
 def _is_crowded(found: Comparison, width: int) -> bool:
@@ -102,7 +111,7 @@ def as_cells(found: Comparison, width: int | None = None, *, has_units_in_header
     """
     keys = list(dict.fromkeys([*found.within, *(key for row in found.rows for key in row.settings)]))
     left = [
-        [header, *(rounded(short_value(row.settings.get(key, ""))) for row in found.rows)]
+        [header, *(rounded(value_text(key, row.settings.get(key, ""))) for row in found.rows)]
         for key, header in setting_names(keys).items()
     ]
     if any(MODELS in row.measures for row in found.rows):  # a throughput means little without it

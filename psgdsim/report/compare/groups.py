@@ -7,7 +7,7 @@ import os
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from psgdsim.base.errors import PsgdsimError, shown
 from psgdsim.base.log import logger
@@ -15,10 +15,12 @@ from psgdsim.report.compare.differences import SEED, as_resumed, differences
 from psgdsim.report.compare.plans import STAGE_KEYS, Listing, counted_runs, is_plan, plan_among, plan_warnings
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, version_mix
-from psgdsim.runs.sweeps import SweepResult, load_sweep
+from psgdsim.runs.sweeps import SweepResult, load_sweep, outcome
 from psgdsim.runs.sweeps.result import resumed_runs
-from psgdsim.runs.sweeps.table import RECORD, TABLE
+from psgdsim.runs.sweeps.table import RECORD, TABLE, read_left_out
 from psgdsim.scenario.sweep import is_label
+from psgdsim.scenario.yaml.reader import parse
+from psgdsim.scenario.yaml.writer import as_yaml
 
 SIZE: Final = "world_size"
 STATUS: Final = "status"
@@ -54,7 +56,27 @@ def _label(key: str, value: str) -> str:
     """Return a short label for a setting; parts are named by their kind, as in `top_k, ratio: 0.01`."""
     if is_label(key) or key.endswith("kind"):
         return value
-    return short_value(value) if value.startswith(_KIND) else f"{key.rpartition('.')[2]}={value}"
+    return short_value(value) if value.startswith(_KIND) else f"{key.rpartition('.')[2]}={value_text(key, value)}"
+
+
+def value_text(key: str, value: str) -> str:
+    """Return the value of a setting for a table, with faults and changes in words.
+
+    Example:
+        >>> value_text("faults", "[{kind: crash, rank: 5, at: null, at_step: 27}]"), value_text("faults", "[]")
+        ('crash (rank 5, at step 27)', 'none')
+    """
+    if key not in ("faults", "changes") or not (value == "[]" or value.startswith(f"[{_KIND}")):
+        return short_value(value)
+    return " and ".join(map(_in_words, parse(f"{key}: {value}", key).data[key])) or "none"
+
+
+def _in_words(part: Any) -> str:
+    if not (isinstance(part, dict) and "kind" in part):
+        return as_yaml(part)
+    given = {name: value for name, value in part.items() if name != "kind" and value is not None}
+    words = ", ".join(f"{name.replace('_', ' ')} {as_yaml(value)}" for name, value in given.items())
+    return f"{part['kind']} ({words})" if words else str(part["kind"])
 
 
 def short_value(value: str) -> str:
@@ -201,6 +223,8 @@ def _of_sweep(sweep: SweepResult, warnings: list[str]) -> Iterator[tuple[RunResu
     counts["have not been run yet"] = num - len(errors)
     counts["were resumed after the sweep"] = len(resumed_runs(sweep))
     warnings += [f"{folder}: {count} of {num} runs {why}" for why, count in counts.items() if count]
+    if names := read_left_out(folder):
+        warnings.append(f"{folder}: the sweep {outcome.left_out(names)}")
 
 
 def _why_unfinished(result: RunResult) -> str:

@@ -7,6 +7,7 @@ from finished_run import write_run
 from sized_scenario import SIZED
 
 import psgdsim
+from psgdsim.cli import main
 from psgdsim.errors import PsgdsimError
 
 
@@ -85,6 +86,11 @@ def test_a_sweep_takes_named_settings_and_says_what_it_skipped(tmp_path, capsys)
     settings = [{"name": "<b>$x$</b>"}, {"name": "b", "world_size": 2}, {"name": "c", "strategy.redundancy": 4}]
     runs = psgdsim.sweep(SIZED, settings, out=tmp_path, jobs=1)
     assert "skipped name=c: strategy.redundancy" in capsys.readouterr().err
+    assert f"{tmp_path}: the sweep left out 1 invalid setting: name=c" in psgdsim.compare(runs).remarks
+    file = str(runs[0].folder / "scenario.yaml")
+    with pytest.raises(SystemExit, match="0"):
+        main(["sweep", file, "--set", "strategy.redundancy=1,9", "--out", str(tmp_path)])
+    assert capsys.readouterr().err.splitlines()[-1].startswith("left out 1 invalid setting: strategy.redundancy=9")
     assert "&lt;b&gt;$x$&lt;/b&gt;" in runs._repr_html_()
     selected = psgdsim.sweep(SIZED | {"sweep": {"settings": settings}}, {"name": ["b"]}, out=tmp_path)
     assert [run.folder for run in selected] == [runs[1].folder]

@@ -90,6 +90,15 @@ def test_runs_that_miss_the_target_are_ordered_by_how_close_they_came(tmp_path):
     assert "No setting reached the target; near came closest." in page_text(folders, Question(0.9))
 
 
+def test_language_models_are_ranked_by_their_loss(tmp_path):
+    for name, loss, accuracy in (("worse", 3.7, 0.21), ("better", 3.0, 0.2)):
+        final = {"train_loss": loss, "test_loss": loss, "test_accuracy": accuracy, "test_perplexity": 2.718**loss}
+        write_run(tmp_path / name, final=final)
+        Record(tmp_path / name, "", {"name": name}, None).write()
+    found = psgdsim.compare(tmp_path / "worse", tmp_path / "better")
+    assert (found.by, found.rows[0].settings) == ("test loss", {"name": "better"})
+
+
 def test_every_format_has_the_same_rows(grid):
     found = psgdsim.compare(*grid, target=0.9, best_of=RATE, by=BANDWIDTH)
     assert re.match(r"1 Gbit/s +a_1 +0\.3 +2 +3 to 3\.03 s", as_table(found).splitlines()[4])
@@ -108,6 +117,8 @@ def test_text_fits_100_columns_and_every_table_names_the_small_model(tmp_path):
     )
     assert max(map(len, as_table(found).splitlines())) <= 80
     assert as_table(found).count("long") == 15
+    assert as_table(found).endswith("to_pandas() shows all")
+    assert "hidden columns" not in as_table(found, is_wide=True)
     assert re.search(r"6 h +139 GB", as_table(found, is_wide=True))
     assert all("the small model" in as_table(found, form) for form in ("text", "markdown", "latex", "csv"))
 
@@ -340,10 +351,11 @@ def test_sweeps_and_reports_colour_a_method_alike(tmp_path):
         assert f"value='{names[0]}'><span style=\"color:{expected}" in page_text(folders)
 
 
-def test_a_single_run_has_the_colour_of_its_method(tmp_path):
+@pytest.mark.parametrize(("kind", "method"), [("diloco", "DiLoCo"), ("parameter_server, sync: async", "ASGD")])
+def test_a_single_run_has_the_colour_of_its_method(tmp_path, kind, method):
     folder = write_run(tmp_path / "run")
-    (folder / "scenario.yaml").write_text(SCENARIO.replace("all_reduce", "diloco"))
-    assert plot(folder, kind="loss").lines[0].get_color() == method_styles(["DiLoCo"])["DiLoCo"]["color"]
+    (folder / "scenario.yaml").write_text(SCENARIO.replace("all_reduce", kind))
+    assert plot(folder, kind="loss").lines[0].get_color() == method_styles([method])[method]["color"]
 
 
 def test_the_variants_of_the_only_method_get_shades_of_its_colour():
