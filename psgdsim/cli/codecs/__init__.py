@@ -55,7 +55,7 @@ def bench(
     uncompressed values, with encoding and decoding. `faster below`: the codec pays on links slower than this.
     """
     from psgdsim.base.units import BANDWIDTH
-    from psgdsim.cli.codecs.bench import built_in, measure_all, read_codec
+    from psgdsim.cli.codecs.bench import built_in, label_of, measure_all, read_codec
     from psgdsim.scenario.parts.families import import_plugin
 
     try:
@@ -65,12 +65,15 @@ def bench(
     for module in plugins or ():
         import_plugin(module)
     chosen = {spec: read_codec(spec) for spec in (specs or built_in())}
-    sizes = output.GrowingTable(_OF_SIZE, (min(40, max(map(len, ["codec", *chosen]))), 10, 10, 10), right=(1, 2, 3))
+    labels = {spec: label_of(spec) for spec in chosen}
+    width = min(40, max(map(len, ["codec", *labels.values()])))
+    sizes = output.GrowingTable(_OF_SIZE, (width, 10, 10, 10), right=(1, 2, 3))
     rows = []
     for row in measure_all(chosen, dim):
         rows.append(row)
-        sizes.add(row.codec, f"{row.bits:.4g}", f"{row.error:.3g}", f"{row.bias:.2g}")
-    output.show("", Table(_OF_SPEED, [_speeds(row, bandwidth) for row in rows], right=range(1, len(_OF_SPEED))))
+        sizes.add(labels[row.codec], f"{row.bits:.4g}", f"{row.error:.3g}", f"{row.bias:.2g}")
+    speeds = [(labels[row.codec], *_speeds(row, bandwidth)) for row in rows]
+    output.show("", Table(_OF_SPEED, speeds, right=range(1, len(_OF_SPEED))))
     if json_file is not None:
         _write(json_file, json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n")
     if picture is not None:
@@ -84,7 +87,6 @@ def _speeds(row: Measurement, bandwidth: float) -> tuple[str, ...]:
     from psgdsim.base.units import BANDWIDTH
 
     return (
-        row.codec,
         f"{row.encode_rate / 1e9:.3g}",
         f"{row.copy_time / row.encode_time:.2g}",
         f"{row.decode_rate / 1e9:.3g}",

@@ -16,7 +16,7 @@ from psgdsim.codecs.base import Codec, codecs
 from psgdsim.codecs.host import uncompiled
 from psgdsim.codecs.purity import check_purity
 from psgdsim.core import wire
-from psgdsim.scenario import from_dict
+from psgdsim.scenario import PartSpec, from_dict
 from psgdsim.scenario.reading.diagnostics import override_label
 
 NUM_KEYS: Final = 8
@@ -24,6 +24,9 @@ NUM_KEYS: Final = 8
 
 REPEATS: Final = 5
 """The number of repetitions of each timing; the shortest is reported."""
+
+MAX_SHOWN: Final = 3
+"""The maximum number of parameters in a label."""
 
 _SCENARIO: Final[dict[str, Any]] = {
     "name": "codec",
@@ -111,12 +114,31 @@ def read_codec(spec: str) -> Codec:
     Raises:
         ScenarioError: there is no such codec.
     """
+    codec: Codec = _read_spec(spec).build()
+    return codec
+
+
+def _read_spec(spec: str) -> PartSpec:
     text = spec if spec.lstrip().startswith("{") else f"{{kind: {spec}}}"
     try:
-        codec: Codec = from_dict(_SCENARIO, [f"codec={text}"]).codec.build()
+        return from_dict(_SCENARIO, [f"codec={text}"]).codec
     except ScenarioError as error:
         raise ScenarioError(str(error).removeprefix(f"{override_label('codec')}: ")) from None
-    return codec
+
+
+def label_of(spec: str) -> str:
+    """Return a valid spec as a label; a bare name gets the defaults of its first parameters, which set its size.
+
+    Example:
+        >>> label_of("top_k"), label_of("{kind: top_k, ratio: 0.1}")
+        ('top_k, ratio: 0.01', '{kind: top_k, ratio: 0.1}')
+    """
+    if spec.lstrip().startswith("{"):
+        return spec
+    parameters = [item for item in _read_spec(spec).document().items() if item[0] not in ("kind", "seed")]
+    numbers = [(name, value) for name, value in parameters if type(value) in (int, float)]
+    main = numbers[:MAX_SHOWN] or [(name, value) for name, value in parameters if isinstance(value, str)][:1]
+    return ", ".join([spec, *(f"{name}: {value}" for name, value in main)])
 
 
 def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[Measurement]:

@@ -66,14 +66,15 @@ def test_what_is_no_codec_is_refused(spec, message):
 
 def test_the_command(tmp_path, capsys):
     table, picture = tmp_path / "codecs.json", tmp_path / "codecs.png"
-    specs = "{kind: qsgd, levels: 50, bucket_size: null, norm: l2, coding: elias}", "sign"
+    specs = "{kind: qsgd, levels: 50, bucket_size: null, norm: l2, coding: elias}", "top_k"
     chosen = [part for spec in specs for part in ("--codec", spec)]
     with pytest.raises(SystemExit) as ended:
         main(["codecs", "bench", "--dim", "2000", *chosen, "--json", str(table), "--picture", str(picture)])
     assert not ended.value.code
     sizes, speeds = capsys.readouterr().out.split("\n\n")
     for table_text in (sizes, speeds):
-        assert " ".join(line.split("  ")[0] for line in table_text.splitlines()).strip() == " ".join(["codec", *specs])
+        labels = " ".join(line.split("  ")[0] for line in table_text.splitlines()).strip()
+        assert labels == f"codec {specs[0]} top_k, ratio: 0.01"
     rows = json.loads(table.read_text(encoding="utf-8"))
     assert [row["codec"] for row in rows] == list(specs)
     assert rows[0]["bits_per_value"] < 4
