@@ -202,7 +202,7 @@ def test_auto_compares_the_exchanges_of_shards(run):
 
 def test_layers_of_unequal_size_are_no_straggler(run):
     model, compute = SIZED["model"] | {"width": 4096}, {"kind": "constant", "time": "9 s"}
-    assert "times the mean" not in str(explain(run(strategy=all_reduce(3), model=model, compute=compute).folder))
+    assert "times the" not in str(explain(run(strategy=all_reduce(3), model=model, compute=compute).folder))
 
 
 def test_a_long_run_has_a_short_timeline_and_says_so(run):

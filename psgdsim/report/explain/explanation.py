@@ -8,10 +8,12 @@ from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import groupby
+from functools import cache
+from itertools import chain, groupby
 from operator import itemgetter
 from pathlib import Path
 from statistics import fmean as mean
+from statistics import median
 from typing import Final, NamedTuple
 
 from psgdsim.base.display import Block, Displayed, Table
@@ -50,6 +52,9 @@ APART: Final = 0.25
 
 SLOWER: Final = 1.1
 """Gradients count as slow if they take at least this multiple of the mean time."""
+
+ALIKE_TIMES: Final = 1.02
+"""A slow rank is compared with the other ranks' median if the mean of all exceeds this multiple of it."""
 
 MUCH_LONGER: Final = 1.5
 """The first steps do not stand for a run whose later steps take more than this multiple of their mean time."""
@@ -329,22 +334,46 @@ def _joined(marks: Iterable[tuple[int, int, str]]) -> Iterator[tuple[int, int, s
         yield same[0][0], same[-1][1], name
 
 
-def _slow_ranks(record: Record, path: Iterable[Piece]) -> dict[str, tuple[float, float]]:
-    """Return the ranks whose gradients on the path took longer than the mean of all: how long, and the mean [s]."""
-    times = defaultdict[str, list[float]](list)
-    for event in (event for events in record.events.values() for event in events):
-        if event.kind == "compute" and kind_of(event.kind, event.name) == GRADIENTS:
-            times[event.name].append(event.end - event.start)
-    usual = {name: mean(each) for name, each in times.items()}
-    found: dict[str, tuple[float, float]] = {}
+class _Slow(NamedTuple):
+    """The time of some gradients on the path, and that at the mean of all ranks and at the median of the others [s]."""
+
+    took: float
+    at_mean: float
+    at_median: float
+
+    @staticmethod
+    def total(times: Iterable[_Slow]) -> _Slow:
+        return _Slow(*map(sum, zip(*times, strict=True)))
+
+    def __str__(self) -> str:
+        if self.at_mean > ALIKE_TIMES * self.at_median > 0:  # a straggler raises the mean itself
+            return f"{self.took / self.at_median:.1f} times the others' median"
+        return f"{self.took / self.at_mean:.1f} times the mean"
+
+
+def _slow_ranks(record: Record, path: Iterable[Piece]) -> dict[str, _Slow]:
+    """Return the ranks whose gradients on the path took longer than the mean of all."""
+    times = defaultdict[str, dict[int, list[float]]](dict)
+    for rank, events in record.events.items():
+        for event in events:
+            if event.kind == "compute" and kind_of(event.kind, event.name) == GRADIENTS:
+                times[event.name].setdefault(rank, []).append(event.end - event.start)
+    usual = {name: mean(chain(*of_ranks.values())) for name, of_ranks in times.items()}
+    means = {name: {rank: mean(each) for rank, each in of_ranks.items()} for name, of_ranks in times.items()}
+
+    @cache
+    def of_others(name: str, rank: int) -> float:
+        return median([time for other, time in means[name].items() if other != rank] or [usual[name]])
+
+    found = defaultdict[str, list[_Slow]](list)
     for start, end, rank, waited_for, _ in path:
-        if waited_for is not None and waited_for.kind == "compute" and waited_for.name in usual:
-            took, expected = found.get(f"rank {rank}", (0.0, 0.0))
-            found[f"rank {rank}"] = took + (end - start) / 1e9, expected + usual[waited_for.name]
-    return {owner: (took, expected) for owner, (took, expected) in found.items() if took >= SLOWER * expected}
+        if waited_for is not None and waited_for.kind == "compute" and (name := waited_for.name) in usual:
+            found[f"rank {rank}"].append(_Slow((end - start) / 1e9, usual[name], of_others(name, rank)))
+    totals = {owner: _Slow.total(each) for owner, each in found.items()}
+    return {owner: each for owner, each in totals.items() if each.took >= SLOWER * each.at_mean}
 
 
-def _names(found: Iterable[Part], slow: Mapping[str, tuple[float, float]]) -> dict[Cause, str]:
+def _names(found: Iterable[Part], slow: Mapping[str, _Slow]) -> dict[Cause, str]:
     """Name each cause; ranks or links with similar shares of the same cause get one common name."""
     kinds = defaultdict[str, Counter[Cause]](Counter)
     names: dict[Cause, str] = {}
@@ -360,8 +389,7 @@ def _names(found: Iterable[Part], slow: Mapping[str, tuple[float, float]]) -> di
         for group in filter(None, (*([cause] for cause in alone), others)):
             name = _name(kind, [cause.owner for cause in group])
             if kind == GRADIENTS:
-                took, expected = map(sum, zip(*(slow[cause.owner] for cause in group), strict=True))
-                name += f", {took / expected:.1f} times the mean"
+                name += f", {_Slow.total(slow[cause.owner] for cause in group)}"
             names |= dict.fromkeys(group, name)
     return names
 

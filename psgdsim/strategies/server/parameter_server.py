@@ -302,6 +302,7 @@ def _check_settings(sync: Sync, settings: dict[str, object]) -> None:
         users = USERS[name]
         if value is not None and sync not in users:
             named = " or ".join([", ".join(map(repr, users[:-1])), repr(users[-1])]) if users[1:] else repr(users[0])
-            raise ValueError(f"{name}: only with sync {named}; got sync {sync!r}")
+            unset = f"strategy.{name}={'false' if value is True else 'null'}"
+            raise ValueError(f"{name}: only with sync {named}; got sync {sync!r}: remove it, or also set {unset}")
         if value is None and sync in users and name in REQUIRED and sync != "staleness_aware":
             raise ValueError(f"sync: needs {name}, {REQUIRED[name]}; got {sync!r} without it")

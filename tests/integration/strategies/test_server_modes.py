@@ -70,7 +70,7 @@ def rows_of(result, rank):
 def test_settings_that_do_not_fit_are_refused(parameters, message):
     with pytest.raises(ScenarioError, match=message) as caught:
         from_dict({**BASE, "strategy": {"kind": "parameter_server", **parameters}})
-    assert str(caught.value).count("strategy.") == 1
+    assert len(str(caught.value).splitlines()) == 1
 
 
 # --- bytes and rows ---------------------------------------------------------------------------------------------------

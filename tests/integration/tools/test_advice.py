@@ -10,6 +10,7 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.core.trace import Outcome
+from psgdsim.errors import ScenarioError
 from psgdsim.report.explain import causes, explain, what_if
 from psgdsim.report.explain.limits import limit_of
 from psgdsim.report.explain.remedies import Advisor
@@ -67,6 +68,13 @@ def test_federated_clients_keep_their_strategy(tiny, strategy):
     advice = all_advice(tiny | {"strategy": strategy, "world_size": 4})
     assert not re.search(r"strategy=|\bring\b|server|reduce|batch_size", advice)
     assert "more local work" in advice
+
+
+def test_a_stale_synchronous_server_is_told_to_drop_its_bound(tiny):
+    tiny["strategy"] = {"kind": "parameter_server", "sync": "ssp", "staleness_bound": 2}
+    assert ["strategy.sync=async", "strategy.staleness_bound=null"] in remedies(all_advice(tiny))
+    with pytest.raises(ScenarioError, match=r"also set strategy\.staleness_bound=null"):
+        scenario.read(tiny, ["strategy.sync=async"])
 
 
 def test_a_model_of_vectors_gets_no_codec_for_matrices(tiny):

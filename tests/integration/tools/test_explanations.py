@@ -100,7 +100,7 @@ def test_a_command_names_the_slow_rank_and_marks_it_once(tmp_path, capsys):
     for _ in range(2):
         with pytest.raises(SystemExit, match="0"):
             main(["explain", str(tmp_path / "run")])
-    assert "gradients of rank 2, 2.0 times the mean" in capsys.readouterr().out
+    assert "gradients of rank 2, 3.0 times the others' median" in capsys.readouterr().out
     rows = json.loads((tmp_path / "run" / "trace.json").read_text())["traceEvents"]
     marks = [row for row in rows if row["pid"] == 1_000_000 and row["ph"] == "X"]
     assert sum(row["name"].startswith("gradients") for row in marks) == 5
