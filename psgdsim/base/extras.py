@@ -15,8 +15,8 @@ _OF_EXTRA: Final = re.compile(r"(?P<requirement>[^;]+?) *; *extra == ['\"](?P<ex
 _OWN_EXTRAS: Final = re.compile(rf"{_NAME}\[(.*)\]")
 
 
-def install_command(extra: str) -> str:
-    """Return a command that installs an extra's libraries into the running environment.
+def install_command(extra: str, *, without: str | None = None) -> str:
+    """Return a command that installs an extra's libraries, except the one named `without`, into this environment.
 
     It names the libraries, and never psgdsim: that is not on PyPI, so a package of this name there is a stranger's.
     """
@@ -27,6 +27,7 @@ def install_command(extra: str) -> str:
     requirements = _requirements(distribution.requires or [], extra)
     if not requirements:  # the metadata of an editable install may be older than the extra
         return _from_source(extra)
+    requirements = [each for each in requirements if re.split(r"[^\w.-]", each)[0] != without]
     installer = (distribution.read_text("INSTALLER") or "").strip()
     return " ".join([_installing(installer), *(f'"{each}"' for each in requirements)])
 

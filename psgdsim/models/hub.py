@@ -22,8 +22,10 @@ GENERATION: Final = "generation_config.json"
 _OF_TOKENIZER: Final = (CONFIG, "token*.json", "*token*s*.json", "vocab*", "merges.txt", "*.model", "*.jinja")
 
 
-def missing_extra() -> str:
+def missing_extra(*, needs_peft: bool = True) -> str:
     """Return the end of a message about a library of Hugging Face that is not installed."""
+    if not needs_peft:
+        return f"needs transformers and torch: {install_command('hugging-face', without='peft')}"
     return f"needs transformers and peft: {install_command('hugging-face')}"
 
 
@@ -77,7 +79,8 @@ def _downloaded(name: str, revision: str | None, patterns: tuple[str, ...]) -> P
         import huggingface_hub
         from huggingface_hub.utils import tqdm
     except ImportError:
-        raise ValueError(f"{name}: no such folder, and the hub {missing_extra()}") from None
+        advice = missing_extra(needs_peft=patterns != (CONFIG,))
+        raise ValueError(f"{name}: no such folder, and the hub {advice}") from None
 
     class Silent(tqdm):  # type: ignore[misc, unused-ignore]
         def __init__(self, *arguments: object, **keywords: object) -> None:

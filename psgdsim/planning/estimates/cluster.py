@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +16,8 @@ from psgdsim.scenario.schema import MAX_WORLD_SIZE
 from psgdsim.scenario.warnings.long_links import NEAR
 
 PER_MACHINE: Final = 8
+
+_MAKERS: Final = "nvidia|tesla|geforce|amd|instinct|google"
 
 REACHED: Final = 400e9
 """The most that a machine's link counts for [bit/s]; docs/evidence/time.md has the fit and its test."""
@@ -171,10 +174,16 @@ def _per_machine(given: ClusterOptions, gpus: int) -> int:
 
 
 def _device(given: str | None) -> Device:
-    name = str(given or "h100").lower().replace("-", "_").replace(" ", "")
-    if name not in DATA_SHEETS:
-        raise refused("device", f"unknown device {shown(given)}; {nearest(name, DATA_SHEETS)}")
-    return name
+    """Return a device, also by a name such as `NVIDIA A100-SXM4-80GB` if that is the variant in its data sheet."""
+    text = str(given or "h100").lower()
+    hint = nearest(text, DATA_SHEETS)
+    for name, sheet in DATA_SHEETS.items():
+        model, size = "[-_ ]?".join(name.replace("_", "")), f"{sheet.memory / 1e9:g}"
+        if re.fullmatch(rf"(?:{_MAKERS}|[-_ ])*{model}(?:sxm\d?|hbm\de?|{size} ?gi?b?|[-_ ])*", text):
+            return name
+        if re.search(rf"(?<![a-z\d]){model}(?![a-z\d])", text):
+            hint = f"the closest is {name!r}, with {size} GB and {sheet.peak / 1e12:g} TFLOP/s"
+    raise refused("device", f"unknown device {shown(given)}; {hint}")
 
 
 def _links(given: ClusterOptions, sites: int) -> tuple[float, float, float, float]:

@@ -14,6 +14,7 @@ from psgdsim import scenario
 from psgdsim.cli.app import app
 from psgdsim.errors import PsgdsimError
 from psgdsim.planning.estimates.bandwidth import needed
+from psgdsim.planning.estimates.cluster import _device
 from psgdsim.report.fidelity.job import fit_steps
 
 FEW_LAYERS = {"model.layers": 4, "model.width": 4096}
@@ -208,6 +209,8 @@ def test_the_command_prints_only_rows_as_json() -> None:
         ("config.json", {}, "config.json: cannot be read"),
         (None, {}, "model: expected a size"),
         ("1B", {"device": "h10"}, "device: unknown device 'h10'; did you mean 'h100'"),
+        ("1B", {"device": "A100-40GB"}, "the closest is 'a100', with 80 GB"),
+        ("1B", {"device": "H100 PCIe"}, "the closest is 'h100'"),
         ("1B", {"bandwidth": 10}, "bandwidth: expected a bandwidth with its unit"),
         ("1B", {"sites": 0}, "sites: expected a whole number of at least 1; got 0"),
         ("1B", {"gpus_per_machine": 3}, "gpus_per_machine: expected a divisor"),
@@ -226,3 +229,8 @@ def test_bad_input_gets_one_error_and_writes_nothing(model: object, options: dic
     with pytest.raises(PsgdsimError, match=message):
         psgdsim.estimate(model, **options)
     assert not Path("runs").exists()
+
+
+def test_a_device_may_have_its_makers_name() -> None:
+    names = ["A100-80GB", "NVIDIA H100 80GB HBM3", "Tesla V100-SXM2-32GB", "GeForce RTX 4090", "TPU-v5e", "L40S"]
+    assert list(map(_device, names)) == ["a100", "h100", "v100", "rtx4090", "tpu_v5e", "l40s"]

@@ -35,6 +35,7 @@ def environment(tmp_path, monkeypatch):
 
 def test_pip_is_that_of_the_running_interpreter(environment):
     assert install_command("notebooks") == """'/my env/bin/python' -m pip install "jupyterlab<5,>=4" "pandas>=2.2\""""
+    assert install_command("notebooks", without="jupyterlab").endswith('install "pandas>=2.2"')
 
 
 def test_uv_is_told_the_environment(environment):

@@ -46,7 +46,7 @@ def outline_of(file: Path) -> Outline:
     """Build the model of a `config.json` on PyTorch's `meta` device, or raise `ValueError`."""
     written = _read(file)
     if not (importlib.util.find_spec("transformers") and importlib.util.find_spec("torch")):
-        raise ValueError(f"{file}: a configuration {hub.missing_extra()}")
+        raise ValueError(f"{file}: a configuration {hub.missing_extra(needs_peft=False)}")
     if written["model_type"] not in transformers.CONFIG_MAPPING:
         got = f"got {shown(written['model_type'])}, and psgdsim never runs a model's own code"
         raise ValueError(f"{file}: model_type: expected one of transformers {transformers.__version__}; {got}")
