@@ -93,7 +93,9 @@ def _coding(codec: str, redundancy: int, block_assignment: str) -> tuple[dict[st
     kind = "identity" if codec == "plain" else codec
     _expect("--codec", codec, ["plain", "ccdc", *built_in()])
     strategy = {"kind": "all_reduce", "algorithm": "broadcast", "redundancy": redundancy}
-    return {**strategy, "assignment": _ASSIGNMENTS[block_assignment]}, {"kind": kind}
+    if redundancy > 1 or block_assignment != "iid":  # the flag's default must not cause a warning about an idle key
+        strategy["assignment"] = _ASSIGNMENTS[block_assignment]
+    return strategy, {"kind": kind}
 
 
 def _expect(flag: str, value: str, valid: Any) -> None:

@@ -7,14 +7,32 @@ from typing import Any, Final
 import typer
 from typer.core import TyperGroup
 
+from psgdsim.base.errors import closest
+from psgdsim.base.names import plain
+
 BEGIN: Final = "Run a scenario"
 MANY: Final = "Run many and compare"
 TOOLS: Final = "Tools"
 MACHINES: Final = "Real runs on several machines"
 
+_HINTS: Final = {
+    ("estimate", name): "give the GPUs in each site with --gpus, and the data centres with --sites"
+    for name in ("nodes", "numnodes", "nnodes", "machines", "hosts", "workers", "worldsize")
+}
+"""Advice for the options that other tools have, by command."""
+
 
 class PanelGroup(TyperGroup):
     """A command whose help lists its commands under the headings that they were registered with."""
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run a command; for an unknown option, suggest only those that were probably meant."""
+        try:
+            return super().invoke(ctx)
+        except Exception as error:
+            if hasattr(error, "possibilities") and hasattr(error, "option_name"):  # typer does not export its class
+                _advise(error, ctx.invoked_subcommand)
+            raise
 
     def format_commands(self, ctx: typer.Context, formatter: Any) -> None:  # type: ignore[override]
         """Write the commands, a section for each heading."""
@@ -28,3 +46,12 @@ class PanelGroup(TyperGroup):
         for panel, rows in panels.items():
             with formatter.section(panel):
                 formatter.write_dl(rows)
+
+
+def _advise(error: Any, command: str) -> None:
+    given = error.option_name
+    error.possibilities = [
+        each for each in error.possibilities or () if closest(given, [each]) or closest(each, [given])
+    ]
+    if hint := _HINTS.get((command, plain(given))):
+        error.message, error.possibilities = "\n".join([error.message, hint]), []

@@ -55,7 +55,8 @@ class When:
 
     def __str__(self) -> str:
         if self.at is not None:
-            return f"at {TIME.format(self.at)}"
+            text = TIME.format(self.at)  # messages give the clock beside it in seconds
+            return f"at {self.at:.9g} s" if text.endswith(("ms", "us", "ns")) else f"at {text}"
         if self.at_step is not None:
             return f"at step {self.at_step}"
         return f"every {TIME.format(self.mtbf or 0.0)} on average"

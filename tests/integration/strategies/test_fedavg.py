@@ -205,7 +205,7 @@ def test_an_update_that_comes_too_late_is_dropped(run):
 
 
 def test_a_lost_client_ends_a_run_that_cannot_do_without(run):
-    with pytest.raises(PeerLost, match=r"rank 4: lost rank 1: it crashed at 0\.25 s"):
+    with pytest.raises(PeerLost, match=r"rank 4: lost rank 1: it crashed at 0\.25 s \(.* at 0\.25 s\)"):
         run({"client_fraction": 1.0}, **BOWL, faults=[{"kind": "crash", "rank": 1, "at": "250 ms"}])
 
 

@@ -97,6 +97,16 @@ def test_check(call: Any, good: Path) -> None:
     assert call("check", good, good) == (0, f"{good}: ok: good, 2 ranks, all_reduce\n" * 2, "")
 
 
+def test_check_reports_the_invalid_settings_of_a_sweep(call: Any, good: Path) -> None:
+    good.write_text(GOOD + "sweep: {settings: [{name: a}, {name: b, strategy.redundancy: 3}]}")
+    code, out, err = call("check", good)
+    assert (code, out.partition("; ")[2]) == (0, "but the sweep leaves out 1 of its 2 settings as invalid\n")
+    assert err.startswith("invalid: name=b: strategy.redundancy: expected 1")
+    assert call("check", good, "--set", "world_size=3")[1:] == (f"{good}: ok: good, 3 ranks, all_reduce\n", "")
+    good.write_text(GOOD + "sweep: {grid: {max_steps: [-1]}}")
+    assert call("check", good)[0] == 2
+
+
 def test_check_reports_every_file(call: Any, good: Path, tmp_path: Path) -> None:
     bad = tmp_path / "bad.yaml"
     bad.write_text(GOOD.replace("max_steps: 2", "max_steps: two"))
@@ -182,6 +192,12 @@ def test_list_explains_any_name(call: Any, name: str, first: str, later: str) ->
     assert later in out
 
 
+def test_list_prints_a_part_once_for_all_its_names(call: Any) -> None:
+    out = call("list", "fedavg", "scaffold", "fedprox")[1]
+    assert (out.count("fedavg (strategies)"), out.count(" is short for ")) == (1, 2)
+    assert "\n- w" not in out
+
+
 def test_every_list_fits_the_terminal(call: Any) -> None:
     from psgdsim.cli.listing import USUAL
 
@@ -236,6 +252,12 @@ def test_usage_errors(call: Any, arguments: list[str]) -> None:
     assert (code, out) == (2, "")
     assert err.startswith("Usage: psgdsim")
     assert "Error: " in err
+
+
+def test_only_a_likely_option_is_suggested(call: Any) -> None:
+    assert "--gpus" in call("estimate", "8B", "--gpu", "8")[2]
+    assert "--tokens" not in call("estimate", "8B", "--modes", "8")[2]
+    assert "with --gpus" in call("estimate", "8B", "--nodes", "8")[2]
 
 
 # --- run ------------------------------------------------------------------------------------------------------------
@@ -326,7 +348,7 @@ def test_server_takes_the_classic_flags(call: Any, runs: list[Any], tmp_path: Pa
     expected = {
         "algorithm": "broadcast",
         "redundancy": 1,
-        "assignment": "subsets",
+        "assignment": "cyclic",  # the default, because any other is warned of without redundancy
         "group_size": None,
         "segments": None,
         "accumulation": 1,
