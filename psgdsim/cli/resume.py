@@ -29,7 +29,8 @@ def resume(
     """Continue a run from its last checkpoint.
 
     Use it for runs that were killed or stopped, or to extend completed runs. A scenario's `checkpoint` sets how often
-    its runs are saved; an unfinished run without one starts again from the beginning.
+    its runs are saved; an unfinished run without one starts again from the beginning, and a completed one cannot be
+    extended.
     """
     from psgdsim.runs.console.progress import ProgressLine
 

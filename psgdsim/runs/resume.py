@@ -207,7 +207,10 @@ def _last_state(run: RunResult) -> tuple[RunState | None, int, frozenset[int]]:
     if state is None and damaged:
         raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; remove the damaged ones to start over")
     if state is None and run.summary["status"] == "completed":
-        advice = "a scenario with `checkpoint: {every: 100 steps}` saves its runs"
+        advice = (
+            "a scenario with `checkpoint: {every: 100 steps}` saves its runs. This one has completed without: run the "
+            "scenario again with the new limit, and with that key to extend it later"
+        )
         raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; {advice}")
     return state, max(_step(state), reached, run.summary["steps"]), damaged - {_step(state)}
 

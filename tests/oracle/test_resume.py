@@ -199,7 +199,7 @@ def test_says_what_is_wrong(run: Path, tmp_path: Path) -> None:
         psgdsim.resume(run, overrides=["max_steps=9", "batch_size=3"])
     unsaved = {name: value for name, value in SCENARIO.items() if name != "checkpoint"}
     psgdsim.run({**unsaved, "max_steps": 1, "world_size": 2}, out=tmp_path / "unsaved")
-    with pytest.raises(PsgdsimError, match="no checkpoint to resume from; a scenario with `checkpoint: "):
+    with pytest.raises(PsgdsimError, match=r"no checkpoint to resume from; .*`checkpoint: .* run the scenario again"):
         psgdsim.resume(tmp_path / "unsaved")
 
 
