@@ -180,10 +180,10 @@ def _parts_in(folder: Path) -> str:
 
 
 def _kinds(part: Any) -> list[str]:
-    """Return the kind of a part, and those of the codecs that it wraps; `identity` says nothing of a method."""
+    """Return the words of a part that name a method: its kind, `async`, and the kinds of the codecs that it wraps."""
     if not isinstance(part, dict) or part.get("kind") in (None, "identity"):
         return []
-    return [part["kind"], *_kinds(part.get("codec"))]
+    return [part["kind"], *["async"] * (part.get("sync") == "async"), *_kinds(part.get("codec"))]
 
 
 def _places(methods: Collection[str]) -> dict[str, int]:
