@@ -69,7 +69,7 @@ def check(
     """Find mistakes in scenarios without running them.
 
     If the scenario file alone cannot be validated, the data is also read and described, and the model is traced on it.
-    The invalid settings of a sweep are listed; it is an error only if none is valid.
+    The invalid settings of a sweep are listed, but are no error.
     """
     errors, checked = [], {}
     for file in files:
@@ -140,8 +140,9 @@ def _check_sweep(file: Path, overrides: Sequence[str]) -> str:
     source, axes = WithObjects(file, {}), {key: [value] for key, value in read_assignments(overrides).items()}
     try:
         valid, refused, num = validate(source, axes, MAX_CHECKED)
-    except ScenarioError as error:
-        raise ScenarioError(f"{file}: {error}") from None
+    except ScenarioError as error:  # `run` ignores the sweep, so the scenario itself is still valid
+        output.print_message(str(error))
+        return "; but its sweep cannot run"
     reasons = refusals((each.settings for each in valid), refused, "invalid:", "`psgdsim sweep` lists all")
     for line in (*replacement_notes(source, valid), *reasons):
         output.print_message(line)

@@ -130,12 +130,6 @@ def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
     return found.pop() if len(found) == 1 else None
 
 
-def final_metric(results: Collection[RunResult]) -> str | None:
-    """Return the metric that ranks runs by default; the token accuracy of language models says little."""
-    are_language_models = all("test_perplexity" in (each.summary.get("final") or {}) for each in results)
-    return first_metric(results, ("test_loss",) if are_language_models else ("test_accuracy", "test_loss"))
-
-
 def first_metric(results: Collection[RunResult], among: Iterable[str] = METRICS) -> str | None:
     """Return the first of some metrics for which any of the runs has a number."""
 

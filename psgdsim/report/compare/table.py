@@ -29,7 +29,6 @@ from psgdsim.report.metrics import (
     added_metrics,
     best_value,
     check_target,
-    final_metric,
     first_metric,
     is_evaluated,
     label_of,
@@ -181,8 +180,8 @@ def compare(
     Args:
         folders: runs, sweeps and plans, or their folders, or lists of these.
         target: rank by the time to this test accuracy; by default, by the final test accuracy, or else test loss.
-            Language models are ranked by the test loss, and personal models by the mean of their clients' scores. Runs
-            that train nothing are ranked by the time of a steady step.
+            Personal models have the mean of their clients' scores instead. Runs that train nothing are ranked by the
+            time of a steady step.
         best_of: a key such as `optimizer.learning_rate`; each setting is shown only with its best value of this key.
             Separate several keys with commas, also in `by`.
         target_loss: rank by the time to this test loss; without test samples, to this training loss.
@@ -333,7 +332,7 @@ def _measures(
     elif target is not None:
         metric = metric or judging(results, "test_accuracy")
         name = f"{target:g}" if metric == "test_accuracy" else f"{metric} {target:g}"
-    elif metric is None and (usual := final_metric(results)) is not None:
+    elif metric is None and (usual := first_metric(results, ("test_accuracy", "test_loss"))) is not None:
         metric = judging(results, usual)
     if metric is None:
         ranking = Ranking(reading, None)

@@ -10,7 +10,7 @@ from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import STATUS, Run
 from psgdsim.report.compare.privacy import BUDGET_KEYS
 from psgdsim.report.compare.ranking import RATE
-from psgdsim.report.metrics import final_metric, own_target, value_of
+from psgdsim.report.metrics import own_target, value_of
 from psgdsim.report.personal import judging
 from psgdsim.scenario.schema import CONDITIONS
 
@@ -18,7 +18,7 @@ GOOD: Final = 0.95
 """Without a target, a report also shows the time to this fraction of the best final accuracy."""
 
 _ONLY_SHOWN: Final = (
-    "As in compare, the final {} ranks the settings; --target ranks them by time. "
+    "As in compare, the final accuracy ranks the settings; --target ranks them by time. "
     f"The times to a target below are for {100 * GOOD:g} % of the best final accuracy."
 )
 
@@ -53,8 +53,7 @@ class Question(NamedTuple):
         """Yield a sentence for each choice that the user left to the report."""
         if asked.target is None and self.target is not None:
             whose = "the plan's" if is_plan else "the scenario's"
-            ranking = "loss" if final_metric([run.result for run in runs]) == "test_loss" else "accuracy"
-            yield f"The target is {whose} (--target)." if self.stops_runs(runs) else _ONLY_SHOWN.format(ranking)
+            yield f"The target is {whose} (--target)." if self.stops_runs(runs) else _ONLY_SHOWN
         if self.best_of:
             yield f"Each setting is shown at its best {self.best_of} (--best-of)."
         if self.by:

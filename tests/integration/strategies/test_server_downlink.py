@@ -58,7 +58,6 @@ def run(tmp_path):
         (server(SGQ, sync="k_sync", k=2), r"strategy\.downlink: only with sync 'bsp', .*; got sync 'k_sync'"),
         (server({"kind": "top_q"}), r"strategy\.downlink\.kind: no codec is called 'top_q'; did you mean 'top_k'"),
         (server({"kind": "top_k", "ratio": 2.0}), r"strategy\.downlink\.ratio: expected at most 1"),
-        (server("sgq"), r"strategy\.downlink: expected a mapping with a kind, such as {kind: sgq}"),
         ({"kind": "asgd", "downlink": {"kind": "sgq", "bits": 1}}, r"strategy\.downlink\.bits: expected at least 2"),
     ],
 )

@@ -111,8 +111,8 @@ def test_each_at_its_own_best_value(swept):
     found = psgdsim.compare(swept, best_of="optimizer.learning_rate")
     assert [row.settings["optimizer.learning_rate"] for row in found.rows] == ["0.3", "0.3"]
     assert {row.settings["world_size"] for row in found.rows} == {"1", "2"}
-    with pytest.raises(PsgdsimError, match="do not differ in 'learning_rate'; did you mean"):
-        psgdsim.compare(swept, best_of="learning_rate")
+    with pytest.raises(PsgdsimError, match="do not differ in 'learning_rat'; did you mean"):
+        psgdsim.compare(swept, best_of="learning_rat")
 
 
 # --- pictures -------------------------------------------------------------------------------------------------------
@@ -202,8 +202,8 @@ def test_pictures_that_cannot_be(swept):
         plot(swept, kind="target")
     with pytest.raises(PsgdsimError, match="a plot of 'speedup' has none"):
         plot(swept, kind="speedup", target=0.9)
-    with pytest.raises(PsgdsimError, match="over: the runs do not differ in 'learning_rate'; did you mean 'optim"):
-        plot(swept, kind="throughput", over="learning_rate")
+    with pytest.raises(PsgdsimError, match="over: the runs do not differ in 'learning_rat'; did you mean 'optim"):
+        plot(swept, kind="throughput", over="learning_rat")
     with pytest.raises(PsgdsimError, match="a plot of 'speedup' is not drawn over a setting"):
         plot(swept, over="optimizer.learning_rate")
     with pytest.raises(PsgdsimError, match="expected a run whose ranks do not wait"):

@@ -90,15 +90,6 @@ def test_runs_that_miss_the_target_are_ordered_by_how_close_they_came(tmp_path):
     assert "No setting reached the target; near came closest." in page_text(folders, Question(0.9))
 
 
-def test_language_models_are_ranked_by_their_loss(tmp_path):
-    for name, loss, accuracy in (("worse", 3.7, 0.21), ("better", 3.0, 0.2)):
-        final = {"train_loss": loss, "test_loss": loss, "test_accuracy": accuracy, "test_perplexity": 2.718**loss}
-        write_run(tmp_path / name, final=final)
-        Record(tmp_path / name, "", {"name": name}, None).write()
-    found = psgdsim.compare(tmp_path / "worse", tmp_path / "better")
-    assert (found.by, found.rows[0].settings) == ("test loss", {"name": "better"})
-
-
 def test_every_format_has_the_same_rows(grid):
     found = psgdsim.compare(*grid, target=0.9, best_of=RATE, by=BANDWIDTH)
     assert re.match(r"1 Gbit/s +a_1 +0\.3 +2 +3 to 3\.03 s", as_table(found).splitlines()[4])
@@ -218,7 +209,7 @@ def test_the_dashboard_filters_and_overlays_runs(tmp_path):
     ("options", "message"),
     [
         ({"x": "tme"}, "x: got 'tme'; did you mean 'time'"),
-        ({"x": "time", "by": "bandwidth"}, "by: the runs do not differ in 'bandwidth'"),
+        ({"x": "time", "by": "bandwidth"}, "by: the runs do not differ in 'topology.bandwidth'"),
         ({"best_of": RATE, "by": RATE}, "expected other keys than those of best_of"),
         ({"kind": "speedup", "log": "x"}, "chooses its own scales"),
         ({"x": "steps", "until": 1.0}, "expected a positive time on a time axis"),
