@@ -21,5 +21,5 @@ sweep:
   settings:
     - {name: local SGD, strategy: {kind: local_sgd, period: 8}}                    # 62 times as fast on 64 machines
     - {name: ring all-reduce, strategy: {kind: all_reduce, algorithm: ring}}       # 50 times
-    - {name: server with top-k, strategy: {kind: ssgd}, codec: {kind: error_feedback, codec: {kind: top_k, ratio: 0.01}}}   # 12 times
-    - {name: parameter server, strategy: {kind: ssgd}}                             # 7 times
+    - {name: server with top-k, strategy: {kind: ssgd}, codec: {kind: error_feedback, codec: {kind: top_k, ratio: 0.01}}}   # 11 times
+    - {name: parameter server, strategy: {kind: ssgd}}                             # 6 times

@@ -113,7 +113,7 @@ def _mark_crossovers(axes: Axes, plan: Standings) -> None:
             axes.annotate(plan.axis.text(number), (number, 1), xytext=(3, -3), rotation=90, **_AT_TOP)
     for index in unsure:
         low, high = numbers[index - 1 : index + 1]
-        label = "the winner changes in this range" if index == min(unsure) else None
+        label = "uncertain crossover" if index == min(unsure) else None
         axes.axvspan(low, high, facecolor="#F0E442", edgecolor="white", linewidth=2, alpha=0.2, zorder=0, label=label)
         guess = plan.axis.text(number) if (number := plan.crossover(index)) else ""
         axes.annotate(guess and f"≈ {guess}", (math.sqrt(low * high), 1), xytext=(0, -6), ha="center", **_AT_TOP)
@@ -165,7 +165,7 @@ def _explain_marks(axes: Axes, plan: Standings, methods: Sequence[str]) -> None:
         "one seed": (dot | {"markerfacecolor": "white"}, any(len(each.times) == 1 for each in points)),
         "mean and range of seeds": (dot, any(len(each.times) > 1 for each in points)),
         "stopped short of the target": (_MISSED, has_missed or any(each.wider == math.inf for each in points)),
-        "range of the estimate": (_BAND, any(each.band for each in points)),
+        "range of the estimate": (_BAND | {"solid_capstyle": "butt"}, any(each.band for each in points)),
     }
     for label, (style, is_used) in marks.items():
         if is_used:
