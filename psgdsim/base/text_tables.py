@@ -178,7 +178,7 @@ def _wrapped(cell: str, width: int) -> list[str]:
 
 
 def _aligned(cells: Sequence[str], widths: Sequence[int], are_right: Sequence[bool], page: Page) -> Iterator[str]:
-    """Yield one line of cells; after a cell that sticks out of its column, the others go on the next line."""
+    """Yield one line of cells; after a cell that sticks out of its column, the others start a new line."""
     line, length, start = "", 0, 0
     for cell, width, is_right in zip(cells, widths, are_right, strict=True):
         place = start + max(0, width - len(cell)) * is_right
