@@ -189,8 +189,12 @@ def closest(name: object, valid: Iterable[str]) -> str | None:
     Example:
         >>> [closest(name, ["learning_rate", "top_k"]) for name in ("TopK", "rate", "lerning_rate", "momentum")]
         ['top_k', 'learning_rate', 'learning_rate', None]
+        >>> closest("hots0.*", ["host0.up", "host0.down"])
+        'host0.*'
     """
     names = list(valid)
+    if str(name).endswith(".*"):
+        return misspelt(name, {f"{each.rpartition('.')[0]}.*" for each in names if "." in each})
     longer = [each for each in names if _is_abridged(name, each)]
     return misspelt(name, names) or (longer[0] if len(longer) == 1 else None)
 

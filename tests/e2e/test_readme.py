@@ -138,11 +138,14 @@ def name_of(page: Path) -> str:
 
 
 def page_params() -> list[Any]:
-    """Return the pages, those marked whose examples start processes."""
-    texts = {page: page.read_text(encoding="utf-8") for page in PAGES}
-    signs = ("--mode real", "--mode $mode", "psgdsim server", "--emulate")
-    is_real = {page: any(sign in text for sign in signs) for page, text in texts.items()}
-    return [pytest.param(page, id=name_of(page), marks=[pytest.mark.real] * is_real[page]) for page in PAGES]
+    return [pytest.param(page, id=name_of(page), marks=marks_of(page)) for page in PAGES]
+
+
+def marks_of(page: Path) -> list[pytest.MarkDecorator]:
+    """Return the marks of a page whose examples start processes, or need PyTorch."""
+    text = page.read_text(encoding="utf-8")
+    is_real = any(sign in text for sign in ("--mode real", "--mode $mode", "psgdsim server", "--emulate"))
+    return [pytest.mark.real] * is_real + [pytest.mark.extra] * ("import torch" in text)
 
 
 @pytest.mark.timeout(2 * TIMEOUT)

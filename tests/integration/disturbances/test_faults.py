@@ -42,7 +42,7 @@ def test_what_does_not_fit_together_is_refused(make, message):
         ({"kind": "crash", "rank": 4, "at": "1 s"}, "faults.0.rank: expected ranks of 0 to 3; got 4"),
         ({"kind": "cut", "ranks": [1, 9], "at": "1 s"}, "faults.0.ranks: expected ranks of 0 to 3; got 9"),
         ({"kind": "cut", "ranks": [0, 1, 2, 3], "at": "1 s"}, "so that there is a rest; got all of them"),
-        ({"kind": "cut", "links": "host9.*", "at": "1 s"}, "faults.0.links: no link is called 'host9.*'; did you"),
+        ({"kind": "cut", "links": "host9.*", "at": "1 s"}, "faults.0.links: no link is called 'host9.*'; valid:"),
         ({"kind": "slow", "rank": 1, "factor": 0, "at": "1 s"}, "faults.0.factor: expected more than 0; got 0"),
         (
             {"kind": "slow", "rank": 1, "factor": 2, "at": "1 s", "for": 3},

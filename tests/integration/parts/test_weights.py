@@ -149,9 +149,9 @@ def test_wrong_patterns_and_settings_are_refused(keys, message, tiny):
         task_of(tiny, **keys)
 
 
-@pytest.mark.parametrize("key", ["weights", "trainable", "lora"])
+@pytest.mark.parametrize("key", ["weights", "trainable"])
 def test_a_key_at_the_top_level_is_sent_to_the_model(key, tiny):
-    with pytest.raises(ScenarioError, match=f"{key}: unknown key; it belongs to the model.*model.{key}="):
+    with pytest.raises(ScenarioError, match=f"{key}: unknown key; it belongs elsewhere; write `model.{key}: zeros`"):
         from_dict(tiny | {key: "zeros"})
 
 

@@ -184,7 +184,7 @@ REGRESSION = {"model": {"kind": "quadratic"}, "data": {"kind": "none"}}
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"evaluate": {"metrics": ["f_1"]}}, "evaluate.metrics.0: no metric is called 'f_1'; did you mean 'f1'"),
+        ({"evaluate": {"metrics": ["1f"]}}, "evaluate.metrics.0.kind: no metric is called '1f'; did you mean 'f1'"),
         ({"evaluate": {"metrics": ["f1", "f1"]}}, "evaluate.metrics.1: the column 'f1' is taken"),
         ({"evaluate": {"metrics": [{"kind": "f1", "name": "step"}]}}, "the column 'step' is taken"),
         ({"evaluate": {"metrics": ["suboptimality"]}}, "lowest loss of this model is not known"),

@@ -36,7 +36,7 @@ def run(tmp_path):
         ({"stragglers": -1}, "strategy.stragglers: expected at least 0; got -1"),
         ({"stragglers": 4}, r"strategy.stragglers: expected less than world_size \(4\); got 4"),
         (
-            {"stragglers": 1, "code": "cyclic"},
+            {"stragglers": 1, "code": "polar"},
             "strategy.code: expected one of fractional_repetition, cyclic_repetition",
         ),
         (

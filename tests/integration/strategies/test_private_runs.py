@@ -57,7 +57,7 @@ def test_what_the_accountant_does_not_cover_is_refused(strategy, changes, words)
 def test_a_missing_library_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "dp_accounting", None)
     privacy._one_round.cache_clear()
-    with pytest.raises(ScenarioError, match=r"strategy.privacy: needs dp-accounting: .*\[privacy\]"):
+    with pytest.raises(ScenarioError, match=r"strategy.privacy: needs dp-accounting: .* install .*dp-accounting"):
         build(from_dict(scenario()))
 
 

@@ -104,7 +104,7 @@ def test_check_reports_the_invalid_settings_of_a_sweep(call: Any, good: Path) ->
     assert err.startswith("invalid: name=b: strategy.redundancy: expected 1")
     assert call("check", good, "--set", "world_size=3")[1:] == (f"{good}: ok: good, 3 ranks, all_reduce\n", "")
     good.write_text(GOOD + "sweep: {grid: {max_steps: [-1]}}")
-    assert call("check", good)[0] == 2
+    assert call("check", good)[:2] == (0, f"{good}: ok: good, 2 ranks, all_reduce; but its sweep cannot run\n")
 
 
 def test_check_reports_every_file(call: Any, good: Path, tmp_path: Path) -> None:

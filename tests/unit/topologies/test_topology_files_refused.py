@@ -102,7 +102,7 @@ def test_edge_lists_that_are_refused(text, message, tmp_path):
     [
         ({"file": "n.yaml"}, r"file: expected a name that ends in .graphml, .edges, .*; got 'n.yaml'"),
         ({"file": "nowhere.edges"}, "file: nowhere.edges: cannot be read: No such file"),
-        ({"file": "n.edges", "switches": ("lef*",)}, r"switches: nothing in the file is called 'lef\*'; did you mean"),
+        ({"file": "n.edges", "switches": ("lef*",)}, r"switches: nothing in the file is called 'lef\*'; valid: h0"),
         (
             {"file": "n.edges", "links": ({"src": "a", "dst": "b"},)},
             "file: expected either a file or hosts and links; got a file and links",
