@@ -7,6 +7,7 @@ import re
 from pathlib import Path
 
 SCRIPT = Path(__file__).parents[2] / "docs" / "make_reference.py"
+NO_PARTS = ("python.md", "commands.md", "keys.md", "names.md")
 
 
 def test_the_reference_is_up_to_date(monkeypatch):
@@ -18,7 +19,7 @@ def test_the_reference_is_up_to_date(monkeypatch):
     files = set(module.FOLDER.glob("*.md"))
     written = {file.name: file.read_text(encoding="utf-8") for file in files}
     assert written == pages, "run `make reference`"
-    parts = {name: text for name, text in pages.items() if name != "python.md"}
+    parts = {name: text for name, text in pages.items() if name not in NO_PARTS}
     anchors = {(name, link) for name, text in parts.items() for link in re.findall(r"^## (\w+)$", text, re.MULTILINE)}
     linked = re.findall(r"\]\((\w+\.md)#(\w+)\)", pages["README.md"])
     assert anchors == set(linked)

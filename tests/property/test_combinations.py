@@ -9,6 +9,7 @@ from __future__ import annotations
 import importlib.util
 import json
 import random
+import re
 import shutil
 import signal
 from dataclasses import replace
@@ -286,7 +287,7 @@ def _check_python(case: Case) -> None:
     run = case.plain
     assert case.run("plain").summary == run.summary
     assert psgdsim.run(run.scenario, out=run).summary == run.summary
-    assert f">{run.summary['bytes']['total']:,}</td>" in run._repr_html_()
+    assert re.search(f">{run.summary['bytes']['total']:,}[ <]", run._repr_html_())
     assert run.plot().has_data()
     source = WithObjects(case.scenario, {})
     [alone] = baseline._plan(source, [job_with(source, {}, "sim")], "sim", 2).values()

@@ -94,7 +94,7 @@ def test_a_resumed_run_equals_the_whole_one(base, changes):
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"strategy": {"kind": "all_reduce", "algorithm": "ring"}}, "expected 'broadcast', 'direct'"),
+        ({"strategy": {"kind": "all_reduce", "algorithm": "ring"}}, "write `algorithm: auto` or `direct`"),
         ({"timed_as": {"parameters": 10**6}}, "'numpy_sparse', whose message sizes depend on values"),
         ({"model": {"kind": "sized", "parameters": 100}, "data": {"kind": "none"}}, "expected messages of one size"),
         (

@@ -122,8 +122,8 @@ def test_a_hint_does_not_list_a_thousand_names(tmp_path):
     text = "".join(f"{src},{dst},null,0 s\n" for src, dst in pairwise(names))
     with pytest.raises(ValueError, match=r"is called 'rack7'; none of 1000 names is like it$"):
         custom(file=write(tmp_path / "n.edges", text), switches=("rack7",))
-    with pytest.raises(ValueError, match=r"is called 'h77\.'; did you mean 'h77'\?$"):
-        custom(file=write(tmp_path / "n.edges", text), switches=("h77.",))
+    with pytest.raises(ValueError, match=r"is called 'H77'; did you mean 'h77'\?$"):
+        custom(file=write(tmp_path / "n.edges", text), switches=("H77",))
 
 
 @pytest.mark.parametrize("name", ["n.graphml", "n.edges"])
