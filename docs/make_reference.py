@@ -44,6 +44,8 @@ PAGES = {
             "delay_compensations": "strategy.delay_compensation",
             "aggregations": "strategy.aggregation",
             "client_selections": "strategy.selection",
+            "codes": "strategy.code",
+            "assignments": "strategy.assignment",
         },
     ),
     "codecs": Page(

@@ -28,8 +28,10 @@ __all__ = [
     "plan",
     "plot",
     "register_aggregation",
+    "register_assignment",
     "register_attack",
     "register_client_selection",
+    "register_code",
     "register_codec",
     "register_compute_time",
     "register_dataset",
@@ -60,6 +62,7 @@ if _typing.TYPE_CHECKING:
     from psgdsim.core.optimizers import register_schedule as register_schedule
     from psgdsim.data.base import register_dataset as register_dataset
     from psgdsim.data.base import register_partition as register_partition
+    from psgdsim.data.blocks.assignment import register_assignment as register_assignment
     from psgdsim.explanations import explain as explain
     from psgdsim.explanations import what_if as what_if
     from psgdsim.models.base import register_model as register_model
@@ -75,6 +78,7 @@ if _typing.TYPE_CHECKING:
     from psgdsim.scenario import Scenario as Scenario
     from psgdsim.scripts.metrics import log as log
     from psgdsim.strategies.base import register_strategy as register_strategy
+    from psgdsim.strategies.coded.codes.parts import register_code as register_code
     from psgdsim.strategies.common.aggregation import register_aggregation as register_aggregation
     from psgdsim.strategies.common.attacks import register_attack as register_attack
     from psgdsim.strategies.federated.selection import register_client_selection as register_client_selection
@@ -96,8 +100,10 @@ else:
         "plan": "planning",
         "plot": "comparisons",
         "register_aggregation": "strategies.common.aggregation",
+        "register_assignment": "data.blocks.assignment",
         "register_attack": "strategies.common.attacks",
         "register_client_selection": "strategies.federated.selection",
+        "register_code": "strategies.coded.codes.parts",
         "register_codec": "codecs.base",
         "register_compute_time": "core.compute_times",
         "register_dataset": "data.base",

@@ -9,7 +9,7 @@ model: {kind: mlp, hidden: [128, 128], activation: tanh}
 data: {kind: digits, partition: {kind: iid}}
 batch_size: 16                                              # samples per worker and step
 optimizer: {kind: sgd, learning_rate: 0.05}
-strategy: {kind: coded_shuffle, code: ccdc, redundancy: 7}  # 7 workers compute each batch
+strategy: {kind: coded_shuffle, code: ccdc, redundancy: all but one}  # 7 workers compute each batch
 codec: {kind: identity}                                     # no compression
 topology: {kind: star, bandwidth: 100 Mbit/s, latency: 200 us, multicast: native}  # one switch
 compute: {kind: shifted_exponential, shift: 20 ms, mean: 5 ms, rows: 16}  # time for 16 samples

@@ -63,6 +63,7 @@ class Part:
         origin: the spec of the module whose import has registered it; None if no import has.
         is_of_main: whether a notebook cell or the running script has defined or registered it.
         hidden: the part of a module whose name such a part has taken.
+        supplied: as in `Family`.
     """
 
     family: str
@@ -73,6 +74,7 @@ class Part:
     origin: ModuleSpec | None = field(default=None, compare=False)
     is_of_main: bool = field(default=False, compare=False)
     hidden: Part | None = field(default=None, compare=False, repr=False)
+    supplied: tuple[str, ...] = ()
 
     @property
     def home(self) -> str:
@@ -130,6 +132,7 @@ class Part:
         return tuple(
             Parameter(_key(parameter.name), parameter.annotation, parameter.default, helps.get(parameter.name, ""))
             for parameter in signature.parameters.values()
+            if parameter.name not in self.supplied
         )
 
     def build(self, **parameters: Any) -> Any:
@@ -141,6 +144,8 @@ class Part:
         """
         common = {each.name: parameters.pop(each.name) for each in self._common if each.name in parameters}
         named = {f"{key}_" if keyword.iskeyword(key) else key: each for key, each in parameters.items()}
+        if self.supplied:
+            return self.product(self.name, self.factory, named)
         try:
             built = self.factory(**named)
         except (ValueError, PsgdsimError):
@@ -205,11 +210,19 @@ class Family:
             `error_feedback`, say) is written in YAML as a nested spec of this family.
         finish: post-processes the product of every factory; its other arguments become parameters of every part.
         names: its presets, and the other names that belong to no single part.
+        supplied: the arguments that a strategy gives the registered functions, such as `world_size`; specs lack them.
+            With these, building a part does not call its function, but makes `product(name, function, parameters)`.
     """
 
     def __init__(
-        self, name: str, product: type, finish: Callable[..., Any] | None = None, names: FamilyNames | None = None
+        self,
+        name: str,
+        product: type,
+        finish: Callable[..., Any] | None = None,
+        names: FamilyNames | None = None,
+        supplied: tuple[str, ...] = (),
     ) -> None:
+        self.supplied = supplied
         self.names = names or FamilyNames()
         self.name = name
         self.product = product
@@ -235,7 +248,16 @@ class Family:
         def decorate(factory: Factory) -> Factory:
             caller = sys._getframe(1)  # noqa: SLF001 - documented, and `inspect.stack` reads all source files
             is_of_main = "__main__" in (factory.__module__, caller.f_globals.get("__name__"))
-            part = Part(self.name, name, factory, self.product, self._finish, _origin(caller), is_of_main)
+            part = Part(
+                self.name,
+                name,
+                factory,
+                self.product,
+                self._finish,
+                _origin(caller),
+                is_of_main,
+                supplied=self.supplied,
+            )
             if name in self._parts and name not in self._giving_way:
                 old = self._parts[name]
                 _check_replacement(old, part)

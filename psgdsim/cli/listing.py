@@ -44,6 +44,8 @@ USUAL: Final = {
     "aggregations": "median, trimmed_mean, krum",
     "attacks": "label_flip, alie",
     "client_selections": "round_robin, power_of_choice",
+    "codes": "cyclic_repetition, bernoulli, matrix",
+    "assignments": "cyclic, duplicate, subsets",
     "delay_compensations": "constant, adaptive",
 }
 """The lists in the order in which a newcomer needs them, each with a few of its entries."""

@@ -10,6 +10,7 @@ from psgdsim.data.base import register_partition as register_partition
 from psgdsim.data.blocks.assignment import Assignment as Assignment
 from psgdsim.data.blocks.assignment import AssignmentName as AssignmentName
 from psgdsim.data.blocks.assignment import assign as assign
+from psgdsim.data.blocks.assignment import register_assignment as register_assignment
 from psgdsim.data.blocks.order import SampleOrder as SampleOrder
 from psgdsim.data.blocks.order import split_rows as split_rows
 from psgdsim.data.blocks.partition import by_group as by_group

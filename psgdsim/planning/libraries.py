@@ -49,7 +49,7 @@ def _compression(codec: PartSpec) -> str:
 
 def _all_reduce(keys: _Keys, compression: str) -> str | None:
     shard = keys["shard"]
-    if keys["double_buffer"] or keys["redundancy"] > 1:
+    if keys["double_buffer"] or keys["redundancy"] != 1:
         return None
     if keys["on_peer_loss"] == "drop" or compression == "8 bits":
         return _torchft(compression)

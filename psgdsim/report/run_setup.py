@@ -14,7 +14,7 @@ from psgdsim.strategies.base import strategies
 
 Spec = Mapping[str, Any]
 
-_TELLING: Final = ("code", "k", "backup", "staleness_bound", "proximal")
+_TELLING: Final = ("code", "pieces", "k", "backup", "staleness_bound", "proximal")
 """The settings that are named if they have a value, besides the first one of a part."""
 
 _OF_LINKS: Final = {
@@ -44,6 +44,8 @@ def _part_name(spec: Spec) -> str:
     given = spec.get("codecs") or spec.get("codec")
     if inner := [each for each in (given if isinstance(given, list) else [given]) if isinstance(each, Mapping)]:
         return f"{spec['kind']} of {' and '.join(map(_part_name, inner))}"
+    if isinstance(code := spec.get("code"), Mapping):
+        spec = {**spec, "code": code.get("kind")}
     settings = ", ".join(f"{name}: {as_yaml(spec[name])}" for name in _essential(spec))
     return f"{spec['kind']} ({settings})" if settings else str(spec["kind"])
 
@@ -52,7 +54,11 @@ def _essential(spec: Spec) -> list[str]:
     """Return the names of a part's essential settings. Factories begin with the one that matters most."""
     first = [name for name in spec if name not in ("kind", "accumulation")][:1]
     names = [name for name in dict.fromkeys([*first, *_TELLING]) if isinstance(spec.get(name), str | int | float)]
-    idle = {"ratio": "k" in names, "proximal": not spec.get("proximal")}  # `k` replaces the ratio
+    idle = {
+        "ratio": "k" in names,  # `k` replaces the ratio
+        "proximal": not spec.get("proximal"),
+        "pieces": spec.get("pieces") == 1,
+    }
     return [name for name in names if not idle.get(name)]
 
 

@@ -180,6 +180,8 @@ class Experiment:
         task, of_faults = self.task, [line for fault in self.faults for line in fault.lines()]
         of_model = [*task.model.lines(), *own_training_lines(self.scenario, task.model)]
         parts = [*data_lines(task.dataset), *of_model, *task.measures.lines(), *privacy_lines(task)]
+        if note := self.strategy.describe(task, self.world_size):
+            parts.append(note)
         return [*parts, *of_faults, *self._trace_lines()]
 
     def _trace_lines(self) -> list[str]:
@@ -207,6 +209,12 @@ class Experiment:
             rank: [trees.with_leaves(model, personal[rank]) if rank in personal else model for model in models]
             for rank in range(self.world_size)
         }
+
+    @cached_property
+    def redundancy(self) -> float:
+        """The mean number of workers that compute a sample, as the strategy declares it."""
+        declared = self.strategy.steps.redundancy
+        return declared(self.task, self.world_size) if callable(declared) else declared or 1
 
     def has_undeclared_redundancy(self, outcome: Outcome) -> bool:
         """Whether workers seem to have shared blocks, although the strategy declares no `Steps.redundancy`."""

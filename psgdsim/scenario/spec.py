@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import lru_cache, partial, reduce
-from typing import Annotated, Any, Final, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 from pydantic import (
@@ -26,7 +26,7 @@ from pydantic import (
 )
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, misspelt, nearest
 from psgdsim.base.factory_rng import seeded_if_imported
 from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
 from psgdsim.base.settings import Settings
@@ -332,6 +332,38 @@ class SpecOf:
         return {FAMILY_KEY: self.family.name}
 
 
+@dataclass(frozen=True)
+class WordOrSpecOf(SpecOf):
+    """Marks a field that holds one of some words, or else the spec of a part: `Literal["cyclic", ...] | Code`."""
+
+    words: tuple[str, ...]
+
+    def __get_pydantic_core_schema__(self, _source: Any, _handler: GetCoreSchemaHandler) -> CoreSchema:
+        """Tell pydantic how to read and write the word or the spec."""
+        write = core_schema.plain_serializer_function_ser_schema(
+            lambda value: value if isinstance(value, str) else value.document()
+        )
+        return core_schema.no_info_plain_validator_function(self._read, serialization=write)
+
+    def __get_pydantic_json_schema__(self, _schema: CoreSchema, _handler: GetJsonSchemaHandler) -> dict[str, Any]:
+        """Return the words, and the marker of the family."""
+        return {"anyOf": [{"enum": list(self.words), "type": "string"}, {FAMILY_KEY: self.family.name}]}
+
+    def _read(self, value: Any) -> str | PartSpec:
+        if isinstance(value, Mapping) and list(value) == ["kind"]:
+            value = value["kind"]
+        if not isinstance(value, str):
+            return read_spec(self.family, self.family.names.bare(value) or value)
+        if value in self.words:
+            return value
+        if value in self.family:
+            return read_spec(self.family, {"kind": value})
+        valid = [*self.words, *(part.name for part in self.family if not part.is_built_in)]
+        meant = misspelt(value, valid)
+        hint = "a part of your own needs its module in `plugins`" if meant is None else f"did you mean {meant!r}?"
+        raise custom("rejected", f"expected one of {', '.join(valid)}, or a matrix; got {value!r}; {hint}")
+
+
 _MODELS: Final = WeakKeyDictionary[Part, type[BaseModel]]()
 """The cache of `parameters_model`, which must not keep a user's model or data alive."""
 
@@ -366,7 +398,8 @@ def _parameters_model(part: Part) -> type[BaseModel]:
 def _refuse_unreadable(part: Part, parameter: Parameter) -> None:
     where = f"{part.family} {part.name!r} ({part.module}): parameter {parameter.name!r}"
     if parameter.annotation is REQUIRED:
-        raise PsgdsimError(f"{where} has no annotation; its type is what a scenario may write there")
+        supplied = f"; psgdsim itself gives only {', '.join(part.supplied)}" if part.supplied else ""
+        raise PsgdsimError(f"{where} has no annotation; its type is what a scenario may write there{supplied}")
     if parameter.name in {"kind", PARTITION} or parameter.name.startswith("_"):
         raise PsgdsimError(f"{where}: the name is reserved; choose another")
     if type(parameter.default) in BY_PRODUCT:
@@ -381,10 +414,20 @@ def field_type(annotation: Any) -> Any:
     if origin is Annotated:
         inner, *metadata = get_args(annotation)
         return Annotated[(field_type(inner), *metadata)]
+    if origin is Union and (marker := _word_or_spec(*get_args(annotation))):
+        return Annotated[get_args(annotation)[0] | PartSpec, marker]
     if origin in _CONTAINERS:
         arguments = tuple(each if each is Ellipsis else field_type(each) for each in get_args(annotation))
         return _CONTAINERS[origin](arguments)
     return annotation
+
+
+def _word_or_spec(words: Any, product: Any, *others: Any) -> WordOrSpecOf | None:
+    """Return the marker for the members of a union, if they are words and a `MatrixPart`."""
+    family = BY_PRODUCT.get(product) if isinstance(product, type) else None
+    if others or get_origin(words) is not Literal or family is None or not family.supplied:
+        return None
+    return WordOrSpecOf(family, get_args(words))
 
 
 _CONTAINERS: dict[Any, Callable[[tuple[Any, ...]], Any]] = {

@@ -14,6 +14,7 @@ from psgdsim.strategies.capabilities import Needs as Needs
 from psgdsim.strategies.capabilities import Recovery as Recovery
 from psgdsim.strategies.capabilities import Steps as Steps
 from psgdsim.strategies.capabilities import Updates as Updates
+from psgdsim.strategies.coded.codes.parts import register_code as register_code
 from psgdsim.strategies.coded.gradient_coding import gradient_coding as gradient_coding
 from psgdsim.strategies.coded.shuffle import coded_shuffle as coded_shuffle
 from psgdsim.strategies.common.aggregation import Aggregation as Aggregation

@@ -28,6 +28,11 @@ def _accept(_world_size: int, _codec: Codec) -> None:
     """Accept any setting."""
 
 
+def _no_note(_task: Task, _world_size: int) -> str:
+    """Say nothing."""
+    return ""
+
+
 def _no_choice(_world_size: int, _codec: Codec) -> Mapping[str, Any]:
     """Leave all parameters as they are."""
     return {}
@@ -83,6 +88,7 @@ class Strategy:
             uses as many samples as one step of all workers.
         check_task: `(task, world_size)`; raises a `ValueError` if the model or the data does not fit. It is called
             before the run, and by `psgdsim check`.
+        describe: `(task, world_size)` -> a note to show before the run; empty for none.
         choose: `(world_size, codec)` -> values for the parameters that the scenario left at `auto`, by name.
         summarize: `(world_size, step rows of all ranks)` -> entries for `summary.json`. It may rely only on the last
             row of each rank, because `trace: off` keeps no others.
@@ -104,6 +110,7 @@ class Strategy:
     num_servers: int = 0
     is_lock_step: bool = True
     check_task: Callable[[Task, int], None] | None = None
+    describe: Callable[[Task, int], str] = _no_note
     choose: Callable[[int, Codec], Mapping[str, Any]] = _no_choice
     summarize: Callable[[int, Sequence[Row]], dict[str, Any]] = _no_summary
     steps: Steps = Steps()

@@ -13,6 +13,7 @@ from psgdsim.base.settings import Count, Settings
 from psgdsim.core.privacy import Budget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
+from psgdsim.data.blocks.assignment import Redundancy, num_holders
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 
@@ -49,6 +50,7 @@ class Steps:
             simulation without values may then skip steps.
         redundancy: the number of workers that compute each sample; throughput counts a sample once. With None, a
             worker that computes several blocks in one call is taken to share them with others, and the run says so.
+            It may also be a function, `(task, world_size)` -> the mean number.
         between_steps: what it does with a worker's single steps, for the refusal of a model with `train=`. None if it
             does nothing, and its workers hand whole rounds of such a model to `OwnRounds`.
         turns: lets a few steps tell the time of a long period; None if its exchanges take no turns.
@@ -61,14 +63,15 @@ class Steps:
     accumulation: int = 1
     batch_sizes: Callable[[Task, int], Sequence[Sequence[int]]] | None = None
     repeats_from: int | None = None
-    redundancy: int | None = None
+    redundancy: int | Callable[[Task, int], float] | None = None
     between_steps: str | None = "acts on single steps"
     turns: Turns | None = None
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
             raise ValueError(f"period: expected a whole number of at least 1; got {self.period!r}")
-        if not (self.redundancy is None or (isinstance(self.redundancy, int) and self.redundancy >= 1)):
+        is_count = isinstance(self.redundancy, int) and self.redundancy >= 1
+        if not (is_count or self.redundancy is None or callable(self.redundancy)):
             raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")
 
     def batches(self, task: Task, world_size: int) -> Sequence[Sequence[int]]:
@@ -76,6 +79,13 @@ class Steps:
         if self.batch_sizes is not None:
             return self.batch_sizes(task, world_size)
         return [(rows,) for rows in task.rows(self.num_blocks(world_size))]
+
+
+def declared_redundancy(redundancy: Redundancy) -> int | Callable[[Task, int], float]:
+    """Return `Steps.redundancy` for a strategy's parameter, which may depend on the number of workers."""
+    if isinstance(redundancy, int):
+        return redundancy
+    return lambda _task, world_size: num_holders(redundancy, world_size)
 
 
 @also_called(keys={"group_size": "group"})

@@ -54,7 +54,8 @@ _KINDS: Final[dict[str, Preset | Differs]] = {
         "post-local SGD needs the number of its synchronous steps", "{kind: local_sgd, period: 4, post_local: 100}"
     ),
     "coded coded_sgd coded_computing cdc": Differs(
-        "coding saves either waiting (gradient_coding) or bytes (ccdc)", "{kind: gradient_coding, stragglers: 1}"
+        "coding saves either waiting (gradient_coding) or bytes (coded_shuffle)",
+        "{kind: gradient_coding, stragglers: 1}",
     ),
     "fedopt fedadagrad": Differs(
         "this is fedavg with an optimizer on the server",
@@ -126,6 +127,8 @@ NAMES: Final = FamilyNames(
         "binary_tree": "tree",
         "fractional frc": "fractional_repetition",
         "cyclic": "cyclic_repetition",
+        "iid": "subsets",
+        "dpa": "duplicate",
     },
     line="strategy: $value",
 )

@@ -7,6 +7,7 @@ import itertools
 import numpy as np
 import pytest
 from fault_cases import BASE
+from psgdsim.strategies.coded.codes.approximate import BernoulliCode, StochasticCode
 
 import psgdsim
 from psgdsim.base import rng
@@ -14,8 +15,7 @@ from psgdsim.core.compute_times import ComputeTime, register_compute_time
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.strategies.coded.approximate_codes import BernoulliCode, StochasticCode
-from psgdsim.strategies.coded.codes import make_code
+from psgdsim.strategies.coded.codes.parts import as_code
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 SYNC = {"kind": "parameter_server"}
@@ -28,6 +28,10 @@ SETTINGS = [
     ("fractional_repetition", 8, 1),
     ("fractional_repetition", 9, 2),
 ]
+
+
+def make_code(name, num, stragglers, **more):
+    return as_code(name).build(num, stragglers, **more)
 
 
 def coded(stragglers, code="cyclic_repetition"):

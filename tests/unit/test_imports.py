@@ -113,7 +113,10 @@ def test_public_names() -> None:
         f"register_{family}"
         for family in ("codec", "dataset", "model", "optimizer", "schedule", "strategy", "topology")
     }
-    parts |= {f"register_{family}" for family in ("aggregation", "attack", "client_selection", "metric", "partition")}
+    parts |= {
+        f"register_{family}"
+        for family in ("aggregation", "assignment", "code", "attack", "client_selection", "metric", "partition")
+    }
     parts.add("register_compute_time")
     others = {"compare", "errors", "replay", "resume", "run", "sweep", "load_run", "RunResult", "plan", "save_model"}
     others |= {"estimate", "explain", "load_sweep", "plot", "save_report", "Scenario", "what_if", "log", "also_called"}

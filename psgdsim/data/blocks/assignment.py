@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
-from typing import Any, Final, Literal, get_args
+from typing import Any, Final, Literal
 
 from psgdsim.base.errors import nearest
+from psgdsim.base.matrix_parts import MatrixPart, matrix_spec
+from psgdsim.base.names import FamilyNames
 from psgdsim.base.per_rank import Parted, PerRank, per_rank, pick
+from psgdsim.base.registry import Family, Part
+from psgdsim.base.settings import Count
 
 AssignmentName = Literal["subsets", "duplicate", "cyclic"]
+
+Redundancy = Count | Literal["all but one"]
+"""The number of workers that compute each block."""
 
 MAX_BLOCKS: Final = 100_000
 """The maximum number of blocks in an assignment."""
@@ -79,6 +86,46 @@ class Assignment:
         return {rank: tuple(held) for rank, held in blocks.items()}
 
 
+@dataclass(frozen=True, eq=False)
+class AssignmentPart(MatrixPart):
+    """A block assignment that a scenario names, before the number of workers is known."""
+
+    key = "assignment"
+    about_randomness = "draw from `np.random.default_rng(seed)`, with a parameter `seed: int = 0`"
+
+    def build(self, world_size: int, redundancy: int) -> Assignment:
+        """Return the assignment for a number of workers.
+
+        Raises:
+            ValueError: it is impossible, or its matrix does not put each block on `redundancy` workers.
+        """
+        _check(world_size, redundancy)
+        if isinstance(assignment := self.call(world_size=world_size, redundancy=redundancy), Assignment):
+            return assignment
+        holds = self.matrix(world_size=world_size, redundancy=redundancy)
+        if holds.ndim != 2:
+            raise self.error(f"expected the shape (workers, blocks); got {holds.shape}")
+        if others := set(holds.ravel().tolist()) - {0, 1}:
+            raise self.error(f"expected 1 where a worker computes a block, and otherwise 0; got {max(others):g}")
+        if idle := [rank for rank, row in enumerate(holds) if not row.any()]:
+            raise self.error(f"expected a block for each worker; got only zeros for worker {idle[0]}")
+        holders = tuple(tuple(column.nonzero()[0].tolist()) for column in holds.T)
+        for block, ranks in enumerate(holders):
+            if len(ranks) != redundancy:
+                expected = f"as many workers for each block as the redundancy, {redundancy}"
+                raise self.error(f"expected {expected}; got {len(ranks)} for block {block}")
+        return Assignment(holders)
+
+
+_NAMES: Final = FamilyNames(
+    bare=matrix_spec, line="strategy: {kind: coded_shuffle, code: linear, redundancy: 2, assignment: $value}"
+)
+
+assignments = Family("assignment", product=AssignmentPart, names=_NAMES, supplied=("world_size", "redundancy"))
+register_assignment = assignments.register
+
+
+@register_assignment("subsets")
 def subsets(world_size: int, redundancy: int) -> Assignment:
     """Give one block to every set of r ranks, in lexicographic order: C(K, r) blocks.
 
@@ -96,6 +143,7 @@ def subsets(world_size: int, redundancy: int) -> Assignment:
     return Assignment(tuple(itertools.combinations(range(world_size), redundancy)))
 
 
+@register_assignment("duplicate")
 def duplicate(world_size: int, redundancy: int) -> Assignment:
     """Form K/r groups of r consecutive ranks; every rank of a group holds the group's one block.
 
@@ -116,6 +164,7 @@ def duplicate(world_size: int, redundancy: int) -> Assignment:
     return Assignment(tuple(tuple(range(start, start + redundancy)) for start in starts))
 
 
+@register_assignment("cyclic")
 def cyclic(world_size: int, redundancy: int) -> Assignment:
     """Give block b to the ranks b, b+1, ..., b+r-1 modulo K: K blocks, and each rank holds r.
 
@@ -131,23 +180,43 @@ def cyclic(world_size: int, redundancy: int) -> Assignment:
     )
 
 
-_FUNCTIONS: Final[dict[str, Callable[[int, int], Assignment]]] = {
-    "subsets": subsets,
-    "duplicate": duplicate,
-    "cyclic": cyclic,
-}
+@register_assignment("matrix")
+def matrix(rows: list[list[float | bool]]) -> Any:
+    """Take the assignment as it is written; `assignment: [[...], ...]` is short for it.
+
+    Args:
+        rows: for each worker, 1 for each block that it computes, and otherwise 0.
+    """
+    return rows
 
 
-@lru_cache(maxsize=4)  # each rank of a simulation asks for the same one
-def assign(name: AssignmentName, world_size: int, redundancy: int) -> Assignment:
+def assign(name: str | AssignmentPart, world_size: int, redundancy: Redundancy) -> Assignment:
     """Return the assignment of that name.
 
     Raises:
         ValueError: no assignment has that name, or it is impossible; the message says what to change.
     """
-    if name not in _FUNCTIONS:
-        raise ValueError(f"no block assignment is called {name!r}; {nearest(name, get_args(AssignmentName))}")
-    return _FUNCTIONS[name](world_size, redundancy)
+    part = assignments.get(name) if isinstance(name, str) else name
+    if part is None:
+        valid = (known.name for known in assignments if not known.parameters)
+        raise ValueError(f"no block assignment is called {name!r}; {nearest(name, valid)}")
+    return _assign(part, world_size, num_holders(redundancy, world_size))
+
+
+@lru_cache(maxsize=4)  # each rank of a simulation asks for the same one
+def _assign(part: Part | AssignmentPart, world_size: int, redundancy: int) -> Assignment:
+    built: AssignmentPart = part.build() if isinstance(part, Part) else part
+    return built.build(world_size, redundancy)
+
+
+def num_holders(redundancy: Redundancy, world_size: int) -> int:
+    """Return a redundancy as a number.
+
+    Example:
+        >>> num_holders("all but one", 8), num_holders("all but one", 1), num_holders(3, 8)
+        (7, 1, 3)
+    """
+    return max(1, world_size - 1) if redundancy == "all but one" else redundancy
 
 
 def _check(world_size: int, redundancy: int) -> None:

@@ -29,12 +29,12 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
     """
     counted = round(sum(_until(report, outcome.time) for report in outcome.reports))
     counted += outcome.lost_samples + sum(row.get("samples", 0) for row in outcome.lost_rows)
-    saved, strategy = experiment.resumed, experiment.strategy
+    saved = experiment.resumed
     if saved is not None and not outcome.engine and not _has_counts(saved.ranks, outcome, experiment.world_size):
         counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
     if _has_unused_gradients(experiment, outcome):
         return min(counted, steps * experiment.task.global_rows * models)
-    return round(counted / (strategy.steps.redundancy or 1))
+    return round(counted / experiment.redundancy)
 
 
 def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
@@ -44,7 +44,7 @@ def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
         return False
     if strategy.engines.arrivals_first is not None or experiment.has_undeclared_redundancy(outcome):
         return True
-    if (strategy.steps.redundancy or 1) > 1 and not strategy.is_lock_step:  # slow workers abandon their copies
+    if experiment.redundancy > 1 and not strategy.is_lock_step:  # slow workers abandon their copies
         return True
     return any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports)
 

@@ -20,6 +20,7 @@ from psgdsim.core.compute_times import compute_times
 from psgdsim.core.metrics.base import metrics
 from psgdsim.core.optimizers import optimizers, schedules
 from psgdsim.data.base import datasets, partitions
+from psgdsim.data.blocks.assignment import assignments
 from psgdsim.models.base import models
 from psgdsim.scenario.disturbances import (
     change_kinds,  # noqa: F401 - they register the built-in kinds
@@ -28,6 +29,7 @@ from psgdsim.scenario.disturbances import (
 from psgdsim.scenario.disturbances.changes import changes
 from psgdsim.scenario.disturbances.faults import faults
 from psgdsim.strategies.base import strategies
+from psgdsim.strategies.coded.codes.parts import codes
 from psgdsim.strategies.common.aggregation import aggregations
 from psgdsim.strategies.common.attacks import attacks
 from psgdsim.strategies.delay_compensation import delay_compensations
@@ -42,6 +44,8 @@ FAMILIES: Final[dict[str, Family]] = {
     "delay_compensations": delay_compensations,
     "aggregations": aggregations,
     "client_selections": client_selections,
+    "codes": codes,
+    "assignments": assignments,
     "codecs": codecs,
     "optimizers": optimizers,
     "schedules": schedules,

@@ -131,6 +131,8 @@ class _Pass:
     # --- values ---
 
     def _value(self, path: Path, value: Any, slot: Slot, spellings: Mapping[str, str]) -> Any:
+        if slot.family is not None and slot.family.supplied and slot.choices:
+            return self._word_or_spec(path, value, slot, spellings)
         if slot.family is not None and slot.is_mixed:
             return value
         if slot.collection is None:
@@ -143,6 +145,14 @@ class _Pass:
         if isinstance(value, dict) and slot.collection is dict:
             return {name: self._item((*path, name), each, slot, spellings) for name, each in value.items()}
         return value
+
+    def _word_or_spec(self, path: Path, value: Any, slot: Slot, spellings: Mapping[str, str]) -> Any:
+        """Respell a choice; anything else is a spec. A user's part keeps its name, even if it spells a choice."""
+        if isinstance(value, str) and slot.family is not None:
+            meaning = slot.family.meaning_of(value)
+            if not isinstance(meaning, Part) or meaning.name in slot.choices:
+                return _choice(value, slot, spellings)
+        return value if isinstance(value, list | tuple) else self._item(path, value, slot, spellings)
 
     def _item(self, path: Path, value: Any, slot: Slot, spellings: Mapping[str, str]) -> Any:
         if slot.family is not None:

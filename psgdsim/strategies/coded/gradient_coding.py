@@ -5,24 +5,24 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
-from collections.abc import Sequence
 from typing import Annotated, Any, Final
 
 from pydantic import Field
 
 from psgdsim.base.errors import PeerLost, StrategyError
-from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.lazy import np
 from psgdsim.base.names import Differs, also_called
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Params, PyTree
-from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
-from psgdsim.core.node import Job, Kernel, Node
+from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Steps
-from psgdsim.strategies.coded.codes import CodeName, make_code
-from psgdsim.strategies.coded.codes_base import GradientCode
+from psgdsim.strategies.coded.code_settings import CodeSettings
+from psgdsim.strategies.coded.codes.base import GradientCode, Weight
+from psgdsim.strategies.coded.codes.parts import Code, CodeName, as_code
+from psgdsim.strategies.coded.packets import PacketCoder
 from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers, driven_by_server
 
@@ -30,103 +30,99 @@ MODEL: Final = "model"
 """The tag of the server's calls: the parameters (None to end), the step, whether the worker's last sum was used."""
 
 
-def _combine(highs: Sequence[Any], lows: Sequence[Any], addends: Sequence[PyTree]) -> Any:
-    with jax.enable_x64(True):
-        weights = [jnp.float64(high) + jnp.float64(low) for high, low in zip(highs, lows, strict=True)]
-
-        def total(*leaves: Any) -> Any:
-            terms = [weight * leaf.astype(jnp.float64) for weight, leaf in zip(weights, leaves, strict=True)]
-            return functools.reduce(jnp.add, terms).astype(leaves[0].dtype)
-
-        return jax.tree.map(total, *addends)
-
-
-COMBINE: Final = Kernel("combine", lazy_jit(_combine), "codec")
-"""`(highs, lows, trees) -> tree`: the sum of (high + low) times tree, computed in float64 and rounded once."""
-
-
-async def _weighted_sum(node: Node, weights: Sequence[float], addends: Sequence[PyTree]) -> Any:
-    """Sum in float64. Each weight is passed as two numbers, because jax converts Python floats to float32."""
-    highs = [float(np.float32(weight)) for weight in weights]
-    lows = [weight - high for weight, high in zip(weights, highs, strict=True)]
-    return await node.compute(COMBINE, highs, lows, list(addends))
-
-
 @register_strategy("gradient_coding")
 @also_called(
     keys={
         "s num_stragglers": "stragglers",
+        "m": "pieces",
         "scheme": "code",
         "redundancy replication": Differs(
-            "each block is on stragglers + 1 workers, so subtract 1; for example,", "stragglers: 2"
+            "each block is on stragglers + pieces workers, so subtract the pieces, 1 by default; for example,",
+            "stragglers: 2",
         ),
     }
 )
 def gradient_coding(
     stragglers: Annotated[int, Field(ge=0)],
-    code: CodeName = "cyclic_repetition",
-    code_seed: Annotated[int, Field(ge=0)] = 0,
+    code: CodeName | Code = "cyclic_repetition",
+    code_seed: Annotated[int, Field(ge=0)] | None = None,
     copies: Count | None = None,
+    *,
+    pieces: Count = 1,
+    approximate: bool = False,
 ) -> Strategy:
-    """Get the exact gradient from the fastest N - s workers, each of which sends one coded sum of s + 1 blocks.
+    """Get the exact gradient from the fastest N - s workers; each computes s + m blocks and sends 1/m of a gradient.
 
-    The samples of a step are cut into N blocks. Worker i sends a weighted mean of the gradients of its s + 1 blocks.
-    From any N - s of these means the server can compute g(w), the gradient of all samples, and applies `w <- w - eta
-    g(w)`. Then it sends w to all workers; those that are still computing abandon it. The result equals synchronous SGD,
-    except for rounding, no matter who straggles, and up to s workers may be lost. Each worker computes s + 1 times as
-    much, which pays off if stragglers are slow regardless of their load. s = 0 is synchronous SGD.
+    The samples of a step are cut into N blocks, and the gradient of each block into m pieces. A worker sends one
+    weighted sum of the pieces of its blocks. From any N - s of these sums the server can compute g(w), the gradient of
+    all samples, and applies `w <- w - eta g(w)`. Then it sends w to all workers; those that are still computing abandon
+    it. The result equals synchronous SGD, except for rounding, no matter who straggles, and up to s workers may be
+    lost. Each worker computes s + m times as much. That pays off if stragglers are slow regardless of their load, or if
+    uplinks are slow. s = 0 with m = 1 is synchronous SGD.
 
     The codes `stochastic` and `bernoulli` give an approximate gradient, and a worker computes d times as much for any
-    s. With `stochastic` the mean is exact if stragglers are random; d = 1 ignores stragglers. With `bernoulli` the
-    server weights the sums so that each block counts as close to once as possible. `decoding_error` in `steps.csv` is
-    sum_i (count_i - 1)^2 over the blocks.
+    s. `decoding_error` in `steps.csv` is sum_i (count_i - 1)^2 over the blocks.
 
-    Bytes per step: N m down (none after the last step), and (N - s) m to N m up.
+    Bytes per step, for a gradient of G bytes: N G down (none after the last step), and (N - s) G / m to N G / m up.
 
-    Source: Tandon, Lei, Dimakis and Karampatziakis, ICML 2017, arXiv 1612.03301; Bitar, Wootters and El Rouayheb, ISIT
-    2019, arXiv 1905.05383; Charles, Papailiopoulos and Ellenberg, arXiv 1711.06771.
+    Source: Tandon, Lei, Dimakis and Karampatziakis, ICML 2017, arXiv 1612.03301; Ye and Abbe, arXiv 1802.03475.
 
     Note:
-        Sums are encoded and decoded in float64 and sent as float32. Random codes that would multiply rounding errors by
-        more than 1,000 are refused. Decoding multiplies the errors of a lossy codec, too. The server waits for N - s
-        sums even where fewer would do (`fractional_repetition`).
+        Sums are encoded and decoded in float64 and sent as float32. Codes that would multiply rounding errors by more
+        than 1,000 are refused; among the built-in ones, only those with both many stragglers and many pieces. Decoding
+        multiplies the errors of a lossy codec, too. The server waits for N - s sums even where fewer would do.
 
     Args:
         stragglers: number of workers that the server does not wait for, s.
-        code: `fractional_repetition`, groups of s + 1 workers send the same plain sum (s + 1 must divide world_size);
-            `cyclic_repetition`, worker i has the blocks i to i + s with random coefficients; `stochastic`, each block
-            is on d workers with equal weights; `bernoulli`, each block is on each worker with probability d / N.
-        code_seed: seed of the coefficients or of the placement.
+        code: a code that `psgdsim list codes` shows, or a matrix with each worker's coefficient of each block.
+        code_seed: seed of a random code; null for the scenario's seed. For `cyclic_repetition`, null is 0, because all
+            its draws give the same gradient.
         copies: number of workers per block, d, for `stochastic` (exactly) and `bernoulli` (on average); s + 1 if null.
+        pieces: number of pieces that a gradient is cut into, m.
+        approximate: for a code of your own, whether to skip the check that it decodes, and to count each block as close
+            to once as possible, by least squares.
     """
-    if copies is not None and code not in ("stochastic", "bernoulli"):
-        raise ValueError(f"copies: only codes 'stochastic' and 'bernoulli' have copies; got code {code!r}")
+    settings = CodeSettings(as_code(code), stragglers, pieces, copies, code_seed, approximate)
     tolerated = (PeerLost,) if stragglers else ()
+    build = functools.cache(settings.build)
 
-    @functools.cache
-    def make(world_size: int) -> GradientCode:
-        return make_code(code, world_size, stragglers, code_seed, copies)
+    def code_of(task: Task, world_size: int) -> GradientCode:
+        return build(world_size, settings.seed(task.seed))
 
-    def check(world_size: int, _codec: Codec) -> None:
-        make(world_size)
+    def num_blocks(world_size: int) -> int:
+        return build(world_size, settings.seed(0)).num_blocks
+
+    def check(world_size: int, codec: Codec) -> None:
+        settings.check_codec(codec)
+        first = build(world_size, settings.seed(0))
+        if not settings.follows_run_seed:
+            settings.check(first)
+
+    def check_task(task: Task, world_size: int) -> None:
+        settings.check(code_of(task, world_size))
+        if code_of(task, world_size).num_blocks != num_blocks(world_size):
+            raise settings.part.error("expected the same number of blocks for every seed")
+
+    def redundancy(task: Task, world_size: int) -> float:
+        return code_of(task, world_size).redundancy(task.rows(num_blocks(world_size)))
 
     async def worker(node: Node, task: Task) -> None:
-        await _Worker(node, task, make(node.world_size), tolerated).run()
+        await _Worker(node, task, code_of(task, node.world_size), tolerated).run()
 
     async def server(node: Node, task: Task) -> None:
-        await _Server(node, task, make(node.world_size), tolerated).run()
+        await _Server(node, task, code_of(task, node.world_size), tolerated).run()
 
-    models = Models(evaluates_average=True, averages_state=code not in ("stochastic", "bernoulli"))
-    steps = Steps(redundancy=copies or stragglers + 1)
-    is_random = code in ("cyclic_repetition", "bernoulli")
-    needs = Needs(idle_keys={} if is_random else {"code_seed": f"with code {code}, which is not random"})
-    return driven_by_server(worker, server, check, tolerated, models=models, steps=steps, needs=needs)
-
-
-def _weights_of(code: GradientCode, task: Task, worker: int) -> dict[int, float]:
-    """Return the weight of each block in a worker's message."""
-    rows = task.rows(code.num)
-    return {block: rows[block] / task.global_rows * each for block, each in code.row(worker).items()}
+    return driven_by_server(
+        worker,
+        server,
+        check,
+        tolerated,
+        check_task=check_task,
+        describe=lambda task, world_size: settings.check(code_of(task, world_size)),
+        models=Models(evaluates_average=True, averages_state=settings.is_exact),
+        steps=Steps(num_blocks=num_blocks, redundancy=settings.fixed_redundancy or redundancy),
+        needs=Needs(idle_keys=settings.idle_keys),
+    )
 
 
 class _Worker:
@@ -135,13 +131,14 @@ class _Worker:
     def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
         self._node, self._task, self._tolerated = node, task, tolerated
         [self._server] = node.servers
-        self._blocks, self._row = task.blocks(node.world_size), _weights_of(code, task, node.rank)
+        self._blocks, self._held = task.blocks(code.num_blocks), list(code.row(node.rank))
+        self._coder = PacketCoder(code, self._blocks.rows)
         self._is_sending = False
 
     async def run(self) -> None:
         """Compute until the server stops the run. Each call from the server ends a step."""
         params = (await self._node.compute(self._task.init, 0, None)).params
-        self._encoder = await self._node.compute(self._task.init_codec, params)
+        self._encoder = await self._node.compute(self._task.init_codec, await self._coder.template(self._node, params))
         job = self._node.spawn(self._work(params, 1))
         for count in itertools.count(1):
             params, step, is_used = (await self._node.recv(self._server, tag=MODEL)).payload
@@ -164,11 +161,10 @@ class _Worker:
         """Compute the sum of a step and send it."""
         node, task = self._node, self._task
         self._is_sending = False
-        ids = [self._blocks.ids(step, block) for block in self._row]
+        ids = [self._blocks.ids(step, block) for block in self._held]
         losses, gradients = await node.compute(task.gradients, [params] * len(ids), ids, *task.draws(step, len(ids)))
         self._is_sending = True
-        total = sum(self._row.values())
-        coded = await _weighted_sum(node, [weight / total for weight in self._row.values()], gradients)
+        coded = await self._coder.encode(node, gradients)
         payload, self._encoder = await node.compute(task.encode, coded, self._encoder, node.rank, step)
         rows = [len(each) for each in ids]
         node.record(loss=await node.compute(task.weighted_sum, [num / sum(rows) for num in rows], losses))
@@ -182,24 +178,23 @@ class _Server:
     def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
         self._node, self._task, self._code = node, task, code
         self._workers = Workers(node, task, tolerated, self._lose)
-        self._totals = [sum(_weights_of(code, task, worker).values()) for worker in range(node.world_size)]
+        self._coder = PacketCoder(code, task.rows(code.num_blocks))
 
     async def run(self) -> None:
         """Update the model until the run ends, then stop the workers."""
         node, task, workers = self._node, self._task, self._workers
         state = await node.compute(task.init, 0, None)
-        await workers.start(state.params)
+        await workers.start(await self._coder.template(node, state.params))
         state = await node.restore(state)
         if task.first_step > 1:  # workers start at step 1 unless told otherwise
             for worker in range(node.world_size):
                 node.spawn(workers.send(worker, (state.params, task.first_step, False), tag=MODEL))
         for step in itertools.count(task.first_step):
-            sums = await self._collect(step, state.params)
+            sums = await self._collect(step, await self._coder.template(node, state.params))
             weights = self._weights(list(sums))
-            factors = [weight * self._totals[worker] for worker, weight in weights.items()]
-            gradient = await _weighted_sum(node, factors, [sums[worker] for worker in weights])
+            gradient = await self._coder.decode(node, weights, sums, state.params)
             state = await node.compute(task.apply, state, gradient)
-            node.record(amplification=max(map(abs, weights.values())))
+            node.record(amplification=float(np.abs(list(weights.values())).max()))
             if not self._code.is_exact:
                 node.record(decoding_error=self._code.error(weights))
             is_running = await node.checkpoint(step, [await task.evaluated(node, state)], state)
@@ -212,12 +207,12 @@ class _Server:
             for call in calls:
                 node.spawn(call)
 
-    def _weights(self, arrived: list[int]) -> dict[int, float]:
+    def _weights(self, arrived: list[int]) -> dict[int, Weight]:
         weights = self._code.weights(arrived)
-        if weights is None:
+        if not weights:
             raise StrategyError(
-                f"the sums of the workers {sorted(arrived)} do not add up to the gradient of all blocks; use another "
-                "code_seed, fewer stragglers, or code 'fractional_repetition'"
+                f"the sums of the workers {sorted(arrived)} do not add up to the gradient of all blocks; use fewer "
+                "stragglers, another code, or `approximate: true`"
             )
         return weights
 

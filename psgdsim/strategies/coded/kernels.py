@@ -87,6 +87,11 @@ def _assemble(shards: list[Any], like: PyTree) -> list[Any]:
     return [unravel(row) for row in joined]
 
 
+def _slices(values: Any, segments: Any) -> list[Any]:
+    """Return one segment of each block's only value."""
+    return list(values[jnp.arange(len(values)), 0, segments])
+
+
 def _bits(floats: Any) -> Any:
     return jax.lax.bitcast_convert_type(jnp.concatenate(floats), jnp.uint32)
 
@@ -96,4 +101,5 @@ ENCODE = Kernel("xor_encode", lazy_jit(_encode), "codec")
 DECODE = Kernel("xor_decode", lazy_jit(_decode), "codec")
 REDUCE = Kernel("reduce", lazy_jit(_reduce), "codec")
 ASSEMBLE = Kernel("assemble", lazy_jit(_assemble), "codec")
+SLICES = Kernel("slices", lazy_jit(_slices), "codec")
 BITS = Kernel("bits", lazy_jit(_bits), "codec")

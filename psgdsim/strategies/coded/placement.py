@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
 
@@ -139,10 +139,21 @@ def cdc(world_size: int, redundancy: int) -> Placement:
     return Placement(world_size, redundancy, 1, len(blocks), blocks, 1, groups)
 
 
-def _check(world_size: int, redundancy: int, num_blocks: Callable[[], int]) -> None:
-    """Raise `ValueError` if r is out of range or there would be too many blocks; `num_blocks` counts them."""
+def of_holders(world_size: int, redundancy: int, holders: Sequence[tuple[int, ...]]) -> Placement:
+    """Place one job's blocks on the given ranks, without groups."""
+    blocks = tuple(Block(0, slot, ranks) for slot, ranks in enumerate(holders))
+    return Placement(world_size, redundancy, 1, len(blocks), blocks, 1, ())
+
+
+def check_redundancy(world_size: int, redundancy: int) -> None:
+    """Raise `ValueError` if r is out of range."""
     if not 1 <= redundancy <= world_size:
         raise ValueError(f"redundancy: expected 1 to world_size ({world_size}); got {redundancy}")
+
+
+def _check(world_size: int, redundancy: int, num_blocks: Callable[[], int]) -> None:
+    """Raise `ValueError` if r is out of range or there would be too many blocks; `num_blocks` counts them."""
+    check_redundancy(world_size, redundancy)
     if world_size > MAX_BLOCKS or num_blocks() > MAX_BLOCKS:
         raise ValueError(
             f"redundancy: {redundancy} on {world_size} ranks makes more than {MAX_BLOCKS} blocks; take fewer ranks, "
@@ -189,15 +200,19 @@ def expected_load(code: str, world_size: int, redundancy: int) -> Fraction:
     """Return the theoretical shuffle load: bytes sent per byte of values needed, counting a multicast once.
 
     Args:
-        code: `ccdc`, (1 - r/K)(r + 1)/r; `combine`, (2K - r - 1)/K; `cdc_all_gather`, (1 - r/K)/r.
+        code: `ccdc`, (1 - r/K)(r + 1)/r; `combine`, (2K - r - 1)/K; `cdc_all_gather`, (1 - r/K)/r; `ndc`, 1/K;
+            `linear`, 1/r.
         world_size: K.
-        redundancy: r; K exchanges nothing.
+        redundancy: r; K exchanges nothing, except with `linear`.
     """
     k, r = world_size, redundancy
+    if code == "linear" and k > 1:
+        return Fraction(1, r)
     if r == k:
         return Fraction(0)
     return {
         "ccdc": Fraction((k - r) * (r + 1), k * r),
         "combine": Fraction(2 * k - r - 1, k),
         "cdc_all_gather": Fraction(k - r, k * r),
+        "ndc": Fraction(1, k),
     }[code]

@@ -15,9 +15,9 @@ from psgdsim.base.units import Duration, Size
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
-from psgdsim.data.blocks.assignment import AssignmentName, assign
+from psgdsim.data.blocks.assignment import AssignmentName, AssignmentPart, Redundancy, assign
 from psgdsim.strategies.base import Strategy, register_strategy, with_accumulation
-from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Shard, Steps, Updates
+from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Shard, Steps, Updates, declared_redundancy
 from psgdsim.strategies.common.averaging import Algorithm, Reducer, check_pieces
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
 from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
@@ -45,8 +45,8 @@ from psgdsim.strategies.sync.sharded_means import is_cast, sharded_mean
 )
 def all_reduce(
     algorithm: Algorithm = "auto",
-    redundancy: Annotated[int, Field(ge=1)] = 1,
-    assignment: AssignmentName = "cyclic",
+    redundancy: Redundancy = 1,
+    assignment: AssignmentName | AssignmentPart = "cyclic",
     group_size: Annotated[int, Field(ge=1)] | None = None,
     segments: Annotated[int, Field(ge=1, le=4096)] | None = None,
     *,
@@ -124,7 +124,9 @@ def all_reduce(
         min_workers: with `drop` or `wait`, training pauses while there are fewer workers. It counts ranks, like
             world_size; with `shard`, those of whole groups.
     """
-    refuse_beside(on_peer_loss, redundancy=redundancy > 1)
+    refuse_beside(on_peer_loss, redundancy=redundancy != 1)
+    if redundancy == 1 and isinstance(assignment, AssignmentPart):
+        raise ValueError(f"redundancy: expected at least 2 with the assignment {assignment.name!r}; got 1")
     if algorithm == "auto" and extra_bytes:
         algorithm = "ring"
     if extra_bytes is not None and (algorithm == "broadcast" or double_buffer):
@@ -140,7 +142,11 @@ def all_reduce(
     strategy = reducer.strategy(
         Symmetric(plan.work) if redundancy == 1 else plan.work,
         check=plan.check,
-        steps=Steps(num_blocks=plan.num_blocks, repeats_from=None if double_buffer else 1, redundancy=redundancy),
+        steps=Steps(
+            num_blocks=plan.num_blocks,
+            repeats_from=None if double_buffer else 1,
+            redundancy=declared_redundancy(redundancy),
+        ),
         updates=Updates(is_in_pieces=bucket_size is not None),
         needs=Needs(plain_ring=shard is not None, idle_keys=idle_keys),
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
@@ -163,8 +169,8 @@ class _Plan:
     """The settings of the strategy."""
 
     reducer: Reducer
-    redundancy: int
-    assignment: AssignmentName
+    redundancy: Redundancy
+    assignment: AssignmentName | AssignmentPart
     accumulation: int
     bucket_size: float | None
     double_buffer: bool
@@ -179,9 +185,9 @@ class _Plan:
         if self.sharding is not None:
             num_groups = self._check_shard(self.sharding, world_size, codec)
         self.reducer.check(num_groups, codec)
-        if self.redundancy > 1 and self.accumulation > 1:
+        if self.redundancy != 1 and self.accumulation > 1:
             raise ValueError(f"accumulation: expected 1 with redundancy; got {self.accumulation}")
-        if self.redundancy > 1 and self.bucket_size is not None:
+        if self.redundancy != 1 and self.bucket_size is not None:
             raise ValueError(f"redundancy: expected 1 with bucket_size; got {self.redundancy}")
         if self.double_buffer and self.bucket_size is not None:
             raise ValueError("double_buffer: expected false with bucket_size; got true")
@@ -191,7 +197,7 @@ class _Plan:
     def _check_shard(self, sharding: Sharding, world_size: int, codec: Codec) -> int:
         """Return the number of groups, or raise `ValueError` if a setting would be ignored."""
         others = {
-            "redundancy": self.redundancy > 1,
+            "redundancy": self.redundancy != 1,
             "bucket_size": self.bucket_size,
             "extra_bytes": self.extra_bytes,
         }

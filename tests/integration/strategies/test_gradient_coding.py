@@ -11,8 +11,6 @@ from psgdsim.base.errors import PeerLost, ScenarioError
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.strategies import gradient_coding
-from psgdsim.strategies.coded import codes
-from psgdsim.strategies.coded.codes import CyclicRepetition
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 
@@ -39,10 +37,8 @@ def run(tmp_path):
             {"stragglers": 1, "code": "polar"},
             "strategy.code: expected one of fractional_repetition, cyclic_repetition",
         ),
-        (
-            {"stragglers": 2, "code": "fractional_repetition"},
-            r"strategy.stragglers: expected s \+ 1 to divide world_size \(4\) .*, so s one of 0, 1, 3; got 2",
-        ),
+        ({"stragglers": 2, "pieces": 3}, r"strategy.pieces: expected at most world_size minus stragglers \(2\); got 3"),
+        ({"stragglers": 1, "pieces": 2, "code": "bernoulli"}, "strategy.pieces: expected 1 with the approximate code"),
         (
             {"stragglers": 1, "code": "stochastic", "copies": 5},
             r"strategy.copies: expected at most world_size \(4\); got 5",
@@ -57,29 +53,6 @@ def run(tmp_path):
 def test_what_cannot_be_is_refused(parameters, message):
     with pytest.raises(ScenarioError, match=message):
         from_dict({**BASE, "strategy": {"kind": "gradient_coding", **parameters}})
-
-
-def test_codes_that_multiply_rounding_errors_are_refused(monkeypatch):
-    monkeypatch.setattr(codes, "BAD", 10.0)
-    with pytest.raises(ValueError, match=r"stragglers: 3 of 12 are too many .* expected at most 1e\+01; use fewer"):
-        CyclicRepetition(12, 3)
-
-
-def test_the_best_of_several_codes_is_taken():
-    first = CyclicRepetition(12, 3)
-    largest = [
-        max(first._amplification(first._draw(draw), survivors) for survivors in first._trials)
-        for draw in range(codes.MAX_DRAWS)
-    ]
-    taken = max(first._amplification(first.matrix, survivors) for survivors in first._trials)
-    assert taken == min(largest) < 1e-2 * max(largest)
-    assert codes.GOOD < taken < codes.BAD
-
-
-def test_a_code_depends_on_its_seed_alone():
-    rows = [CyclicRepetition(6, 2, seed).row(4) for seed in (1, 1, 2)]
-    assert rows[0] == rows[1] != rows[2]
-    assert list(rows[0]) == [0, 4, 5]
 
 
 @pytest.mark.parametrize("stragglers", [0, 1])

@@ -8,13 +8,11 @@ from typing import Final
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import np
-from psgdsim.strategies.coded.codes_base import GradientCode
+from psgdsim.strategies.coded.codes.base import GradientCode
+from psgdsim.strategies.coded.codes.matrix import SMALLEST
 
 MAX_DRAWS: Final = 20
 """The maximum number of draws to find a code that leaves out no worker and no block."""
-
-SMALLEST: Final = 1e-3
-"""Singular values below this fraction of the largest are treated as zero, which keeps the weights small."""
 
 
 class ApproximateCode(GradientCode):

@@ -1,0 +1,85 @@
+"""The parameters of `gradient_coding` that choose its code, and the rules between them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import get_args
+
+from psgdsim.codecs.base import Codec
+from psgdsim.strategies.coded.codes.base import GradientCode
+from psgdsim.strategies.coded.codes.parts import Code, CodeName
+
+
+@dataclass(frozen=True)
+class CodeSettings:
+    """A code with the strategy's parameters of the same names.
+
+    Raises:
+        ValueError: the code cannot use one of them.
+    """
+
+    part: Code
+    stragglers: int
+    pieces: int
+    copies: int | None
+    code_seed: int | None
+    approximate: bool
+
+    def __post_init__(self) -> None:
+        name = self.part.name
+        if self.copies is not None and not self.part.takes("copies"):
+            raise ValueError(f"copies: only codes 'stochastic' and 'bernoulli' have copies; got code {name!r}")
+        if self.pieces > 1 and not (self._is_own or self.part.takes("pieces")):
+            raise ValueError(f"pieces: expected 1 with the approximate code {name!r}; got {self.pieces}")
+
+    @property
+    def _is_own(self) -> bool:
+        return self.part.name not in get_args(CodeName)
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the server gets the exact gradient."""
+        return not self.approximate if self._is_own else self.part.name not in ("stochastic", "bernoulli")
+
+    @property
+    def fixed_redundancy(self) -> int | None:
+        """The number of workers per block; None if only the finished code can tell."""
+        if self._is_own or self.part.name == "bernoulli":
+            return None
+        return self.copies or self.stragglers + self.pieces
+
+    @property
+    def follows_run_seed(self) -> bool:
+        """Whether each seed of the scenario draws another code."""
+        return self.code_seed is None and self.part.is_random and self.part.name != "cyclic_repetition"
+
+    @property
+    def idle_keys(self) -> dict[str, str]:
+        """The parameters without an effect, as in `Needs`."""
+        reasons = {}
+        if self.code_seed and not self.part.is_random:  # runs up to 0.17 store a seed of 0 for every code
+            reasons["code_seed"] = f"with code {self.part.name}, which is not random"
+        if not self._is_own:
+            reasons["approximate"] = f"with code {self.part.name}, which has its own decoder"
+        return reasons
+
+    def seed(self, run_seed: int) -> int:
+        """Return the seed of the code."""
+        return run_seed if self.follows_run_seed else self.code_seed or 0
+
+    def build(self, world_size: int, seed: int) -> GradientCode:
+        """Return the code, or raise `ValueError` if there is none."""
+        return self.part.build(
+            world_size, self.stragglers, self.pieces, seed=seed, copies=self.copies, is_exact=self.is_exact
+        )
+
+    def check(self, code: GradientCode) -> str:
+        """Return a note on the code, or raise `ValueError` if it does not decode."""
+        return self.part.check(code, advice="; if the code need not be exact, add `approximate: true`")
+
+    def check_codec(self, codec: Codec) -> None:
+        """Raise `ValueError` if a codec cannot encode the packets."""
+        if self.pieces > 1 and (codec.is_oriented or codec.facts.needs_matrices):
+            raise ValueError(
+                "codec: expected one that needs no matrices, because strategy.pieces cuts them into vectors"
+            )

@@ -1,0 +1,73 @@
+"""The gradient code interface: which blocks each worker sums, and how to decode the received sums."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeAlias
+
+from psgdsim.base.lazy import np
+
+Weight: TypeAlias = Any
+"""A float; in a code with several pieces, an array with one for each piece."""
+
+
+class GradientCode(ABC):
+    """A code for N = `num` workers that tolerates s = `stragglers` missing ones.
+
+    Each block's gradient is cut into m = `pieces` pieces. A worker sends one packet of the size of a piece: a weighted
+    sum of the pieces of its blocks. Each piece of the whole gradient is a weighted sum of N - s packets.
+
+    Attributes:
+        num_blocks: the number of blocks; N unless a subclass changes it.
+        is_exact: whether decoding gives the exact gradient.
+        note: what a run should say about the code; may be empty.
+    """
+
+    is_exact = True
+    note = ""
+
+    def __init__(self, num: int, stragglers: int, pieces: int = 1) -> None:
+        self.num = num
+        self.num_blocks = num
+        self.stragglers = stragglers
+        self.pieces = pieces
+
+    @abstractmethod
+    def row(self, worker: int) -> dict[int, Weight]:
+        """Return the coefficients of the blocks that a worker sums up, by block, ascending."""
+
+    @abstractmethod
+    def weights(self, arrived: Sequence[int]) -> dict[int, Weight] | None:
+        """Return the weights, by ascending worker, that combine the sums so that each block counts once.
+
+        Args:
+            arrived: the workers whose sums have arrived, in arrival order.
+
+        Returns:
+            Weights of some of these workers; None if their sums are not enough.
+        """
+
+    def holders(self) -> list[tuple[int, ...]]:
+        """Return for each block the workers that compute it, ascending."""
+        holders: list[list[int]] = [[] for _ in range(self.num_blocks)]
+        for worker in range(self.num):
+            for block in self.row(worker):
+                holders[block].append(worker)
+        return [tuple(workers) for workers in holders]
+
+    def redundancy(self, rows: Sequence[int]) -> float:
+        """Return the mean number of workers that compute a sample, given the samples of each block."""
+        return sum(rows[block] for worker in range(self.num) for block in self.row(worker)) / sum(rows)
+
+    def error(self, weights: Mapping[int, Weight]) -> float:
+        """Return the decoding error: the sum of the squared deviations of each block's total weight from 1.
+
+        With several pieces, it is the mean over the pieces, and includes what one piece adds to another.
+        """
+        counts = np.zeros((self.num_blocks, self.pieces, self.pieces))
+        for worker, weight in weights.items():
+            for block, coefficient in self.row(worker).items():
+                counts[block] += np.outer(weight, coefficient)
+        squares: list[float] = np.square(counts - np.eye(self.pieces)).ravel().tolist()
+        return sum(squares) / self.pieces

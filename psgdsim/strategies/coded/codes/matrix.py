@@ -1,0 +1,159 @@
+"""A gradient code that is given by its coefficients: its decoder, and the check that it decodes."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from psgdsim.base import rng
+from psgdsim.base.lazy import np
+from psgdsim.strategies.coded.codes.base import GradientCode, Weight
+
+MAX_GROWTH: Final = 1e3
+"""The largest accepted factor by which decoding multiplies the rounding errors of float32, which are 6e-8."""
+
+MAX_RESIDUAL: Final = 1e-6
+"""The tolerance by which a block's total weight may differ from 1."""
+
+MAX_SETS: Final = 20_000
+"""A code is checked on every set of stragglers if there are at most this many."""
+
+NUM_SAMPLED: Final = 256
+"""Otherwise it is checked on all sets of neighbours, and on this many random sets."""
+
+NEGLIGIBLE: Final = 1e-12
+"""A number below this share of its peers is the rounding error of a zero in float64."""
+
+SMALLEST: Final = 1e-3
+"""Approximate codes treat singular values below this share of the largest as zero, which keeps the weights small."""
+
+_DEPENDENT: Final = 3e-7  # likewise for exact codes, whose coefficients may have been rounded to float32
+_BATCH: Final = 64
+
+
+class WorstCase(NamedTuple):
+    """The stragglers without which decoding multiplies rounding errors most; `growth` is infinite if it fails."""
+
+    stragglers: tuple[int, ...]
+    growth: float
+
+
+class MatrixCode(GradientCode):
+    """A code with coefficients of the shape `(worker, block, piece)`; it decodes with the least rounding error.
+
+    Example:
+        >>> code = MatrixCode(np.array([[0.5, 1, 0], [0, 1, -1], [0.5, 0, 1]])[..., None], stragglers=1)
+        >>> {worker: round(weight, 9) for worker, weight in code.weights([0, 1]).items()}, code.weights([2])
+        ({0: 2.0, 1: -1.0}, None)
+    """
+
+    def __init__(self, coefficients: np.ndarray, stragglers: int, *, is_exact: bool = True) -> None:
+        num, num_blocks, pieces = coefficients.shape
+        super().__init__(num, stragglers, pieces)
+        self.num_blocks = num_blocks
+        self.is_exact = is_exact
+        largest = np.abs(coefficients).max(axis=(1, 2), keepdims=True)
+        self.coefficients = np.where(np.abs(coefficients) > NEGLIGIBLE * largest, coefficients, 0.0)
+        rows = self.coefficients.reshape(num, -1)
+        # A packet's rounding error is proportional to its norm, so decoders are found for rows of norm 1.
+        self._norms = np.where(rows.any(axis=1), np.linalg.norm(rows, axis=1), 1.0)[:, None]
+        self._unit_rows = rows / self._norms
+        self._target = np.tile(np.eye(pieces), (num_blocks, 1))
+
+    def row(self, worker: int) -> dict[int, Weight]:
+        """Return the blocks with a coefficient other than zero."""
+        return _nonzero_rows(self.coefficients[worker])
+
+    def weights(self, arrived: Sequence[int]) -> dict[int, Weight] | None:
+        """Return the weights; for an approximate code, those that come closest to counting each block once."""
+        if self.is_exact:
+            missing = sorted(set(range(self.num)).difference(arrived))
+            [decoder] = self._unit_decoders(np.array([missing], int))
+        else:
+            decoder = self._closest_decoder(sorted(arrived))
+        if not np.isfinite(decoder).all():
+            return None
+        decoder = np.where(np.abs(decoder) > NEGLIGIBLE * np.abs(decoder).max(), decoder, 0.0)
+        return _nonzero_rows(decoder / self._norms)
+
+    def largest_weight(self, straggler_sets: np.ndarray) -> float:
+        """Return the largest decoding weight for some sets of stragglers; infinity if a set cannot be decoded."""
+        return max(float(np.abs(decoders / self._norms).max()) for decoders in self._in_batches(straggler_sets))
+
+    @cached_property
+    def worst_case(self) -> WorstCase:
+        """The worst of `straggler_sets`."""
+        return self.worst_of(straggler_sets(self.num, self.stragglers))
+
+    def worst_of(self, straggler_sets: np.ndarray) -> WorstCase:
+        """Return the worst of some sets of stragglers. Without coding, the growth of rounding errors would be 1."""
+        norms = [np.linalg.norm(decoders, axis=1).max(axis=1) for decoders in self._in_batches(straggler_sets)]
+        growths = np.concatenate(norms) / math.sqrt(self.num_blocks)
+        return WorstCase(tuple(straggler_sets[growths.argmax()].tolist()), float(growths.max()))
+
+    def _in_batches(self, straggler_sets: np.ndarray) -> Iterator[np.ndarray]:
+        for start in range(0, len(straggler_sets), _BATCH):
+            yield self._unit_decoders(straggler_sets[start : start + _BATCH])
+
+    def _unit_decoders(self, straggler_sets: np.ndarray) -> np.ndarray:
+        """Return the smallest weights of the unit rows, `(set, worker, piece)`; infinite for a set that has none.
+
+        Every decoder is that of all workers plus a combination of packets that cancels out. So the unknowns are either
+        the survivors' weights, or the combination that gives the stragglers none; the smaller system is solved.
+        """
+        of_all, effective, cancelling = self._solutions
+        has_arrived = np.ones((len(straggler_sets), self.num, 1))
+        np.put_along_axis(has_arrived, straggler_sets[..., None], 0.0, axis=1)
+        if effective.shape[1] < straggler_sets.shape[1]:
+            decoders = _least_squares((has_arrived * effective).mT, effective.T @ of_all)
+        else:
+            decoders = of_all - cancelling @ _least_squares(cancelling[straggler_sets], of_all[straggler_sets])
+        decoders *= has_arrived
+        # Testing one generic mixture of the pieces costs m times less than testing each of them.
+        mixture = np.cos(np.arange(self.pieces))
+        residuals = np.abs(decoders @ mixture @ self._unit_rows - self._target @ mixture).max(axis=1)
+        return np.where(residuals[:, None, None] <= MAX_RESIDUAL, decoders, np.inf)
+
+    @cached_property
+    def _solutions(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+        """The smallest decoder of all workers, and orthonormal bases of the weights with and without an effect."""
+        is_tall = self.num > self._unit_rows.shape[1]
+        left, values, right = np.linalg.svd(self._unit_rows, full_matrices=is_tall)
+        rank = int((values > _DEPENDENT * values[0]).sum())
+        of_all = left[:, :rank] @ (right[:rank] @ self._target / values[:rank, None])
+        return of_all, left[:, :rank], left[:, rank:]
+
+    def _closest_decoder(self, workers: list[int]) -> np.ndarray:
+        decoder = np.zeros((self.num, self.pieces))
+        decoder[workers] = np.linalg.lstsq(self._unit_rows[workers].T, self._target, rcond=SMALLEST)[0]
+        return decoder
+
+
+def _least_squares(matrices: np.ndarray, targets: np.ndarray) -> np.ndarray:
+    """Solve a batch of systems. They are parts of orthonormal bases, so the cut-off is absolute, unlike numpy's."""
+    left, values, right = np.linalg.svd(matrices, full_matrices=False)
+    inverse = np.divide(1, values, out=np.zeros_like(values), where=values > _DEPENDENT)
+    solutions: np.ndarray = right.mT @ (inverse[..., None] * (left.mT @ targets))
+    return solutions
+
+
+def _nonzero_rows(matrix: np.ndarray) -> dict[int, Weight]:
+    indices = np.flatnonzero(matrix.any(axis=1)).tolist()
+    return {index: matrix[index] if matrix.shape[1] > 1 else float(matrix[index, 0]) for index in indices}
+
+
+def straggler_sets(num: int, stragglers: int, *, limit: int = MAX_SETS, seed: int = 0) -> np.ndarray:
+    """Return the sets of stragglers to test, `(set, straggler)`: all up to a limit, and otherwise a sample."""
+    if math.comb(num, stragglers) <= limit:
+        return np.array(list(itertools.combinations(range(num), stragglers)), int)
+    generator = rng.stream(seed, "survivors", num, num - stragglers)
+    drawn = [generator.permutation(num)[num - stragglers :] for _ in range(NUM_SAMPLED)]
+    return np.sort([*neighbour_sets(num, stragglers), *drawn], axis=1)
+
+
+def neighbour_sets(num: int, size: int) -> np.ndarray:
+    """Return for each worker i the workers i to i + size - 1, modulo `num`."""
+    return np.add.outer(np.arange(num), np.arange(size)) % num

@@ -1,0 +1,122 @@
+"""The arithmetic of linear codes: from a worker's gradients to its packet, and from packets to the gradient.
+
+Sums are computed in float64 and rounded once. Each array is cut into pieces by itself, so a packet has the model's tree
+and dtypes, and mixes only numbers of one array.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Array, Params, PyTree
+from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.core.node import Kernel, Node
+from psgdsim.strategies.coded.codes.base import GradientCode, Weight
+
+
+class PacketCoder:
+    """Encodes and decodes the packets of a code whose blocks have `rows` samples."""
+
+    def __init__(self, code: GradientCode, rows: Sequence[int]) -> None:
+        self.code = code
+        self._rows = rows
+        self._global_rows = sum(rows)
+        self._scale_of = functools.cache(lambda worker: _scale(self._coefficients(worker)))
+
+    def _coefficients(self, worker: int) -> list[Weight]:
+        """Return a worker's row of the code, with each block weighted by its samples."""
+        row = self.code.row(worker)
+        return [self._rows[block] / self._global_rows * coefficient for block, coefficient in row.items()]
+
+    async def encode(self, node: Node, gradients: Sequence[Params]) -> PyTree:
+        """Return this worker's packet, from the gradients of its blocks in ascending order."""
+        weights = np.array(self._coefficients(node.rank)) / self._scale_of(node.rank)
+        if self.code.pieces == 1:
+            return await node.compute(_COMBINE, *_in_two_parts(weights).tolist(), list(gradients))
+        return await node.compute(_ENCODE, _in_two_parts(weights), list(gradients))
+
+    async def decode(
+        self, node: Node, weights: Mapping[int, Weight], packets: Mapping[int, PyTree], like: Params
+    ) -> Params:
+        """Return the mean gradient of all samples, from the code's weights and the packets, both by worker."""
+        factors = np.array([weight * self._scale_of(worker) for worker, weight in weights.items()])
+        used = [packets[worker] for worker in weights]
+        if self.code.pieces == 1:
+            return await node.compute(_COMBINE, *_in_two_parts(factors).tolist(), used)
+        return await node.compute(_DECODE, _in_two_parts(factors), used, like)
+
+    async def template(self, node: Node, params: Params) -> PyTree:
+        """Return a tree with the shapes of a packet."""
+        if self.code.pieces == 1:
+            return params
+        return await node.compute(_BLANK, params, self.code.pieces)
+
+
+def _scale(coefficients: Sequence[Weight]) -> float:
+    """Return the divisor that gives a packet about the magnitude of a gradient, as codecs expect."""
+    magnitude = float(np.abs(coefficients).sum())
+    total = sum(coefficients)
+    is_mean = isinstance(total, float) and abs(total) > 1e-6 * magnitude
+    return total if is_mean else magnitude
+
+
+def _in_two_parts(weights: np.ndarray) -> np.ndarray:
+    """Return two float32 arrays that add up to the weights, because jax converts its arguments to float32."""
+    highs = weights.astype(np.float32)
+    return np.stack([highs, (weights - highs).astype(np.float32)])
+
+
+def _combine(highs: Sequence[Any], lows: Sequence[Any], addends: Sequence[PyTree]) -> PyTree:
+    with jax.enable_x64(True):
+        weights = [jnp.float64(high) + jnp.float64(low) for high, low in zip(highs, lows, strict=True)]
+
+        def total(*leaves: Array) -> Array:
+            terms = [weight * leaf.astype(jnp.float64) for weight, leaf in zip(weights, leaves, strict=True)]
+            return functools.reduce(jnp.add, terms).astype(leaves[0].dtype)
+
+        return jax.tree.map(total, *addends)
+
+
+def _cut(array: Array, pieces: int) -> Array:
+    """Return an array as `(piece, value)`, padded with zeros."""
+    length = -(-array.size // pieces)
+    return jnp.pad(array.ravel(), (0, pieces * length - array.size)).reshape(pieces, length)
+
+
+def _blank(params: Params, pieces: int) -> PyTree:
+    return jax.tree.map(lambda array: jnp.zeros_like(_cut(array, pieces)[0]), params)
+
+
+def _encode(weight_parts: Array, gradients: Sequence[Params]) -> PyTree:
+    with jax.enable_x64(True):
+        weights = weight_parts.astype(jnp.float64).sum(axis=0)  # (block, piece)
+
+        def packet(*arrays: Array) -> Array:
+            pieces = jnp.stack([_cut(array, weights.shape[1]) for array in arrays])
+            return (weights[..., None] * pieces.astype(jnp.float64)).sum(axis=(0, 1)).astype(pieces.dtype)
+
+        return jax.tree.map(packet, *gradients)
+
+
+def _decode(weight_parts: Array, packets: Sequence[PyTree], like: Params) -> Params:
+    with jax.enable_x64(True):
+        weights = weight_parts.astype(jnp.float64).sum(axis=0).T  # (piece, worker)
+
+        def gradient(array: Array, *received: Array) -> Array:
+            stacked = jnp.stack(received).astype(jnp.float64)
+            pieces = weights @ stacked
+            # The other pieces leave rounding errors where a gradient is zero, which Adam would turn into whole steps.
+            rounding = jnp.abs(weights) @ jnp.abs(stacked) * float(np.finfo(np.float32).eps / 2)
+            pieces *= jnp.abs(pieces) > rounding
+            return pieces.ravel()[: array.size].reshape(array.shape).astype(array.dtype)
+
+        return jax.tree.map(gradient, like, *packets)
+
+
+_COMBINE: Final = Kernel("combine", lazy_jit(_combine), "codec")
+_ENCODE: Final = Kernel("linear_encode", lazy_jit(_encode), "codec")
+_DECODE: Final = Kernel("linear_decode", lazy_jit(_decode), "codec", has_template=True)
+_BLANK: Final = Kernel("zeros", lazy_jit(_blank, static=("pieces",)))

@@ -1,0 +1,133 @@
+"""The codes of `coded_shuffle` for a number of workers: each has a placement of blocks, an exchange and a load."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import Any, Final, Literal
+
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.data.blocks.assignment import Assignment, AssignmentPart, assign
+from psgdsim.strategies.base import Row
+from psgdsim.strategies.coded.codes.base import GradientCode
+from psgdsim.strategies.coded.codes.constructions import without_stragglers
+from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH
+from psgdsim.strategies.coded.codes.parts import Code, as_code
+from psgdsim.strategies.coded.exchanges import Exchange, LinearExchange, SliceExchange, SumExchange, XorExchange
+from psgdsim.strategies.coded.packets import PacketCoder
+from psgdsim.strategies.coded.placement import Placement, ccdc, cdc, check_redundancy, expected_load, of_holders
+
+ShuffleCode = Literal["ccdc", "combine", "cdc_all_gather", "linear", "ndc"]
+
+BITWISE_CODES: Final = ("ccdc", "combine", "cdc_all_gather", "ndc")
+"""The codes in which a rank relies on its own gradient of a block being that of the other holders, bit for bit."""
+
+MAX_COEFFICIENTS: Final = 2**25
+"""The largest product of workers, blocks and pieces in the code `linear`."""
+
+
+@dataclass(frozen=True)
+class Scheme:
+    """A code for a number of workers.
+
+    Attributes:
+        name: the code's name.
+        placement: the ranks that compute each block.
+        exchange: returns a rank's exchange.
+        note: what a run should say about the code; may be empty.
+    """
+
+    name: str
+    placement: Placement
+    exchange: Callable[[Node, Task], Exchange]
+    note: str = ""
+
+    def summary(self, rows: Sequence[Row]) -> dict[str, Any]:
+        """Return the loads of a run: bytes sent per byte of values needed, counting a multicast once."""
+        placement = self.placement
+        is_linear = self.name not in BITWISE_CODES
+        load = expected_load("linear" if is_linear else self.name, placement.world_size, placement.redundancy)
+        summary: dict[str, Any] = {
+            "code": self.name,
+            "redundancy": placement.redundancy,
+            "jobs": placement.num_jobs,
+            "load_expected": str(load),
+        }
+        last = {row["rank"]: row for row in rows}.values()  # a rank sends the same in every step
+        if len(last) == placement.world_size:
+            num_demands = placement.world_size if is_linear else placement.num_demands  # each rank needs one sum
+            wanted = num_demands * rows[0]["value_nbytes"]
+            summary["packets_per_step"] = str(sum(row["packets"] for row in last))
+            summary["load_shuffle"] = str(Fraction(sum(row["shuffle_nbytes"] for row in last), wanted))
+        return summary
+
+
+def make_scheme(code: str | Code, assignment: str | AssignmentPart, world_size: int, redundancy: int) -> Scheme:
+    """Return the scheme of the strategy's parameters.
+
+    Raises:
+        ValueError: there is no such scheme.
+    """
+    check_redundancy(world_size, redundancy)
+    match code:
+        case "ccdc":
+            return _of_xors(code, ccdc(world_size, redundancy))
+        case "cdc_all_gather":
+            return _of_xors(code, cdc(world_size, redundancy))
+        case "combine":
+            placement = ccdc(world_size, redundancy)
+            return Scheme(code, placement, lambda node, _task: SumExchange(node, placement))
+        case "ndc":
+            placement = of_holders(world_size, redundancy, assign(assignment, world_size, redundancy).holders)
+            return Scheme(code, placement, lambda node, _task: SliceExchange(node, placement))
+        case "linear":
+            return _of_linear_code(code, _linear_code(world_size, assign(assignment, world_size, redundancy)))
+    return _of_own_code(as_code(code), world_size, redundancy)
+
+
+def _of_xors(name: str, placement: Placement) -> Scheme:
+    def exchange(node: Node, task: Task) -> Exchange:
+        return XorExchange(node, placement, has_values=task.model.facts.has_values)
+
+    return Scheme(name, placement, exchange)
+
+
+@functools.lru_cache(maxsize=2)
+def _linear_code(world_size: int, assignment: Assignment) -> GradientCode:
+    size = world_size * assignment.num_blocks * len(assignment.holders[0])
+    if size > MAX_COEFFICIENTS:
+        raise ValueError(
+            f"redundancy: expected workers x blocks x redundancy of at most {MAX_COEFFICIENTS:,}; got {size:,}"
+        )
+    code = without_stragglers(world_size, assignment.holders)
+    if code.worst_case.growth > MAX_GROWTH:
+        raise ValueError(
+            f"assignment: its linear code would multiply rounding errors by more than {MAX_GROWTH:,.0f}; use a lower "
+            "redundancy, or the assignment 'cyclic'"
+        )
+    return code
+
+
+def _of_own_code(part: Code, world_size: int, redundancy: int) -> Scheme:
+    # An exact code's draw does not change the gradient, so all seeds may share it.
+    code = part.build(world_size, stragglers=0, pieces=redundancy)
+    if not code.is_exact:
+        raise part.error("expected an exact code; an approximate one needs the strategy gradient_coding")
+    note = part.check(code)
+    for block, holders in enumerate(code.holders()):
+        if len(holders) != redundancy:
+            expected = f"as many workers for each block as the redundancy, {redundancy}"
+            raise part.error(f"expected {expected}; got {len(holders)} for block {block}")
+    return _of_linear_code(part.name, code, note)
+
+
+def _of_linear_code(name: str, code: GradientCode, note: str = "") -> Scheme:
+    @functools.cache
+    def for_rows(rows: tuple[int, ...]) -> Exchange:
+        return LinearExchange(PacketCoder(code, rows))
+
+    placement = of_holders(code.num, code.pieces, code.holders())
+    return Scheme(name, placement, lambda _node, task: for_rows(tuple(task.rows(code.num_blocks))), note)
