@@ -19,6 +19,7 @@ _TELLING: Final = ("code", "pieces", "k", "backup", "staleness_bound", "proximal
 
 _OF_LINKS: Final = {
     "bandwidth": "{}",
+    "uplink": "uplink {}",
     "latency": "latency {}",
     "bottleneck_bandwidth": "bottleneck {}",
 }
@@ -70,6 +71,7 @@ def network_name(topology: Spec) -> str:
         'star, 1 Gbit/s, latency 1 ms'
     """
     values = {name: topology[name] or "unlimited bandwidth" for name in _OF_LINKS if name in topology}
+    values["uplink"] = topology.get("uplink")  # null means the bandwidth, not "no limit"
     links = [_OF_LINKS[name].format(value) for name, value in values.items() if isinstance(value, str)]
     return ", ".join([topology["kind"], *links])
 

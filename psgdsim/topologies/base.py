@@ -139,6 +139,8 @@ class TopologyPart:
         limit: if `max_hosts` is None, the largest number of hosts that may be built; None if the topology's size grows
             only linearly with the hosts.
         has_written_names: whether the user wrote the names of hosts and switches; a run warns if two are almost alike.
+        build_with_servers: `(num_hosts, num_server_hosts)` -> the network whose last hosts run only servers; None if
+            such hosts have the same links as in `build`.
     """
 
     build: Callable[[int], Topology]
@@ -146,6 +148,7 @@ class TopologyPart:
     max_hosts: int | None = None
     limit: int | None = None
     has_written_names: bool = False
+    build_with_servers: Callable[[int, int], Topology] | None = None
 
 
 topologies = Family("topology", product=TopologyPart, names=NAMES)

@@ -46,9 +46,13 @@ NAMES: Final = FamilyNames(
         "loss packet_loss loss_rate drop_rate": Differs(
             "packet loss is a change of the network", at_top="changes: [{kind: loss, probability: $value}]"
         ),
-        "uplink downlink upload download uplink_bandwidth downlink_bandwidth server_bandwidth": Differs(
-            "all links are equal; to slow down some, such as the uplinks of a star,",
-            at_top='changes: [{kind: bandwidth_trace, rows: [[0 s, "*.up", 5 Mbit/s]]}]',
+        "uplink downlink upload download uplink_bandwidth downlink_bandwidth": Differs(
+            "a star has a separate rate for the workers' uplinks; for example,",
+            at_top="topology: {kind: star, bandwidth: 100 Mbit/s, uplink: 5 Mbit/s, latency: 10 ms}",
+        ),
+        "server_bandwidth": Differs(
+            "the servers' hosts follow the workers'; to give one host's links another rate, for example,",
+            at_top='changes: [{kind: bandwidth_trace, rows: [[0 s, "host2.*", 5 Mbit/s]]}]',
         ),
         "gpus_per_node workers_per_node": Differs("hosts has the machines", at_top="hosts.ranks_per_host: $value"),
     },

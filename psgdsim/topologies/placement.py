@@ -87,12 +87,16 @@ class Hosts(Section):
             part: the network.
             num_servers: the number of servers, which are the last ranks.
         """
-        return replace(part, build=functools.partial(self._build, part, num_servers), max_hosts=None)
+        build = functools.partial(self._build, part, num_servers)
+        return replace(part, build=build, max_hosts=None, build_with_servers=None)
 
     def _build(self, part: TopologyPart, num_servers: int, num_ranks: int) -> Topology:
         self.check(part, num_ranks, num_servers)
         num_hosts = self.num_hosts(num_ranks, num_servers)
-        bare = part.build(num_hosts)
+        if part.build_with_servers is not None and self.servers == "own":
+            bare = part.build_with_servers(num_hosts, num_servers)
+        else:
+            bare = part.build(num_hosts)
         if self.kinds:
             speeds = [kind.speed for kind in self.kinds for _ in range(kind.count)]
             bare = replace(bare, speeds=(*speeds, *[1.0] * (len(bare.hosts) - len(speeds))))

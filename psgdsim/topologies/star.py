@@ -2,31 +2,47 @@
 
 from __future__ import annotations
 
-from psgdsim.base.names import also_called
+from psgdsim.base.names import Differs, also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart, register_topology
 from psgdsim.topologies.wiring import capacity, host_names
 
 
 @register_topology("star")
-@also_called("switch single_switch")
-def star(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = "unicast") -> TopologyPart:
+@also_called(
+    "switch single_switch",
+    keys={
+        "upload uplink_bandwidth upload_bandwidth": "uplink",
+        "downlink download downlink_bandwidth download_bandwidth": Differs(
+            "hosts receive at bandwidth, and workers also send at it unless uplink is set", "bandwidth: $value"
+        ),
+    },
+)
+def star(
+    bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = "unicast", uplink: Bandwidth | None = None
+) -> TopologyPart:
     """Connect every host to one switch, which itself never limits traffic.
 
-    A host sends and receives at full bandwidth at the same time. A message that is alone in the network takes latency +
-    bits / bandwidth; messages on the same host's link share it max-min fairly. The multicast relay is in the switch.
+    A host sends and receives at its full rates at the same time. A message that is alone in the network takes latency +
+    bits / bandwidth, or latency + bits / uplink from a worker with a lower `uplink`. Messages on the same host's link
+    share it max-min fairly. The multicast relay is in the switch.
 
     Args:
         bandwidth: bandwidth of each host's link, per direction; null for no limit.
         latency: one-way latency between two hosts, half of it on either link.
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
+        uplink: bandwidth from each worker's host to the switch, which is lower on home and mobile links; null for
+            `bandwidth`. A host with only servers sends at `bandwidth`.
     """
     rate = capacity(bandwidth)
+    if uplink == 0:
+        raise ValueError("uplink: expected more than 0 bit/s, or null for the same as bandwidth; got 0 bit/s")
 
-    def build(num_hosts: int) -> Topology:
+    def build(num_hosts: int, num_server_hosts: int = 0) -> Topology:
         hosts = host_names(num_hosts)
-        up = [Link(f"{host}.up", rate, latency / 2, host, "switch") for host in hosts]
+        up_rates = [uplink or rate] * (num_hosts - num_server_hosts) + [rate] * num_server_hosts
+        up = [Link(f"{host}.up", up_rates[i], latency / 2, host, "switch") for i, host in enumerate(hosts)]
         down = [Link(f"{host}.down", rate, latency / 2, "switch", host) for host in hosts]
         return Topology(
             hosts=hosts,
@@ -37,4 +53,4 @@ def star(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = 
             switches=("switch",),
         )
 
-    return TopologyPart(build, multicast)
+    return TopologyPart(build, multicast, build_with_servers=None if uplink is None else build)

@@ -291,6 +291,10 @@ class Draw:
         if self._world_size < MANY_WORKERS:
             self._add_part("topology", "topology")
 
+    def _add_uplink(self) -> None:
+        star = {"kind": "star", "bandwidth": "100 Mbit/s", "uplink": "10 Mbit/s", "latency": "1 ms"}
+        self._grow([{"topology": star}])
+
     def _add_direct_codec(self) -> None:
         """Combine `direct` with any codec, which one algorithm in ten would rarely draw."""
         if self._grow([{"strategy.algorithm": "direct"}]):
@@ -360,6 +364,7 @@ class Draw:
             (0.2, lambda: self._add_part("data.partition", "partition")),
             (0.6, lambda: self._add_part("codec", "codec")),
             (0.6, lambda: self._add_part("optimizer", "optimizer")),
+            (0.3, self._add_uplink),
             (0.5, self._add_topology),
             (0.5, lambda: self._add_part("compute", "compute model")),
             (0.35, lambda: self._add_event("faults", "fault")),

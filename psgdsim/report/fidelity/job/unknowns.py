@@ -66,11 +66,15 @@ def bandwidth(resolved: Scenario) -> Unknown | None:
     """Return the network's bandwidth, if the scenario states it; several bandwidths keep their ratios."""
     topology = _plain(resolved, "topology")
     stated = _quantities(topology, "topology", BANDWIDTH)
-    rates = {key: rate for key, rate in stated if any(part.endswith("bandwidth") for part in key.split("."))}
+    rates = {key: rate for key, rate in stated if _is_link_rate(key)}
     if not rates and topology.get("bandwidth", ()) is not None:
         return None
     rates = dict(sorted(rates.items(), key=lambda each: each[1])) or {"topology.bandwidth": FASTEST}
     return _of_rates("bandwidth", rates)
+
+
+def _is_link_rate(key: str) -> bool:
+    return key == "topology.uplink" or any(part.endswith("bandwidth") for part in key.split("."))
 
 
 def loopback(resolved: Scenario) -> Unknown | None:
