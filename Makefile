@@ -39,15 +39,9 @@ install: $(VENV)/core.stamp  ## install what running scenarios needs
 
 install-dev: $(VENV)/dev.stamp  ## install what working on the project needs
 
-demo: $(VENV)/core.stamp  ## run the main scenario in the simulator, then for real over TCP, and compare
+demo: $(VENV)/core.stamp  ## compare the main scenario with one worker and a ring, and run it for real over TCP
 	rm -rf $(RUNS)/demo
-	$(BIN)/psgdsim run scenarios/ccdc_8nodes.yaml --mode sim --out $(RUNS)/demo/sim
-	$(BIN)/psgdsim run scenarios/ccdc_8nodes.yaml --mode real --out $(RUNS)/demo/real
-	@for mode in sim real; do sed -n "s/.*params_sha256\": \"\(.\{16\}\).*/hash of the parameters, $$mode: \1/p" $(RUNS)/demo/$$mode/summary.json; done
-	@test "$$(grep params_sha256 $(RUNS)/demo/sim/summary.json)" = "$$(grep params_sha256 $(RUNS)/demo/real/summary.json)"
-	@echo "the same parameters in both modes, bit for bit"
-	@echo "to see each worker's timeline, open these files in https://ui.perfetto.dev:"
-	@echo "  $(RUNS)/demo/sim/trace.json  $(RUNS)/demo/real/trace.json"
+	$(BIN)/python benchmarks/demo.py $(RUNS)/demo
 
 test: $(VENV)/dev.stamp  ## run the quick tests
 	$(PYTEST) -m "not slow" --ignore=tests/external
