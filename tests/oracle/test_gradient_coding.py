@@ -7,7 +7,6 @@ import itertools
 import numpy as np
 import pytest
 from fault_cases import BASE
-from psgdsim.strategies.coded.codes.approximate import BernoulliCode, StochasticCode
 
 import psgdsim
 from psgdsim.base import rng
@@ -15,6 +14,7 @@ from psgdsim.core.compute_times import ComputeTime, register_compute_time
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
+from psgdsim.strategies.coded.codes.approximate import BernoulliCode, StochasticCode
 from psgdsim.strategies.coded.codes.parts import as_code
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}

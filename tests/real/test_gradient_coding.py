@@ -47,3 +47,20 @@ def test_a_run_without_stragglers_sends_the_same_bytes_in_both_modes(code, tmp_p
     )
     assert real.summary["params_sha256"] == sim.summary["params_sha256"]
     assert real.summary["bytes"]["sent"] == sim.summary["bytes"]["sent"]
+
+
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        {"kind": "coded_shuffle", "code": "linear", "redundancy": 2},
+        {"kind": "coded_shuffle", "code": "ndc", "redundancy": 2},
+        {"kind": "gradient_coding", "stragglers": 0, "pieces": 2},
+        {"kind": "gradient_coding", "stragglers": 0, "code": [[0.5, 1, 0], [0, 1, -1], [0.5, 0, 1]]},
+    ],
+    ids=["linear", "ndc", "pieces", "matrix"],
+)
+def test_codes_for_one_model_give_the_same_bits_and_bytes_in_both_modes(strategy, tmp_path):
+    scenario = {**CODED, "world_size": 3, "strategy": strategy}
+    sim, real = (psgdsim.run(scenario, mode=mode, out=tmp_path / mode) for mode in ("sim", "real"))
+    assert real.summary["params_sha256"] == sim.summary["params_sha256"]
+    assert real.summary["bytes"]["sent"] == sim.summary["bytes"]["sent"]

@@ -31,6 +31,7 @@ from psgdsim.runs.sweeps import baseline as baselines
 from psgdsim.runs.sweeps import outcome, outdated
 from psgdsim.runs.sweeps.additions import earlier_jobs
 from psgdsim.runs.sweeps.executors import Executor, fitting, use_executor
+from psgdsim.runs.sweeps.fixed_seeds import fixed_seed_notes
 from psgdsim.runs.sweeps.groups import next_job, num_at_once
 from psgdsim.runs.sweeps.plan import Job, Source, Variant, mode_in_key, named, plan
 from psgdsim.runs.sweeps.replacements import replacement_notes
@@ -122,7 +123,7 @@ def sweep(
         for setting, why in refused:
             log_progress(f"left out: {outcome.as_words(setting)}: {why}")
         whole.say_readings()
-        for note in whole.notes:
+        for note in (*whole.notes, *fixed_seed_notes([job.resolved for job in planned])):
             logger.info(note)
         replaced = replacement_notes(whole, (Variant(job.settings, job.resolved, job.written) for job in planned))
         chosen = fitting(place, whole.objects, [job.resolved for job in planned], mode, jobs)

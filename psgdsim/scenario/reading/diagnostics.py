@@ -29,6 +29,7 @@ _EXPECTED: Final[dict[str, str]] = {
     "finite_number": "a finite number",
     "bool_type": "true or false",
     "string_type": "text",
+    "literal_error": "{expected}",
     "none_required": "null",
     "list_type": "a list",
     "tuple_type": "a list",

@@ -125,7 +125,7 @@ class SmallRings(GradientCode):
     def weights(self, arrived: Sequence[int]) -> dict[int, Weight] | None:
         """Return the weights of all groups."""
         present = set(arrived)
-        weights = {}
+        weights: dict[int, Weight] = {}
         for first, ring in zip(self._firsts, self._rings, strict=True):
             of_group = ring.weights([member for member in range(ring.num) if first + member in present])
             if of_group is None:

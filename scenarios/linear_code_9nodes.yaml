@@ -1,0 +1,15 @@
+# Question: can a code make 9 workers with slow uplinks faster than any uncoded run?
+# See: yes. Each worker computes three blocks and sends a third of a gradient, so a step takes 602 ms. Without a code it
+# takes 1005 ms, and a single worker needs 900 ms for the same samples. With a server, which may also leave out one
+# straggler, a step takes 747 ms (--set strategy='{kind: gradient_coding, stragglers: 1, pieces: 3}').
+name: linear-code-9-nodes
+seed: 1
+world_size: 9
+model: {kind: mlp, hidden: [128, 128], activation: tanh}
+data: {kind: digits}
+global_batch_size: 144
+optimizer: {kind: sgd, learning_rate: 0.4}
+strategy: {kind: coded_shuffle, code: linear, redundancy: 3}
+topology: {kind: star, bandwidth: 100 Mbit/s, uplink: 1 Mbit/s, latency: 200 us, multicast: relay}
+compute: {kind: constant, time: 100 ms, rows: 16}
+max_steps: 20
