@@ -68,7 +68,10 @@ class ProcessGroup:
         if layout.settings.collectives != "tcp":
             self._store = await asyncio.to_thread(Store, listener.host)
         if not layout.is_launched:
-            logger.info(launch.invitation(layout.world_size, host, listener.port, layout.num_servers))
+            num_servers = layout.num_servers - len(layout.own_servers)
+            logger.info(launch.invitation(layout.world_size, host, listener.port, num_servers))
+            if layout.own_servers:
+                logger.info("the parameter server starts on this machine, and needs no client")
             if listener.is_local and not is_loopback(host):
                 logger.info(
                     f"real.host: {host} stands for an address that only this machine reaches; 0.0.0.0 is for all"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
 import socket
 from collections.abc import Callable, Iterable, Sequence
@@ -140,6 +141,8 @@ class ProcessManager:
         try:
             for rank, devices in enumerate(environments([], layout.num_ranks if layout.is_launched_here else 0)):
                 await self._start_here(rank, worker, devices)
+            for rank in layout.own_servers:  # even if empty, the variable tells a rank that there are other machines
+                await self._start_here(rank, worker, {launch.PORTS_VARIABLE: os.environ.get(launch.PORTS_VARIABLE, "")})
             if layout.has_relay:
                 await self._start_here(layout.num_ranks, relay, {})
         finally:

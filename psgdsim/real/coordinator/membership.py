@@ -32,6 +32,7 @@ class Layout:
         first_ranks: the ranks that workers get first, because the checkpoint has their states.
         takes_spares: whether a worker that finds all ranks taken may be needed later.
         groups: the ranks of an elastic run that leave and join together.
+        starts_servers: whether the coordinator starts the servers, although the workers are started by hand.
     """
 
     world_size: int
@@ -44,6 +45,7 @@ class Layout:
     first_ranks: Collection[int] = ()
     takes_spares: bool = False
     groups: Groups = field(default_factory=Groups)
+    starts_servers: bool = False
 
     def num_lacking(self, ranks: Collection[int]) -> int:
         """Return the fewest ranks that must join these before the run can train."""
@@ -63,6 +65,11 @@ class Layout:
     def is_launched_here(self) -> bool:
         """Whether the coordinator starts the ranks on its own machine, without a hosts file."""
         return self.is_launched and not self.placement
+
+    @property
+    def own_servers(self) -> range:
+        """The ranks that the coordinator starts in a run whose workers are started by hand."""
+        return range(self.world_size, self.num_ranks) if self.starts_servers else range(0)
 
     @property
     def log_level(self) -> int:

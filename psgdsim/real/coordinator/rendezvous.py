@@ -108,7 +108,7 @@ class Rendezvous:
 
     @property
     def _num_missing(self) -> int:
-        return self._layout.num_ranks - len(self._membership.workers)
+        return self._layout.num_ranks - len({*self._membership.workers, *self._layout.own_servers})
 
     def _report_join(self, member: Member) -> None:
         if not self._layout.is_launched:
@@ -167,7 +167,8 @@ class Rendezvous:
     @property
     def _vacant(self) -> list[int]:
         """The free ranks, in the order in which they are given out."""
-        vacant = [rank for rank in self._membership.status().vacant if rank < self._layout.num_ranks]
+        num_open = self._layout.num_ranks - len(self._layout.own_servers)
+        vacant = [rank for rank in self._membership.status().vacant if rank < num_open]
         is_elastic = self._layout.min_workers is not None
         groups = self._layout.groups
         gaps = groups.counts(vacant)  # the group with the fewest can train soonest
@@ -195,6 +196,8 @@ class Rendezvous:
         workers = self._membership.workers
         num_ranks = self._layout.num_ranks
         vacant = self._vacant
+        if claim.role == Role.WORKER and hello.rank in set(self._layout.own_servers) - workers.keys():
+            return hello.rank
         if claim.role != Role.WORKER or not vacant or (hello.rank is None and self._layout.is_launched):
             raise PsgdsimError(f"all {num_ranks} places of this run are taken")
         if hello.rank is None:

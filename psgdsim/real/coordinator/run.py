@@ -137,6 +137,7 @@ def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None)
         first_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
         takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
         groups=Groups() if elasticity is None else elasticity.groups,
+        starts_servers=is_manual and launch.STARTS_SERVERS.get(),
     )
 
 
@@ -282,7 +283,8 @@ class Coordinator:
             self._enter(_paused(num_needed, missing))
         else:
             is_local = layout.settings.processes == "local"
-            self._enter(f"{'starting' if is_local else 'waiting for'} {layout.num_ranks} processes")
+            num_processes = layout.num_ranks - len(layout.own_servers)
+            self._enter(f"{'starting' if is_local else 'waiting for'} {num_processes} processes")
 
     def _note_pause(self) -> bool:
         """Report whether training is paused, and for whom it waits; return whether it is."""
