@@ -288,6 +288,10 @@ class Family:
         words = kind.lower().replace("-", "_")  # only their dashes tell DP-SGD from D-PSGD
         return next((meaning for name, meaning in alike if name == words), alike[0][1] if alike else None)
 
+    def kinds_with_defaults(self) -> list[str]:
+        """Return the kinds of the parts that have no required parameter."""
+        return [part.name for part in self if all(parameter.default is not REQUIRED for parameter in part.parameters)]
+
     def restore(self, part: Part) -> None:
         """Give a hidden part its name back."""
         _check_replacement(self._parts[part.name], part)

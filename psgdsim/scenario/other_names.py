@@ -1,4 +1,4 @@
-"""The other names at the top of a scenario: those of transformers, Flower, DeepSpeed and papers."""
+"""The other names at the top of a scenario: those of transformers, Flower, DeepSpeed, Parallel-SGD and papers."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.names import Differs, Given, In, Meaning, Refusal, Translation, only
+from psgdsim.scenario.parallel_sgd import OF_PARALLEL_SGD
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.trainer_names import OF_TRAINERS
@@ -225,4 +226,4 @@ _REFUSED: Final[dict[str, Meaning]] = {
     "description notes comment tags": Differs("write it as a comment, after #"),
 }
 
-TOP_LEVEL: Final = _RENAMED | _MOVED | _REFUSED | OF_TRAINERS
+TOP_LEVEL: Final = _RENAMED | _MOVED | _REFUSED | OF_TRAINERS | OF_PARALLEL_SGD

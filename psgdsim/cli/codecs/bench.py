@@ -11,7 +11,6 @@ from typing import Any, Final
 from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.registry import REQUIRED
 from psgdsim.codecs.base import Codec, codecs
 from psgdsim.codecs.host import uncompiled
 from psgdsim.codecs.purity import check_purity
@@ -105,7 +104,7 @@ class Measurement:
 
 def built_in() -> list[str]:
     """Return the specs of all codecs whose parameters have defaults."""
-    return [part.name for part in codecs if all(each.default is not REQUIRED for each in part.parameters)]
+    return codecs.kinds_with_defaults()
 
 
 def read_codec(spec: str) -> Codec:

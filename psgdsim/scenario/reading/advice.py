@@ -10,6 +10,7 @@ from typing import Any, Final
 from psgdsim.base.errors import listed, misspelt, shown
 from psgdsim.base.names import Differs, Preset, each_name, key_of, names_of, plain
 from psgdsim.base.registry import Family, Part
+from psgdsim.scenario.parallel_sgd import advice_on_method, foreign_codec
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.keys import (
     KIND,
@@ -155,6 +156,8 @@ def about_unknown_kind(path: Path, data: Any) -> str | None:
     family, kind = family_at(path, data), value_at((*path, KIND), data)
     if family is None:
         return None
+    if path == ("codec",) and foreign_codec(data):  # before the strategies, whose `ccdc` is another algorithm
+        return refusal_of_kind(advice_on_method(data), kind)
     unknown, valid = f"no {family.name} is called {shown(kind)}", ", ".join(part.name for part in family)
     for other in FAMILIES.values():
         if other.names.line and other is not family and (part := part_called(other, kind)):

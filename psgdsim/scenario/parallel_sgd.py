@@ -1,0 +1,244 @@
+"""The meaning of Parallel-SGD's names, for the flags of `psgdsim server` and for the advice on scenarios.
+
+Five of its options choose the method together. Its codecs also decide who sends what to whom, so some of them are
+strategies here. docs/details/parallel_sgd.md compares the two platforms.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import ScenarioError, nearest, shown
+from psgdsim.base.names import Differs, Given, Meaning, Refusal, Translation, each_name, plain
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.yaml.writer import as_yaml
+
+Spec = dict[str, Any]
+
+
+class Method(NamedTuple):
+    """A strategy, and the options that can change it.
+
+    Attributes:
+        strategy: its spec.
+        psgd: the one of `ssgd` and `asgd` that it is a variant of, if a codec can choose it.
+        takes: the options that it has a use for.
+    """
+
+    strategy: Spec
+    psgd: str = ""
+    takes: tuple[str, ...] = ()
+
+
+_WITH_SERVER: Final = ("codec", "server_codec")
+_BLOCKS: Final = ("redundancy", "block_assignment")
+_SERVER_SSGD: Final = Method({"kind": "ssgd"}, takes=_WITH_SERVER)
+_DC_ASGD: Final = {"kind": "parameter_server", "sync": "async", "delay_compensation": {"kind": "adaptive"}}
+
+_METHODS: Final = {
+    "ssgd": Method({"kind": "all_reduce", "algorithm": "broadcast"}, takes=("codec", *_BLOCKS)),
+    "asgd": Method({"kind": "asgd"}, takes=_WITH_SERVER),
+    "pa": Method({"kind": "pa"}, takes=("codec",)),
+    "fast": Method({"kind": "fast"}, takes=("codec",)),
+    "ccdc": Method({"kind": "coded_shuffle", "code": "cdc_all_gather"}, "ssgd", ("redundancy",)),
+    "ndc": Method({"kind": "coded_shuffle", "code": "ndc"}, "ssgd", _BLOCKS),
+    "dc-asgd": Method(_DC_ASGD, "asgd", _WITH_SERVER),
+    "fed-avg": Method({"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}, "ssgd", ("codec",)),
+    "laq": Method({"kind": "laq", "bits": 4}, "ssgd"),
+}
+
+_PS: Final = "ps"
+"""The codec that only asks for a parameter server."""
+
+_NAMES: Final[dict[str, dict[str, str]]] = {
+    "psgd": {name: name for name in _METHODS},
+    "codec": {"plain unicast": "identity", "ps psclient": _PS}
+    | {name: name for name, method in _METHODS.items() if method.psgd},
+    "server_codec": {"simple": _PS, "grad GradDiffPS": "identity", "dc dc-asgd": "dc-asgd"},
+    "block_assignment": {"iid subsets": "subsets", "dpa duplicate": "duplicate", "cyclic": "cyclic"},
+}
+"""For each option, the method, codec or assignment that its values stand for."""
+
+_KEYS: Final = ("psgd", "server_codec", *_BLOCKS)
+"""The options that are no keys of scenarios."""
+
+
+@dataclass(frozen=True)
+class MethodOptions:
+    """The options of Parallel-SGD that choose the method, as the user wrote them.
+
+    Attributes:
+        psgd: None for the method that the codecs imply, or else `ssgd`.
+        label: returns the name of an option in messages.
+
+    Example:
+        >>> MethodOptions("asgd", codec="sgq", server_codec="tqn").specs()
+        {'strategy': {'kind': 'asgd', 'downlink': {'kind': 'tqn'}}, 'codec': {'kind': 'sgq'}}
+    """
+
+    psgd: str | None = None
+    codec: str = "plain"
+    server_codec: str | None = None
+    redundancy: int = 1
+    block_assignment: str = "iid"
+    label: Callable[[str], str] = str
+
+    @property
+    def name(self) -> str:
+        """A name for the run, such as `ssgd-plain`."""
+        psgd = self.psgd or self._method()[1].psgd or "ssgd"
+        return "-".join(filter(None, (psgd, self.codec, self.server_codec)))
+
+    def specs(self) -> dict[str, Spec]:
+        """Return the scenario's `strategy` and `codec`.
+
+        Raises:
+            ScenarioError: a name is unknown, or the options do not fit together.
+        """
+        chooser, method = self._method()
+        for option in self._changes():
+            if option not in method.takes:
+                raise self._conflict(option, chooser)
+        strategy = dict(method.strategy)
+        if "redundancy" in method.takes:
+            strategy["redundancy"] = self.redundancy
+        # The default must not cause a warning about an idle key.
+        if "block_assignment" in method.takes and (self.redundancy != 1 or self.block_assignment != "iid"):
+            strategy["assignment"] = self._meaning("block_assignment")
+        if downlink := self._compressor("server_codec"):
+            strategy["downlink"] = {"kind": downlink}
+        return {"strategy": strategy, "codec": {"kind": self._compressor("codec") or "identity"}}
+
+    def _method(self) -> tuple[str, Method]:
+        """Return the option that chooses the method, and the method."""
+        chooser, name = "psgd", self._meaning("psgd")
+        for option in _WITH_SERVER:
+            if (variant := self._meaning(option)) in _METHODS:
+                if name not in ("", variant, _METHODS[variant].psgd):
+                    raise self._conflict(option, chooser)
+                chooser, name = option, variant
+        method, is_ps = _METHODS[name or "ssgd"], self._meaning("codec") == _PS
+        if name in ("", "ssgd") and (is_ps or self.server_codec is not None):
+            return "codec" if is_ps else "server_codec", _SERVER_SSGD
+        if is_ps and "server_codec" not in method.takes:
+            raise self._conflict("codec", chooser)
+        return chooser, method
+
+    def _changes(self) -> list[str]:
+        """Return the options that ask for more than the method itself."""
+        is_changed = {
+            "codec": self._compressor("codec") not in ("", "identity"),
+            "server_codec": self.server_codec is not None,
+            "redundancy": self.redundancy != 1,
+            "block_assignment": self._meaning("block_assignment") != "subsets",
+        }
+        return [option for option in is_changed if is_changed[option]]
+
+    def _compressor(self, option: str) -> str:
+        """Return the kind of codec that an option names; empty if it names none."""
+        meaning = self._meaning(option)
+        return "" if meaning in (_PS, *_METHODS) else meaning
+
+    def _meaning(self, option: str) -> str:
+        """Return the standard name for the value of an option; empty if it has no value."""
+        if (value := getattr(self, option)) is None:
+            return ""
+        known = dict(each_name(_NAMES[option]))
+        if option in _WITH_SERVER:
+            known |= {kind: kind for kind in FAMILIES["codecs"].kinds_with_defaults()}
+        if name := _spelling(value, known):
+            return known[name]
+        owner = next((other for other in _NAMES if _spelling(value, dict(each_name(_NAMES[other])))), None)
+        advice = nearest(str(value), known) if owner is None else f"that is a value of {self.label(owner)}"
+        raise ScenarioError(f"{self.label(option)}: nothing is called {shown(value)}; {advice}")
+
+    def _conflict(self, option: str, chooser: str) -> ScenarioError:
+        other = f"{self.label(chooser)} {getattr(self, chooser)}"
+        return ScenarioError(
+            f"{self.label(option)}: {getattr(self, option)} does not go with {other}; {self._need(option)}"
+        )
+
+    def _need(self, option: str) -> str:
+        """Return the methods that the value of an option is for."""
+        meaning = self._meaning(option) if option in _WITH_SERVER else ""
+        if meaning in _METHODS:
+            return f"it is a method of its own, for {self.label('psgd')} {_METHODS[meaning].psgd}"
+        if meaning == _PS or option == "server_codec":
+            return "it needs the parameter server of ssgd, asgd or dc-asgd"
+        names = ", ".join(name for name, method in _METHODS.items() if option in method.takes)
+        return f"it needs one of {names}{', without a parameter server' if option in _BLOCKS else ''}"
+
+
+def _spelling(value: object, names: Iterable[str]) -> str | None:
+    return next((name for name in names if plain(name) == plain(value)), None)
+
+
+# --- in scenarios ---------------------------------------------------------------------------------------------
+
+
+def foreign_codec(scenario: Mapping[str, Any]) -> str | None:
+    """Return the kind of a raw scenario's codec, if only Parallel-SGD has a codec of that name."""
+    kind = scenario["codec"].get("kind") if isinstance(scenario.get("codec"), Mapping) else None
+    if not isinstance(kind, str) or FAMILIES["codecs"].meaning_of(kind) is not None:
+        return None
+    return _spelling(kind, dict(each_name(_NAMES["codec"] | _NAMES["server_codec"])))
+
+
+def advice_on_method(scenario: Mapping[str, Any]) -> Differs:
+    """Return the strategy to write for all of Parallel-SGD's options in a raw scenario, or why there is none."""
+    written = {key: scenario[name] for key in _KEYS if (name := _spelling(key, scenario))}
+    places = list(written)
+    if codec := foreign_codec(scenario):
+        inner = {key: value for key, value in scenario["codec"].items() if key in _BLOCKS}
+        option = "codec" if codec in dict(each_name(_NAMES["codec"])) else "server_codec"
+        written = {option: codec, **inner, **written}
+        places.append("codec")
+    try:
+        strategy = MethodOptions(**written).specs()["strategy"]
+    except ScenarioError as error:
+        return Differs(f"as an option of Parallel-SGD, {error}")
+    why = f"in psgdsim, the strategy decides that; remove {', '.join(places)}"
+    return Differs(why, at_top=f"strategy: {as_yaml(strategy)}", is_exact=True)
+
+
+def _translation(parameter: str = "") -> Translation:
+    """Return the translation for an option of the method; some strategies have it as `parameter`."""
+
+    def translate(given: Given) -> dict[str, Any]:
+        """Refuse it, and give the `strategy` that the same flags of `psgdsim server` stand for."""
+        strategy = given.scenario.get("strategy")
+        kind = str(strategy.get("kind")) if isinstance(strategy, Mapping) else ""
+        if kind in FAMILIES["strategies"] and not _names_method(given.scenario):
+            raise Refusal(_advice_on_parameter(kind, parameter))
+        raise Refusal(advice_on_method(given.scenario))
+
+    return translate
+
+
+def _names_method(scenario: Mapping[str, Any]) -> bool:
+    """Return whether a raw scenario chooses its method in Parallel-SGD's words."""
+    return bool(foreign_codec(scenario) or _spelling("psgd", scenario) or _spelling("server_codec", scenario))
+
+
+def _advice_on_parameter(kind: str, parameter: str) -> Differs:
+    """Return the advice for a scenario that has chosen its strategy in psgdsim's words."""
+    if any(own.name == parameter for own in FAMILIES["strategies"][kind].parameters):
+        return Differs("it belongs to the strategy", f"strategy.{parameter}: $value")
+    why = f"the strategy {kind} has no {parameter}; choose one that does. For synchronous SGD,"
+    return Differs(why, f"strategy: {{kind: all_reduce, algorithm: broadcast, {parameter}: $value}}")
+
+
+OF_PARALLEL_SGD: Final[dict[str, Meaning]] = {
+    "learn_rate": "optimizer.learning_rate",
+    "working_ports": "real.port",
+    "node_count": Differs(
+        "Parallel-SGD divides batch_size among its nodes, which is global_batch_size here; for the nodes,",
+        "world_size: $value",
+    ),
+    "psgd server_codec": _translation(),
+    "redundancy": _translation("redundancy"),
+    "block_assignment": _translation("assignment"),
+}
+"""The names of the flags, at the top of a scenario."""
