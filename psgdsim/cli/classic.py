@@ -1,29 +1,47 @@
 """Runs from flags alone: `psgdsim server` and `psgdsim client`, one machine or terminal per rank.
 
-The flags describe an ordinary scenario in real mode whose workers are started by hand: an mlp 128-128 with tanh,
+The flags describe an ordinary scenario whose workers are started by hand, or simulated: an mlp 128-128 with tanh,
 trained by SGD over unicast. Underscores and dashes are the same in their names.
 """
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+import contextlib
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.errors import ScenarioError
+from psgdsim.cli import output
 from psgdsim.cli.run import Out, run_and_print
-from psgdsim.cli.scenarios import AsJson
+from psgdsim.cli.scenarios import AsJson, Mode, Overrides
+from psgdsim.cli.sweep import print_sweep
 
-NodeCount = Annotated[int, typer.Option("--node-count", "--node_count", min=1, help="The number of clients.")]
+if TYPE_CHECKING:
+    from psgdsim.scenario.schema import Scenario
+
+NodeCount = Annotated[
+    str, typer.Option("--node-count", "--node_count", metavar="N", help="The number of clients; 2..9 makes a sweep.")
+]
 BatchSize = Annotated[
     int, typer.Option("--batch-size", "--batch_size", min=1, help="Samples per step over all clients together.")
 ]
 Redundancy = Annotated[int, typer.Option("--redundancy", min=1, help="How many clients compute each block.")]
 CodecName = Annotated[
     str,
-    typer.Option("--codec", help="plain, ccdc (coded all-gather of all blocks), or a codec that `psgdsim list` shows."),
+    typer.Option("--codec", help="plain, ccdc (coded all-gather), ndc, ps, or a codec that `psgdsim list` shows."),
 ]
-PsgdName = Annotated[str, typer.Option("--psgd", help="The strategy: ssgd, synchronous SGD.")]
+PsgdName = Annotated[
+    str | None, typer.Option("--psgd", help="The strategy: ssgd (default), asgd, pa, fast, dc-asgd, fed-avg, laq.")
+]
+ServerCodec = Annotated[
+    str | None,
+    typer.Option(
+        "--server-codec",
+        "--server_codec",
+        help="Use a parameter server with these replies: simple, grad, dc, or a codec such as sgq.",
+    ),
+]
 LearnRate = Annotated[float, typer.Option("--learn-rate", "--learn_rate", help="The learning rate of SGD.")]
 Epochs = Annotated[int, typer.Option("--epochs", min=1, help="Passes over the training data.")]
 Port = Annotated[
@@ -34,13 +52,22 @@ BlockAssignment = Annotated[
     typer.Option(
         "--block-assignment",
         "--block_assignment",
-        help="Which clients hold a block: iid (subsets), duplicate, cyclic.",
+        help="Which clients hold a block: iid (subsets), dpa (duplicate), cyclic.",
     ),
 ]
 Data = Annotated[str, typer.Option("--data", help="The data set: digits, mnist, fashion_mnist, ...")]
 Address = Annotated[str, typer.Option("--ip", help="The address to listen on.")]
 
-_ASSIGNMENTS = {"iid": "subsets", "subsets": "subsets", "duplicate": "duplicate", "cyclic": "cyclic"}
+_HOST: Final = "127.0.0.1"
+_PORT: Final = 55555
+
+_REAL_NETWORK: Final = {"kind": "star", "bandwidth": None, "latency": "0 s", "multicast": "unicast"}
+
+_SIMULATED_CLUSTER: Final = {
+    "topology": {**_REAL_NETWORK, "bandwidth": "1 Gbit/s", "latency": "200 us"},
+    # A rate instead of a time, because a client's share of the batch shrinks as clients are added.
+    "compute": {"kind": "flops", "rate": "10 GFLOP/s", "memory_bandwidth": "10 GB/s"},
+}
 
 
 def server(
@@ -49,55 +76,108 @@ def server(
     batch_size: BatchSize,
     redundancy: Redundancy = 1,
     codec: CodecName = "plain",
-    psgd: PsgdName = "ssgd",
+    psgd: PsgdName = None,
+    server_codec: ServerCodec = None,
     learn_rate: LearnRate = 0.05,
     epochs: Epochs = 1,
-    working_ports: Port = 55555,
+    working_ports: Port = _PORT,
     block_assignment: BlockAssignment = "iid",
     data: Data = "digits",
-    ip: Address = "127.0.0.1",
+    ip: Address = _HOST,
+    mode: Mode = "real",
+    overrides: Overrides = None,
     out: Out = None,
     as_json: AsJson = False,
 ) -> None:
-    """Wait for clients, then train with them in real mode.
+    """Wait for clients and train with them, or simulate that.
 
     The flags describe the experiment. Start the clients with `psgdsim client`, here or on other machines.
+    A parameter server runs on this machine, and needs no client.
     """
-    _expect("--psgd", psgd, ["ssgd"])
-    _expect("--block-assignment", block_assignment, _ASSIGNMENTS)
-    strategy, codec_spec = _coding(codec, redundancy, block_assignment)
+    from psgdsim.scenario.parallel_sgd import MethodOptions
+
+    counts, changes = _node_counts(node_count), overrides or []
+    method = MethodOptions(psgd, codec, server_codec, redundancy, block_assignment, label=_flag)
+    specs = method.specs()
+    is_step_an_epoch = "local_epochs" in specs["strategy"]
     scenario = {
-        "name": f"{psgd}-{codec}-{node_count}",
-        "world_size": node_count,
+        "name": method.name if len(counts) > 1 else f"{method.name}-{counts[0]}",
+        "world_size": max(counts),
         "model": {"kind": "mlp", "hidden": [128, 128], "activation": "tanh"},
         "data": {"kind": data},
         "global_batch_size": batch_size,
         "optimizer": {"kind": "sgd", "learning_rate": learn_rate},
-        "strategy": strategy,
-        "codec": codec_spec,
-        "topology": {"kind": "star", "bandwidth": None, "latency": "0 s", "multicast": "unicast"},
-        "epochs": epochs,
-        "real": {"processes": "manual", "host": ip, "port": working_ports},
+        **specs,
+        "max_steps" if is_step_an_epoch else "epochs": epochs,
     }
-    run_and_print(scenario, "real", out=out, overrides=[], seed=None, is_json=as_json)
+    if mode == "real":
+        scenario |= {"topology": _REAL_NETWORK, "real": {"processes": "manual", "host": ip, "port": working_ports}}
+    else:
+        scenario |= _SIMULATED_CLUSTER
+        _, text = _first_valid(scenario, counts, changes)
+        _print_assumptions(text, has_address=(ip, working_ports) != (_HOST, _PORT))
+    if len(counts) > 1:
+        _sweep(scenario, counts, mode, changes, out, is_json=as_json)
+    else:
+        _run(scenario, mode, changes, out, is_json=as_json)
 
 
-def _coding(codec: str, redundancy: int, block_assignment: str) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the specs of the strategy and the codec."""
-    from psgdsim.cli.codecs.bench import built_in
-
-    if codec == "ccdc":
-        if _ASSIGNMENTS[block_assignment] != "subsets":
-            raise ScenarioError(f"--block-assignment: codec ccdc needs 'iid'; got {block_assignment!r}")
-        return {"kind": "coded_shuffle", "code": "cdc_all_gather", "redundancy": redundancy}, {"kind": "identity"}
-    kind = "identity" if codec == "plain" else codec
-    _expect("--codec", codec, ["plain", "ccdc", *built_in()])
-    strategy = {"kind": "all_reduce", "algorithm": "broadcast", "redundancy": redundancy}
-    if redundancy > 1 or block_assignment != "iid":  # the flag's default must not cause a warning about an idle key
-        strategy["assignment"] = _ASSIGNMENTS[block_assignment]
-    return strategy, {"kind": kind}
+def _flag(option: str) -> str:
+    return f"--{option.replace('_', '-')}"
 
 
-def _expect(flag: str, value: str, valid: Any) -> None:
-    if value not in valid:
-        raise ScenarioError(f"{flag}: nothing is called {value!r}; {nearest(value, valid)}")
+def _node_counts(text: str) -> list[int]:
+    from psgdsim.scenario.sweep import split_values
+
+    values = split_values(text, "--node-count")
+    if not all(value.isdecimal() and int(value) > 0 for value in values):
+        raise ScenarioError(f"--node-count: expected numbers of at least 1, such as 4 or 2..9; got {text!r}")
+    return [int(value) for value in values]
+
+
+def _first_valid(scenario: dict[str, Any], counts: list[int], changes: list[str]) -> tuple[Scenario, str]:
+    """Return the scenario and its YAML for the first number of clients that fits, or raise the last one's error."""
+    from psgdsim.scenario.load import read_as_written
+
+    for count in counts[:-1]:
+        with contextlib.suppress(ScenarioError):
+            return read_as_written(scenario | {"world_size": count}, changes)
+    return read_as_written(scenario | {"world_size": counts[-1]}, changes)
+
+
+def _print_assumptions(text: str, *, has_address: bool) -> None:
+    """Print the network and the machines in a scenario's YAML, as the overrides that change them."""
+    from psgdsim.scenario.yaml.reader import parse
+    from psgdsim.scenario.yaml.writer import as_yaml
+
+    written = parse(text, "the flags").data
+    output.print_message("the simulated times assume these settings, which you can change:")
+    for key in _SIMULATED_CLUSTER:
+        output.print_message(f"  --set '{key}={as_yaml(written.get(key))}'")
+    if has_address:
+        output.print_message("--ip and --working-ports are only used with --mode real")
+
+
+def _run(scenario: dict[str, Any], mode: Mode, changes: list[str], out: Out, *, is_json: bool) -> None:
+    with contextlib.ExitStack() as stack:
+        if mode == "real":
+            from psgdsim.real.launchers.launch import starting_servers
+
+            stack.enter_context(starting_servers())
+        run_and_print(scenario, mode, out=out, overrides=changes, seed=None, is_json=is_json)
+
+
+def _sweep(
+    scenario: dict[str, Any], counts: list[int], mode: Mode, changes: list[str], out: Out, *, is_json: bool
+) -> None:
+    from psgdsim.runs.sweeps import sweep
+
+    if is_json:
+        raise ScenarioError("--json: expected one --node-count; the results of several are in sweep.csv")
+    if mode == "real" and _first_valid(scenario, counts, changes)[0].real.processes == "manual":
+        raise ScenarioError(
+            "--node-count: a client joins only one run; for several, add --mode sim, "
+            "or --set real.processes=local to start the clients on this machine"
+        )
+    settings = {"world_size": counts}
+    print_sweep(sweep(scenario, settings, mode=mode, out=out, overrides=changes, announce=output.print_message))

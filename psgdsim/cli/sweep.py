@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import File, Mode
+
+if TYPE_CHECKING:
+    from psgdsim.runs.sweeps import SweepResult
 
 Jobs = Annotated[int | None, typer.Option(min=1, help="Number of runs at the same time (default: one per core).")]
 Executor = Annotated[str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")]
@@ -46,8 +49,6 @@ def sweep(
 
     Finished runs in the folder are reused, so the same command continues or extends a sweep.
     """
-    from psgdsim.base.errors import PsgdsimError
-    from psgdsim.runs.sweeps import outcome
     from psgdsim.runs.sweeps import sweep as run_sweep
     from psgdsim.scenario.sweep import read_assignments
 
@@ -64,6 +65,14 @@ def sweep(
         baseline=baseline,
         announce=output.print_message,
     )
+    print_sweep(result)
+
+
+def print_sweep(result: SweepResult) -> None:
+    """Print the path of a sweep's table, and raise an error if a run has failed."""
+    from psgdsim.base.errors import PsgdsimError
+    from psgdsim.runs.sweeps import outcome
+
     if names := outcome.refused_names(result.settings.values(), result.refused):
         output.print_message(f"{outcome.left_out(names)} (the first lines say why)")
     typer.echo(result.folder / "sweep.csv")

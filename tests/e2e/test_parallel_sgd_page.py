@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from pathlib import Path
 
 import pytest
 
 from psgdsim import scenario
+from psgdsim.cli.classic import server
 from psgdsim.scenario.experiment import build
 from psgdsim.strategies.base import strategies
 from psgdsim.testing.training import run_scenario
@@ -26,7 +28,7 @@ def num_steps(text, overrides=()):
 
 
 def test_the_page_has_examples():
-    assert (len(SCENARIOS), len(PARTS)) == (2, 16)
+    assert (len(SCENARIOS), len(PARTS)) == (2, 17)
 
 
 @pytest.mark.parametrize("text", SCENARIOS, ids=lambda text: scenario.loads(text).name)
@@ -41,7 +43,8 @@ def test_parts_run_in_the_first_scenario(part):
 
 
 @pytest.mark.parametrize(
-    "name", ["ssgd", "asgd", "pa", "fast", "plain", "ccdc", "dc-asgd", "sgq", "tqn", "fed-avg", "laq", "GradDiffPS"]
+    "name",
+    ["ssgd", "asgd", "pa", "fast", "plain", "ccdc", "ndc", "dc-asgd", "sgq", "tqn", "fed-avg", "laq", "GradDiffPS"],
 )
 def test_every_name_of_that_platform_has_a_row(name):
     assert re.search(rf"^\| `{name}`", PAGE, re.MULTILINE)
@@ -52,3 +55,9 @@ def test_the_strategies_are_what_the_page_says(name):
     [other] = re.findall(rf"^\| `{name}` \| .* \| `(\w+)` with .* \|$", PAGE, re.MULTILINE)
     assert other in strategies
     assert f"`{other}` with" in strategies[name].factory.__doc__
+
+
+def test_every_flag_has_a_row():
+    cells = " ".join(re.findall(r"^\| (`--.*?) \|", PAGE, re.MULTILINE))
+    flags = {{"overrides": "set", "as_json": "json"}.get(name, name) for name in inspect.signature(server).parameters}
+    assert set(re.findall(r"--(\w+)", cells)) == flags

@@ -382,9 +382,9 @@ def test_server_with_another_codec(call: Any, runs: list[Any]) -> None:
     [
         ("--codec plian", "--codec: nothing is called 'plian'; did you mean 'plain'?"),
         ("--codec error_feedback", "--codec: nothing is called 'error_feedback'; "),
-        ("--psgd asgd", "--psgd: nothing is called 'asgd'; did you mean 'ssgd'? (valid: ssgd)"),
+        ("--psgd asdg", "--psgd: nothing is called 'asdg'; did you mean 'asgd'?"),
         ("--block_assignment idd", "--block-assignment: nothing is called 'idd'; did you mean 'iid'?"),
-        ("--codec ccdc --block_assignment cyclic", "--block-assignment: codec ccdc needs 'iid'; got 'cyclic'"),
+        ("--codec ccdc --block_assignment cyclic", "--block-assignment: cyclic does not go with --codec ccdc"),
     ],
 )
 def test_server_with_wrong_names(call: Any, runs: list[Any], flags: str, message: str) -> None:
