@@ -89,6 +89,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         **_privacy(summary.get("privacy")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _nbytes(sent.get("total")),
+        "trade-off": _trade_off(summary, scenario),
     }
     return {name: value for name, value in rows.items() if value is not None}
 
@@ -157,6 +158,23 @@ def _nbytes(nbytes: int | None) -> str | None:
     if nbytes is None:
         return None
     return f"{nbytes:,d}" if nbytes < 1000 else f"{nbytes:,d} ({bytes_text(nbytes)})"
+
+
+def _trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str | None:
+    """Return the bytes and the computation of a run with redundancy, relative to a ring all-reduce."""
+    ratios = summary.get("versus_ring") or {}
+    if not (bytes_ratio := ratios.get("bytes_ratio")):
+        return None
+    rings = f"{summary['num_models']} rings" if "num_models" in summary else "a ring"
+    if (scenario.get("codec") or {}).get("kind", "identity") != "identity":
+        rings += " without a codec"
+    factor = number_text(max(bytes_ratio, 1 / bytes_ratio), 2)
+    computation = f"{number_text(ratios['computation_ratio'])} times the computation"
+    if factor == "1":
+        return f"about as many bytes as {rings}, and {computation}"
+    if bytes_ratio > 1:
+        return f"{factor} times as many bytes as {rings}, and {computation}"
+    return f"{factor} times fewer bytes than {rings}, for {computation}"
 
 
 def _models(num: int | None) -> str | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import platform
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib import metadata
 from typing import Any, Final, Literal
 
@@ -19,6 +19,7 @@ from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
 from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.progress import count_samples
+from psgdsim.scenario.building.device_memory import device_memory
 from psgdsim.scenario.experiment import Experiment, limit_key
 
 Status = Literal["running", "completed", "stopped", "failed", "killed"]
@@ -123,7 +124,7 @@ def summarize(
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
     if experiment.task.model.stateful_apply is not None:
         summary["model_state"] = experiment.task.model.state
-    summary |= _parameters(experiment) | _privacy(experiment, steps)
+    summary |= _parameters(experiment) | _privacy(experiment, steps) | _versus_ring(experiment, summary)
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
     if outcome.machines:
@@ -265,6 +266,29 @@ def _bytes(outcome: Outcome) -> dict[str, Any]:
         "control_total": outcome.lost_control_nbytes + sum(report.control_nbytes for report in outcome.reports),
         "relay_total": sum(report.relay_nbytes for report in outcome.reports),
     }
+
+
+def _versus_ring(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a run's computation and tensor bytes, relative to one uncompressed ring all-reduce per model and step."""
+    redundancy = float(experiment.strategy.steps.redundancy or 1)
+    if redundancy <= 1:
+        return {}
+    gradient_nbytes = device_memory(experiment.clock_task, None, experiment.world_size).gradients
+    num_rings = summary["steps"] * summary.get("num_models", 1)
+    ring_nbytes = num_rings * 2 * (experiment.world_size - 1) * gradient_nbytes
+    # A run that ends early may have sent a part of its next step.
+    is_comparable = ring_nbytes > 0 and summary["status"] == "completed"
+    comparison = {
+        "computation_ratio": redundancy,
+        "bytes_ratio": summary["bytes"]["payload_total"] / ring_nbytes if is_comparable else None,
+        "ring_payload_total": ring_nbytes,
+    }
+    return {"versus_ring": comparison}
+
+
+def redundancy_of(summary: Mapping[str, Any]) -> float:
+    """Return the mean number of workers that computed each sample of a run; 1 if its summary does not say."""
+    return float(summary.get("versus_ring", {}).get("computation_ratio", 1))
 
 
 def _lost_payload(outcome: Outcome) -> int:
