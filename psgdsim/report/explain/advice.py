@@ -7,7 +7,14 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.report.compare.groups import Group
-from psgdsim.report.explain.causes import CODE_CHEAPLY, RECOVER_SOONER, SEND_LESS, SEND_LESS_OFTEN, SKIP_STRAGGLERS
+from psgdsim.report.explain.causes import (
+    CODE_CHEAPLY,
+    COMPUTE_LESS,
+    RECOVER_SOONER,
+    SEND_LESS,
+    SEND_LESS_OFTEN,
+    SKIP_STRAGGLERS,
+)
 from psgdsim.report.explain.limits import limit_of
 from psgdsim.report.scripts import waits_of
 from psgdsim.runs.results import RunResult
@@ -136,6 +143,7 @@ _KINDS: Final = (
     _limited("Latency limits the speed", SEND_LESS_OFTEN),
     _limited("Slow ranks limit the speed", SKIP_STRAGGLERS),
     _limited("Coding limits the speed", CODE_CHEAPLY),
+    _limited("Redundancy limits the speed", COMPUTE_LESS),
     _limited("Lost workers limit the speed", RECOVER_SOONER),
     _Kind(_rising, "Test accuracy was still rising at the end"),
 )

@@ -12,6 +12,7 @@ from psgdsim.report.explain.critical_path import Piece, nanoseconds
 from psgdsim.topologies.base import Topology
 
 GRADIENTS: Final = "gradients"
+REDUNDANCY: Final = "redundant computation"
 CODING: Final = "coding"
 LINK: Final = "link"
 LATENCY: Final = "latency"
@@ -27,6 +28,7 @@ RECOVER_SOONER: Final = "To recover sooner"
 VOTE_LESS_OFTEN: Final = "To wait less for votes"
 SAVE_LESS_OFTEN: Final = "To pause less for checkpoints"
 CODE_CHEAPLY: Final = "To spend less time on coding"
+COMPUTE_LESS: Final = "To spend less time on redundant computation"
 
 _ALWAYS: Final = {
     SEND_LESS: "faster links",
@@ -36,6 +38,7 @@ _ALWAYS: Final = {
     VOTE_LESS_OFTEN: "a nearer coordinator (real.coordinator_latency)",
     SAVE_LESS_OFTEN: "a longer checkpoint.every",
     CODE_CHEAPLY: "a cheaper codec; `psgdsim codecs` measures them",
+    COMPUTE_LESS: "faster machines, or a strategy with less redundancy",
 }
 """For each goal, a remedy that fits every scenario."""
 
@@ -131,6 +134,18 @@ def parts(piece: Piece, network: Network | None) -> Iterator[Part]:
         yield Part(start, end, Cause(MESSAGES, owner))
     else:
         yield from network.parts(piece)
+
+
+def with_redundancy(gradients: Part, usual: int, redundancy: float) -> Iterator[Part]:
+    """Split the time of some gradients into the share that other workers compute too, and the rest.
+
+    The time beyond the `usual` one [ns] stays with the rank, because a straggler's delay need not shrink with its load.
+    """
+    start, end, _ = gradients
+    middle = end - int(min(end - start, usual) * (1 - 1 / redundancy))
+    yield gradients._replace(end=middle)
+    if middle < end:
+        yield Part(middle, end, Cause(REDUNDANCY))
 
 
 def with_recoveries(part: Part, recoveries: Sequence[tuple[int, int]]) -> Iterator[Part]:

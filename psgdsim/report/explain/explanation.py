@@ -23,6 +23,7 @@ from psgdsim.core.trace import VOTE, WRITING, Event
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     CODING,
+    COMPUTE_LESS,
     GRADIENTS,
     LATENCY,
     LINK,
@@ -30,6 +31,7 @@ from psgdsim.report.explain.causes import (
     NOTHING,
     RECOVER_SOONER,
     RECOVERY,
+    REDUNDANCY,
     SAVE_LESS_OFTEN,
     SEND_LESS,
     SEND_LESS_OFTEN,
@@ -42,6 +44,7 @@ from psgdsim.report.explain.causes import (
     kind_of,
     parts,
     with_recoveries,
+    with_redundancy,
 )
 from psgdsim.report.explain.critical_path import CriticalPath, Piece, nanoseconds
 from psgdsim.report.scripts import Wait, waits_table
@@ -72,6 +75,7 @@ IN_TURN: Final = "in turn"
 
 _GOALS: Final = {
     GRADIENTS: SKIP_STRAGGLERS,
+    REDUNDANCY: COMPUTE_LESS,
     LINK: SEND_LESS,
     MESSAGES: SEND_LESS,
     LATENCY: SEND_LESS_OFTEN,
@@ -115,6 +119,7 @@ class Record:
         advice: returns the advice for one of the goals in `causes`.
         num_steps: the run's number of steps; 0 to count them in `steps`.
         is_full: whether the run recorded as many events as it can, so that `trace: full` would add none.
+        redundancy: the mean number of workers that compute each sample.
     """
 
     events: Mapping[int, Sequence[Event]]
@@ -128,6 +133,7 @@ class Record:
     advice: Callable[[str], str] = advice_text
     num_steps: int = 0
     is_full: bool = False
+    redundancy: float = 1.0
 
 
 class Bound(NamedTuple):
@@ -257,7 +263,7 @@ def explain(record: Record) -> Explanation:
     begin = nanoseconds(record.begin)
     path = [piece for piece in CriticalPath(record.events).until(*last) if piece.end > begin]
     path[:1] = [first._replace(start=max(begin, first.start)) for first in path[:1]]
-    found = [part for piece in path for part in parts(piece, record.network)]
+    found = list(_parts_of(record, path))
     if recoveries := [(nanoseconds(start), nanoseconds(end)) for start, end in record.recoveries]:
         found = [each for part in found for each in with_recoveries(part, recoveries)]
     names = _names(found, _slow_ranks(record, path))
@@ -278,6 +284,18 @@ def explain(record: Record) -> Explanation:
         later_seconds=later_seconds,
         is_full=record.is_full,
     )
+
+
+def _parts_of(record: Record, path: Iterable[Piece]) -> Iterator[Part]:
+    """Split a critical path by cause."""
+    times = _gradient_times(record) if record.redundancy > 1 else {}
+    usual = {kernel: nanoseconds(median(chain(*of_ranks.values()))) for kernel, of_ranks in times.items()}
+    for piece in path:
+        for part in parts(piece, record.network):
+            if part.cause.kind == GRADIENTS and piece.event is not None and piece.event.name in usual:
+                yield from with_redundancy(part, usual[piece.event.name], record.redundancy)
+            else:
+                yield part
 
 
 def _unexplained(record: Record, last: Step, num_rounds: int) -> tuple[int, float]:
@@ -351,13 +369,19 @@ class _Slow(NamedTuple):
         return f"{self.took / self.at_mean:.1f} times the mean"
 
 
-def _slow_ranks(record: Record, path: Iterable[Piece]) -> dict[str, _Slow]:
-    """Return the ranks whose gradients on the path took longer than the mean of all."""
+def _gradient_times(record: Record) -> dict[str, dict[int, list[float]]]:
+    """Return the durations of all computations of gradients, by kernel and rank [s]."""
     times = defaultdict[str, dict[int, list[float]]](dict)
     for rank, events in record.events.items():
         for event in events:
             if event.kind == "compute" and kind_of(event.kind, event.name) == GRADIENTS:
                 times[event.name].setdefault(rank, []).append(event.end - event.start)
+    return times
+
+
+def _slow_ranks(record: Record, path: Iterable[Piece]) -> dict[str, _Slow]:
+    """Return the ranks whose gradients on the path took longer than the mean of all."""
+    times = _gradient_times(record)
     usual = {name: mean(chain(*of_ranks.values())) for name, of_ranks in times.items()}
     means = {name: {rank: mean(each) for rank, each in of_ranks.items()} for name, of_ranks in times.items()}
 

@@ -9,11 +9,20 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.explain.causes import CODE_CHEAPLY, SEND_LESS, SEND_LESS_OFTEN, SKIP_STRAGGLERS, advice_text
+from psgdsim.report.explain.causes import (
+    CODE_CHEAPLY,
+    COMPUTE_LESS,
+    REDUNDANCY,
+    SEND_LESS,
+    SEND_LESS_OFTEN,
+    SKIP_STRAGGLERS,
+    advice_text,
+)
 from psgdsim.report.explain.explanation import Bound, explain
 from psgdsim.report.explain.records import advisor_of, record_of
 from psgdsim.report.explain.timeline import FILE
 from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results.summary import redundancy_of
 
 MOSTLY: Final = 0.5
 """An estimate without a timeline names a bottleneck only above this fraction of the time."""
@@ -39,13 +48,14 @@ def _on_critical_path(folder: Path, _changed: int) -> Bound | None:
 
 
 def _estimates(summary: Mapping[str, Any]) -> list[Bound]:
-    """Divide the time in which ranks do not compute: the busiest link takes its share first.
+    """Divide the time in which ranks compute nothing new: the busiest link takes its share first.
 
     The `advice` of each bound is only its goal.
     """
     total = sum(summary["seconds"].values()) or 1.0
     transfer, wait, encode = (summary["seconds"][name] / total for name in ("transfer", "wait", "encode"))
-    found = [Bound("coding", encode, 0, CODE_CHEAPLY)]
+    redundant = summary["seconds"]["compute"] / total * (1 - 1 / redundancy_of(summary))
+    found = [Bound("coding", encode, 0, CODE_CHEAPLY), Bound(REDUNDANCY, redundant, 0, COMPUTE_LESS)]
     if not summary["links"]:  # real mode measures none
         return [*found, Bound("messages", transfer, 0, SEND_LESS), Bound("slower ranks", wait, 0, SKIP_STRAGGLERS)]
     name, link = max(summary["links"].items(), key=lambda item: item[1]["utilisation"])

@@ -23,6 +23,7 @@ from psgdsim.runs.of_scripts.again import timed_again
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
+from psgdsim.runs.results.summary import redundancy_of
 from psgdsim.scenario.experiment import MAX_FULL, Experiment, build, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
@@ -78,17 +79,31 @@ def record_of(run: RunResult) -> Record:
     end, first_server = run.summary["time_s"], run.summary["world_size"]
     servers = range(first_server, first_server + run.summary.get("num_servers", 0))
     recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))
+    redundancy = redundancy_of(run.summary)
     if run.summary["mode"] == "real":
         begin = min(event.start for each in events.values() for event in each) if "resumed" in run.summary else 0.0
         steps = [step for step in steps if step.time >= begin]
+        advisor = advisor_of(run)
         return Record(
-            events, steps, None, is_cut, begin, end, servers, recoveries, advisor_of(run).advice, is_full=True
+            events,
+            steps,
+            None,
+            is_cut,
+            begin,
+            end,
+            servers,
+            recoveries,
+            advisor.advice,
+            is_full=True,
+            redundancy=redundancy,
         )
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
     stored = _stored_network(run, links)
     advisor = _advisor(run, stored)
     num_steps, is_full = run.summary["steps"], _is_full(run)
-    return Record(events, steps, stored, is_cut, 0.0, end, servers, recoveries, advisor.advice, num_steps, is_full)
+    return Record(
+        events, steps, stored, is_cut, 0.0, end, servers, recoveries, advisor.advice, num_steps, is_full, redundancy
+    )
 
 
 def _is_full(run: RunResult) -> bool:
@@ -108,7 +123,7 @@ def advisor_of(run: RunResult) -> Advisor:
 
 def _advisor(run: RunResult, links: Network | None, detect_seconds: float = 0.0) -> Advisor:
     step_seconds = (run.summary["time_s"] or 0.0) / max(1, run.summary["steps"])
-    return Advisor(scenario_data(run.folder), links, step_seconds, detect_seconds)
+    return Advisor(scenario_data(run.folder), links, step_seconds, detect_seconds, redundancy_of(run.summary))
 
 
 def _recoveries(
@@ -143,10 +158,22 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     membership = None if outcome.membership is None else outcome.membership.summary()
     recoveries = _recoveries(membership, [each._asdict() for each in outcome.restarts or ()])
     num_steps = experiment.num_steps(outcome.rows)
-    advisor = Advisor(changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps))
+    redundancy = experiment.strategy.steps.redundancy or 1
+    advisor = Advisor(changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps), redundancy=redundancy)
     is_full = experiment.timeline_steps == math.inf
     record = Record(
-        events, steps, links, is_cut, 0.0, outcome.time, servers, recoveries, advisor.advice, num_steps, is_full
+        events,
+        steps,
+        links,
+        is_cut,
+        0.0,
+        outcome.time,
+        servers,
+        recoveries,
+        advisor.advice,
+        num_steps,
+        is_full,
+        redundancy,
     )
     return Clock(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
 

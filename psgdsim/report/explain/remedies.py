@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.explain.causes import (
+    COMPUTE_LESS,
     RECOVER_SOONER,
     SEND_LESS,
     SEND_LESS_OFTEN,
@@ -79,15 +80,22 @@ class Advisor:
         network: its network; None if the run did not use it.
         step_seconds: the mean time of its steps [s].
         detect_seconds: in a real run without emulation, the longest time that a loss took to show [s].
+        redundancy: the mean number of workers that compute each sample.
     """
 
     def __init__(
-        self, data: Mapping[str, Any], network: Network | None, step_seconds: float, detect_seconds: float = 0.0
+        self,
+        data: Mapping[str, Any],
+        network: Network | None,
+        step_seconds: float,
+        detect_seconds: float = 0.0,
+        redundancy: float = 1.0,
     ) -> None:
         self._data = data
         self._network = network
         self._step_seconds = step_seconds
         self._detect_seconds = detect_seconds
+        self._redundancy = redundancy
         self._known: dict[str, str] = {}
 
     def advice(self, goal: str) -> str:
@@ -102,7 +110,7 @@ class Advisor:
     @cached_property
     def _setup(self) -> _Setup | None:
         with suppress(PsgdsimError):
-            return _Setup(self._data, self._network, self._step_seconds, self._detect_seconds)
+            return _Setup(self._data, self._network, self._step_seconds, self._detect_seconds, self._redundancy)
         return None
 
 
@@ -110,7 +118,12 @@ class _Setup:
     """The part of a scenario that advice depends on; raises `ScenarioError` if its strategy is unknown."""
 
     def __init__(
-        self, data: Mapping[str, Any], network: Network | None, step_seconds: float, detect_seconds: float
+        self,
+        data: Mapping[str, Any],
+        network: Network | None,
+        step_seconds: float,
+        detect_seconds: float,
+        redundancy: float,
     ) -> None:
         missing = [key for key, (family, _) in _STAND_INS.items() if key in data and not _exists(family, data[key])]
         self._data = {**_REST, **{key: data[key] for key in _KEPT if key in data}}
@@ -123,6 +136,7 @@ class _Setup:
         self.strategy: Strategy = self.scenario.strategy.build()
         self.parameters: Mapping[str, Any] = self.scenario.strategy.parameters
         self.step_seconds = step_seconds
+        self.redundancy = redundancy
         self._detect_seconds = detect_seconds
         self.site_size = None if network is None else network.site_size(self.scenario.world_size)
 
@@ -143,7 +157,7 @@ class _Setup:
         """Whether the strategy only averages one model's gradients in each step, so that another can take its place."""
         strategy = self.strategy
         is_plain = strategy.is_lock_step and strategy.steps.period == 1 and strategy.models.is_replicated
-        has_one_model = len(strategy.models.seed_offsets(self.scenario.world_size)) == 1
+        has_one_model = _num_models(self.scenario) == 1
         is_guarded = self.parameters.get("aggregation") is not None or strategy.recovery.tolerates_loss
         return is_plain and has_one_model and self.has_known_codec and not is_guarded and strategy.models.shard is None
 
@@ -158,8 +172,13 @@ class _Setup:
     def _accepts(self, remedy: Remedy) -> bool:
         with suppress(PsgdsimError):
             changed = from_dict(self._data, remedy.changes)
-            return lacking_matrices(changed) == lacking_matrices(self.scenario)
+            is_same_job = _num_models(changed) == _num_models(self.scenario)
+            return is_same_job and lacking_matrices(changed) == lacking_matrices(self.scenario)
         return False
+
+
+def _num_models(scenario: Scenario) -> int:
+    return len(scenario.strategy.build().models.seed_offsets(scenario.world_size))
 
 
 def _exists(family: str, spec: Any) -> bool:
@@ -212,6 +231,32 @@ def _skip_stragglers(setup: _Setup) -> Iterator[Remedy]:
         yield from setup.accepted("an asynchronous server", "strategy.sync=async", *unset)
     if setup.is_replaceable:
         yield from setup.accepted("asynchronous gossip", "strategy={kind: ad_psgd}")
+
+
+def _compute_less(setup: _Setup) -> Iterator[Remedy]:
+    parameters = setup.parameters
+    if "redundancy" in parameters and "algorithm" in parameters:  # an all-reduce gains nothing from its copies
+        yield from setup.accepted("no redundancy", "strategy.redundancy=1")
+        return
+    if "redundancy" in parameters:
+        lower = list(_lowered("less redundancy, which may send more", "redundancy", round(setup.redundancy)))
+        # The linear code keeps one model at any redundancy.
+        linear = [_remedy(remedy.what, "strategy.code=linear", *remedy.changes) for remedy in lower]
+        yield from setup.first_accepted(lower + linear)
+    if parameters.get("copies"):
+        yield from setup.first_accepted(_lowered("fewer copies, which is less exact", "copies", parameters["copies"]))
+    else:
+        what = "tolerating fewer stragglers, which may wait longer"
+        yield from setup.first_accepted(_lowered(what, "stragglers", parameters.get("stragglers"), lowest=0))
+    yield from setup.first_accepted(_lowered("fewer pieces, which sends more", "pieces", parameters.get("pieces")))
+    if setup.is_replaceable:
+        yield from setup.accepted("an uncoded ring", "strategy={kind: all_reduce, algorithm: ring}")
+
+
+def _lowered(what: str, key: str, value: object, lowest: int = 1) -> Iterator[Remedy]:
+    """Yield a strategy's parameter at half its value, and then at its lowest, because codes refuse some values."""
+    if isinstance(value, int) and value > lowest:
+        yield from (_remedy(what, f"strategy.{key}={lower}") for lower in (value // 2, lowest))
 
 
 def _recover_sooner(setup: _Setup) -> Iterator[Remedy]:
@@ -272,6 +317,7 @@ _REMEDIES: Final[dict[str, Callable[[_Setup], Iterator[Remedy]]]] = {
     SEND_LESS: _send_less,
     SEND_LESS_OFTEN: _send_less_often,
     SKIP_STRAGGLERS: _skip_stragglers,
+    COMPUTE_LESS: _compute_less,
     RECOVER_SOONER: _recover_sooner,
     VOTE_LESS_OFTEN: _local_work,
 }
