@@ -95,7 +95,7 @@ def test_catalogue_of_one_family() -> None:
     rows = catalogue(["topologies"])
     assert {row.family for row in rows} == {"topologies"}
     star = next(row for row in rows if row.kind == "star")
-    bandwidth, latency, multicast = star.parameters
+    bandwidth, latency, multicast, _uplink = star.parameters
     assert (bandwidth.name, bandwidth.type, bandwidth.is_required) == ("bandwidth", "bandwidth or null", True)
     assert (latency.type, latency.default) == ("time", None)
     assert (multicast.type, multicast.default) == ("native | relay | unicast", "unicast")
