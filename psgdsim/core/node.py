@@ -342,6 +342,9 @@ class Node(FastPaths, ABC):
         after every evaluated step, after each period if `evaluate.every` is a time, and after the step with which
         `max_time` ends the run. Evaluations take no time of the run.
 
+        A single server that ends a step with messages of only some workers leads the run from then on, if its models
+        are replicas: they are evaluated at its own time, and it waits at no barrier. Workers wait only for its answer.
+
         If ranks run freely (`is_lock_step=False`), only the counting ranks call it, and each continues by its own step
         and time. It is a barrier only at the end of a run with several counting ranks. In real mode, models are
         evaluated after the run, unless the evaluation may end it.

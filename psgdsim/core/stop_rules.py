@@ -24,6 +24,17 @@ class Target(NamedTuple):
     patience: int | None = None
 
 
+class ServerVerdict(NamedTuple):
+    """The latest step that a leading server has judged, and whether the run continues after it."""
+
+    step: int = 0
+    continues: bool = True
+
+    def continues_after(self, step: int) -> bool:
+        """Return the answer for a worker that ends this step or an earlier one."""
+        return self.continues or step < self.step
+
+
 @dataclass(frozen=True)
 class Schedule:
     """The schedule on which a run is evaluated, saved and stopped.

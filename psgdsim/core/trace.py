@@ -135,6 +135,7 @@ class RankLog:
         max_events: how many events are kept; with 0, they are not even counted.
         keeps_rows: whether the rows of all steps are kept; if not, only the last one of each incarnation.
         timeline_steps: the number of steps whose events are kept; those of faults always are.
+        num_awaited: the number of workers, if the rank is a server in lock step; otherwise 0.
     """
 
     rank: int
@@ -154,8 +155,11 @@ class RankLog:
     nbytes_before: int = 0  # bytes sent before the checkpoint that this run resumed from
     samples: int = 0  # samples that gradients were computed on
     has_several_blocks: bool = False
+    num_awaited: int = 0
+    has_skipped_workers: bool = False
 
     def __post_init__(self) -> None:
+        self._senders: set[int] = set()  # the awaited workers whose messages the current step has received
         self._seconds = [0.0] * len(ACTIVITIES)
         self._active = [0] * len(ACTIVITIES)
         self._current = _IDLE
@@ -248,6 +252,11 @@ class RankLog:
         if copies:
             self.relay_nbytes += nbytes * copies
 
+    def note_sender(self, src: int) -> None:
+        """Record that the program has received a message from a rank."""
+        if src < self.num_awaited:
+            self._senders.add(src)
+
     def count_samples(self, kernel: Kernel, arguments: tuple[Any, ...]) -> None:
         """Count the samples of a kernel that has finished; a gradient in several kernels counts with its last one."""
         if kernel.rows is None:
@@ -291,6 +300,9 @@ class RankLog:
         self.rows.append(row)
         self._values = {}
         self._at_step_start = end.seconds
+        if self._senders:
+            self.has_skipped_workers |= len(self._senders) < self.num_awaited
+            self._senders.clear()
         self.step = step + 1
         return row
 
@@ -323,6 +335,7 @@ class RankLog:
         self.step = step + 1
         self._values = {}
         self._at_step_start = list(mark.seconds)
+        self._senders.clear()
 
     def snapshot(self, read: Callable[[Any], Any]) -> dict[str, Any]:
         """Return the state needed to resume this log in another process, without events; see `restore`."""
@@ -372,6 +385,7 @@ class RankLog:
             num_replaced=self.num_replaced,
             samples=self._samples_in_rows,
             has_several_blocks=self.has_several_blocks,
+            has_skipped_workers=self.has_skipped_workers,
         )
 
 
@@ -399,6 +413,7 @@ class RankReport:
         host: the name of its machine, if there are several.
         samples: the number of samples that it computed gradients on in its finished steps.
         has_several_blocks: whether it computed several blocks at once, as ranks do that share blocks with others.
+        has_skipped_workers: whether it is a server in lock step that ended a step with messages of only some workers.
     """
 
     rank: int
@@ -417,6 +432,14 @@ class RankReport:
     host: str = ""
     samples: int = 0
     has_several_blocks: bool = False
+    has_skipped_workers: bool = False
+
+    def seconds_until(self, end: float) -> dict[str, float]:
+        """Return `seconds` up to `end` [s]; a rank whose steps took longer counts at its mean shares."""
+        own_end = self.rows[-1]["time"] if self.rows else 0.0
+        share = end / own_end if own_end > end else 1.0
+        busy = {name: share * seconds for name, seconds in self.seconds.items() if name != "wait"}
+        return {**busy, "wait": max(0.0, end - math.fsum(busy.values()))}
 
 
 class LinkReport(NamedTuple):
@@ -460,7 +483,7 @@ class Outcome:
     """The result of a driver: all data of a run, before it is written to a folder.
 
     Attributes:
-        time: virtual or wall seconds from the start of training to the end of its last rank, pauses left out.
+        time: virtual or wall seconds from the start of training to the final model, pauses left out.
         reports: one per rank that could report.
         evals: rows with `time`, `step`, `model` and what the task's `evaluate` returns.
         models: the final parameters as pytrees of numpy arrays; empty if there are none.

@@ -17,6 +17,9 @@ from psgdsim.scenario.warnings.rules import divergence
 MAX_DRIFT: Final = 1e-3
 """The largest `Outcome.drift` that rounding explains."""
 
+MAX_LAG: Final = 0.1
+"""The share of a mean step by which a worker may end a step after its servers without counting as a straggler."""
+
 UNREPLICATED: Final = "Strategy(..., models=Models(is_replicated=False))"
 SERVER_ONLY: Final = (
     "write Strategy(..., is_lock_step=False), and let workers call node.end_step(step) instead of node.checkpoint"
@@ -36,6 +39,7 @@ def judge(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
         outcome.error = _disagreement(experiment, mode, outcome) or _early_end(experiment, outcome)
         outcome.error = outcome.error or _failed_metric(outcome)
         _say_whose_model(experiment, outcome)
+        _warn_of_stragglers(experiment, outcome)
     elif _is_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
         kind, why = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
         outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {why}")
@@ -115,6 +119,27 @@ def _say_whose_model(experiment: Experiment, outcome: Outcome) -> None:
     if strategy.num_servers and rank < experiment.world_size:
         line += f", a worker; to score the server's model, {SERVER_ONLY}"
     logger.info(line)
+
+
+def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
+    """Warn if the times of a run are those of workers that its servers did not wait for."""
+    if experiment.leading_server(outcome.reports) is None and _have_servers_run_ahead(experiment, outcome):
+        single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
+        outcome.warnings.append(
+            "a server ended steps without some workers, but the times of this run include the wait for them; "
+            f"to time the server's model,{single} {SERVER_ONLY}"
+        )
+        logger.info(outcome.warnings[-1])
+
+
+def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:
+    """Return whether servers in lock step have skipped workers, and a worker ended a step well after all of them."""
+    if not any(report.has_skipped_workers for report in outcome.reports):
+        return False
+    rows = sorted(outcome.rows, key=lambda row: row["time"])
+    server_ends = {row["step"]: row["time"] for row in rows if row["rank"] >= experiment.world_size}
+    lag = max(row["time"] - server_ends.get(row["step"], math.inf) for row in rows)
+    return bool(lag > MAX_LAG * outcome.time / experiment.num_steps(rows))
 
 
 def _early_end(experiment: Experiment, outcome: Outcome) -> StrategyError | None:

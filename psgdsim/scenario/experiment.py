@@ -13,6 +13,7 @@ from psgdsim.base.errors import ScenarioError, told
 from psgdsim.base.lazy import jax
 from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params, Personal
+from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.metrics.base import Criterion
@@ -168,7 +169,8 @@ class Experiment:
     def start_log(self, rank: int, clock: Callable[[], float]) -> RankLog:
         """Return an empty log for a rank."""
         keeps_rows = self.trace != "off" or rank == self.counting_ranks[0]
-        return RankLog(rank, clock, self.max_events, keeps_rows, self.timeline_steps)
+        num_awaited = self.world_size if self.strategy.is_lock_step and rank >= self.world_size else 0
+        return RankLog(rank, clock, self.max_events, keeps_rows, self.timeline_steps, num_awaited=num_awaited)
 
     @property
     def counting_ranks(self) -> range:
@@ -227,11 +229,37 @@ class Experiment:
         """Return the number of steps of a run: the highest step of any counting rank."""
         return max((row["step"] for row in rows if row["rank"] in self.counting_ranks), default=0)
 
-    def end_time(self, reports: Iterable[RankReport]) -> float:
+    @property
+    def may_server_lead(self) -> bool:
+        """Whether a server in lock step has all that an evaluation needs.
+
+        Such a server leads the run from the first step that it ends without some workers: its clock and its models are
+        then those of the run, and no barrier waits for a worker.
+        """
+        strategy = self.strategy
+        has_model = strategy.num_servers == 1 and self.world_size in strategy.replicas(self.world_size)
+        return strategy.is_lock_step and has_model and not self.task.measures.needs_replicas
+
+    def leading_server(self, reports: Iterable[RankReport]) -> int | None:
+        """Return the rank of the server that has led a run in lock step, if any; see `may_server_lead`."""
+        return next((report.rank for report in reports if report.has_skipped_workers and self.may_server_lead), None)
+
+    def timed_ranks(self, reports: Iterable[RankReport]) -> Sequence[int]:
+        """Return the ranks whose clocks tell when a step's model exists."""
+        server = self.leading_server(reports)
+        return self.counting_ranks if server is None else [server]
+
+    def mean_seconds(self, outcome: Outcome, ranks: range) -> dict[str, float]:
+        """Return the mean time of some ranks in each activity [s], without the time after a leading server's end."""
+        is_led = self.leading_server(outcome.reports) is not None
+        reports = [report for report in outcome.reports if report.rank in ranks]
+        spent = [report.seconds_until(outcome.time) if is_led else report.seconds for report in reports]
+        return {name: math.fsum(seconds[name] for seconds in spent) / max(1, len(spent)) for name in ACTIVITIES}
+
+    def end_time(self, reports: Sequence[RankReport]) -> float:
         """Return when the final model was there [s]: workers that compute beyond their server's end do not count."""
-        return max(
-            (each.rows[-1]["time"] for each in reports if each.rows and each.rank in self.counting_ranks), default=0.0
-        )
+        ranks = self.timed_ranks(reports)
+        return max((report.rows[-1]["time"] for report in reports if report.rows and report.rank in ranks), default=0.0)
 
     @property
     def may_restart(self) -> bool:

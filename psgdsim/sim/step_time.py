@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import statistics
 import time
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -173,7 +172,7 @@ def _has_settled(experiment: Experiment, outcome: Outcome) -> bool:
     steps = experiment.strategy.steps
     if steps.repeats_from is not None or not _is_regular(experiment):
         return True
-    ends = [0.0, *(row["time"] for row in outcome.reports[experiment.counting_ranks[0]].rows)]
+    ends = [0.0, *(row["time"] for row in outcome.reports[experiment.timed_ranks(outcome.reports)[0]].rows)]
     rounds = [after - before for before, after in zip(ends, ends[steps.period : 2 * steps.period + 1], strict=False)]
     return all(math.isclose(each, rounds[-1], rel_tol=SETTLED) for each in rounds[(steps.period + 2) // 3 :])
 
@@ -194,7 +193,7 @@ def _shortened(experiment: Experiment, window: _Window) -> Experiment:
 def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float:
     """Return the mean time of a step in the window; that of all steps if a program has no rows at its ends."""
     spans = []
-    for rank in experiment.counting_ranks:
+    for rank in experiment.timed_ranks(outcome.reports):
         ends = {0: 0.0} | {row["step"]: row["time"] for row in outcome.reports[rank].rows}
         if window.first in ends and window.last in ends:
             spans.append((ends[window.first], ends[window.last]))
@@ -206,7 +205,6 @@ def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float
 
 def utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
     """Return the share of the time in which the workers of a run compute, if its steps take `seconds` each."""
-    workers = outcome.reports[: experiment.world_size]
-    computing = statistics.fmean(report.seconds["compute"] for report in workers)
+    computing = experiment.mean_seconds(outcome, range(experiment.world_size))["compute"]
     whole = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time
     return min(1.0, computing / whole) if whole else 0.0

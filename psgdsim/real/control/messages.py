@@ -276,6 +276,18 @@ class Resume(Message):
     pause: float
 
 
+class Judged(Message):
+    """A leading server has ended a step without a barrier; the coordinator answers the workers that wait at one.
+
+    Attributes:
+        step: the step.
+        go_on: whether there is another step.
+    """
+
+    step: int
+    go_on: bool
+
+
 class Finished(Message):
     """A worker's program has ended.
 

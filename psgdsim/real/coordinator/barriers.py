@@ -9,7 +9,7 @@ from typing import Any
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.log import logger
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import EvaluationTimer, Score
+from psgdsim.core.stop_rules import EvaluationTimer, Score, ServerVerdict
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.deadline import Deadline
@@ -44,6 +44,7 @@ class Training:
         self._evals: list[dict[str, Any]] = [] if experiment.resumed is None else list(experiment.resumed.evals)
         self._arrived: dict[int, messages.Barrier] = {}
         self._finished: dict[int, float] = {}
+        self._verdict = ServerVerdict()
         self._num_engine_calls = 0
         self._warned: set[str] = set()
         self._early: list[Said | Left] = []  # events from before the start that only training can handle
@@ -64,10 +65,15 @@ class Training:
 
     @property
     def counting(self) -> Sequence[int]:
-        """The ranks that end the steps together, ascending; the models of the first are the run's."""
+        """The ranks that end the steps together, ascending."""
         if self.views is None:
             return self._counting_ranks
         return self.views.active or self._counting_ranks
+
+    @property
+    def first(self) -> int:
+        """The rank whose progress and models are the run's: a leading server, or else the first counting rank."""
+        return self._experiment.world_size if self._verdict.step else self.counting[0]
 
     @property
     def awaited(self) -> list[int]:
@@ -183,9 +189,10 @@ class Training:
         await self._start(begin, down)
         while any(self._is_awaited(member) for member in membership.present):
             await self._handle(await self._supervisor.next())
+            self._pass_on_verdict()
             await self._meet_if_all_are_there()
         await self._supervisor.dismiss([member for member in membership.present if member.rank not in self._finished])
-        if self._strategy.is_lock_step:
+        if self._strategy.is_lock_step and not self._verdict.step:
             self.time = max((time for rank, time in self._finished.items() if rank in self.counting), default=self.time)
         self._note_idle_engine()
 
@@ -279,7 +286,9 @@ class Training:
                     if member.rank in self._counting_ranks and member is not said.member
                 ]
                 self._membership.send_all(others, messages.Stop())
-        elif isinstance(message, messages.Evaluated) and not (self._strategy.is_lock_step and message.step):
+        elif isinstance(message, messages.Judged):
+            self._verdict = ServerVerdict(message.step, message.go_on)
+        elif isinstance(message, messages.Evaluated) and message.time is not None:  # no barrier has asked for it
             self.take(message)
         else:
             raise said.unexpected()
@@ -311,6 +320,13 @@ class Training:
         """The present ranks that meet at the step barrier."""
         counting = set(self.counting)
         return [member for member in self._membership.present if member.rank in counting]
+
+    def _pass_on_verdict(self) -> None:
+        """Release the workers at barriers that a leading server has passed."""
+        for rank in [rank for rank, barrier in self._arrived.items() if barrier.step <= self._verdict.step]:
+            step = self._arrived.pop(rank).step
+            resume = messages.Resume(step, self._verdict.continues_after(step), pause=0.0)
+            self._membership.send_all([self._membership.workers[rank]], resume)
 
     async def _meet_if_all_are_there(self) -> None:
         """Release the step barrier, to continue or to stop, once all counting ranks have reached it."""

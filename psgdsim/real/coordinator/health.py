@@ -34,7 +34,7 @@ class Findings:
 
     def state(self) -> dict[str, Any]:
         """Return the run's progress."""
-        first = self._membership.workers.get(self._training.counting[0])
+        first = self._membership.workers.get(self._training.first)
         at = Heartbeat() if first is None else first.progress
         ranks = sorted(self._membership.workers.items())
         return {

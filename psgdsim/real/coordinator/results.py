@@ -37,7 +37,7 @@ class Collector:
     async def collect(self) -> None:
         """Collect the reports of a run that has finished."""
         membership = self._membership
-        owner = self._training.counting[0]
+        owner = self._training.first
         for member in membership.present:
             member.has_models = member.rank == owner
         membership.send_all(membership.members, messages.Collect(owner))
@@ -132,7 +132,7 @@ class Collector:
         if silent:
             yield f"steps and bytes of {', '.join(silent)} are missing: there was no report"
         owner = next((member for member in members if member.models is not None), None)
-        first = self._membership.workers[self._training.counting[0]].name
+        first = self._membership.workers[self._training.first].name
         if owner is None:
             yield f"the parameters are missing: {first} could not send them, nor could any other that has them"
         elif owner.name != first:

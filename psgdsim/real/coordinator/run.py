@@ -316,7 +316,7 @@ class Coordinator:
         is_paused = self._training.has_begun and self._note_pause()
         if self._is_again and not self._training.has_begun:  # the live results are still those of the last attempt
             return
-        is_first = member is workers.get(self._training.counting[0]) and at.step > 0
+        is_first = member is workers.get(self._training.first) and at.step > 0
         if is_first:
             self._ask_to_save(at.step)
         if is_first and self._progress is not None and not is_paused:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
 from psgdsim.core.metrics.base import Row
 from psgdsim.core.stop_rules import EvaluationTimer, Schedule
+from psgdsim.core.trace import RankLog
+from psgdsim.real.control import messages
 from psgdsim.real.worker.deadline import Deadline, WaitingNode
 
 MAX_SNAPSHOTS: Final = 64
@@ -24,6 +26,7 @@ Rows = list[Row]
 class SteppingNode(WaitingNode, Protocol):
     """A node that has ended a step, at `step_time` [s] and with `models`; see `RealNode`."""
 
+    log: RankLog
     step_time: float
     models: Sequence[Params]
 
@@ -77,7 +80,7 @@ class Snapshot:
 
 
 class DeferredEvaluations:
-    """The deferred evaluations of the first counting rank in an asynchronous run.
+    """The deferred evaluations of the first counting rank in an asynchronous run, or of a leading server.
 
     Args:
         evaluate: evaluates the models of a step, a row each.
@@ -174,4 +177,48 @@ class AsyncStop:
         return False
 
 
-StepEnds = SyncBarrier | AsyncStop
+class ServerBarrier:
+    """The step barrier of a server in lock step, which decides alone once it leads; see `Experiment.may_server_lead`.
+
+    Args:
+        schedule: when the run is evaluated and when it ends.
+        barrier: the barrier of all ranks.
+        deferred: receives the models to evaluate.
+        send: sends a message to the coordinator.
+    """
+
+    def __init__(
+        self,
+        schedule: Schedule,
+        barrier: SyncBarrier,
+        deferred: DeferredEvaluations,
+        send: Callable[[messages.Message], Awaitable[None]],
+    ) -> None:
+        self._schedule = schedule
+        self._barrier = barrier
+        self._send = send
+        self._is_lead_known = False  # to the coordinator
+        # All ranks must agree on the step with which `max_time` ends the run, so the barrier names it.
+        self._alone = AsyncStop(replace(schedule, max_time=None), deferred, None)
+
+    def begin(self, time: float, since_best: list[Row]) -> None:
+        """Start or resume training; see `AsyncStop.begin`."""
+        self._alone.begin(time, since_best)
+
+    async def is_last(self, node: SteppingNode, step: int) -> bool:
+        """Return whether the run ends with a step."""
+        return await self._barrier.is_last(node, step)
+
+    async def decide(self, node: SteppingNode, step: int) -> bool:
+        """Return whether the server continues after a step."""
+        if not node.log.has_skipped_workers:
+            return await self._barrier.decide(node, step)
+        self._alone.must_end = await self.is_last(node, step)
+        continues = await self._alone.decide(node, step)
+        if not continues or not self._is_lead_known or self._schedule.is_evaluation(step):
+            self._is_lead_known = True
+            await self._send(messages.Judged(step, continues))
+        return continues
+
+
+StepEnds = SyncBarrier | AsyncStop | ServerBarrier

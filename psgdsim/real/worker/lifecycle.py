@@ -30,7 +30,7 @@ from psgdsim.real.net.mesh import ASIDE, TRAINING, WARM_UP, Mesh
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import Listener, format_address
 from psgdsim.real.worker import reports
-from psgdsim.real.worker.barriers import AsyncStop, DeferredEvaluations, Rows, StepEnds, SyncBarrier
+from psgdsim.real.worker.barriers import AsyncStop, DeferredEvaluations, Rows, ServerBarrier, StepEnds, SyncBarrier
 from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.deadline import Deadline
 from psgdsim.real.worker.engine_node import EngineNode
@@ -326,7 +326,7 @@ class Participant:
         start = await self._checkpoints.receive(self._inbox, node.log, welcome.max_frame * welcome.num_ranks)
 
         self._evaluations.copy_personal(self._mesh, self._checkpoints.personal)
-        if isinstance(self._ends, AsyncStop):
+        if isinstance(self._ends, AsyncStop | ServerBarrier):
             self._ends.begin(start.time, start.since_best or [])
         if start.is_mixed:
             replicas = experiment.strategy.replicas(experiment.world_size)
@@ -355,12 +355,20 @@ class Participant:
         counting_ranks = experiment.counting_ranks
         if experiment.strategy.is_lock_step:
             deadline = None if schedule.max_time is None else self._deadline
-            return SyncBarrier(schedule, self._meet, deadline)
+            barrier = SyncBarrier(schedule, self._meet, deadline)
+            if rank < experiment.world_size or not experiment.may_server_lead:
+                return barrier
+            self._deferred = self._deferred_evaluations(experiment)
+            return ServerBarrier(schedule, barrier, self._deferred, self._channel.send)
         if rank == counting_ranks[0]:
-            is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
-            self._deferred = DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent)
+            self._deferred = self._deferred_evaluations(experiment)
         meet = self._meet if len(counting_ranks) > 1 else None
         return AsyncStop(schedule, self._deferred, meet)
+
+    def _deferred_evaluations(self, experiment: Experiment) -> DeferredEvaluations:
+        schedule = experiment.task.schedule
+        is_urgent = schedule.has_target or schedule.is_saved or experiment.task.measures.needs_replicas
+        return DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent)
 
     def _node_type(self) -> Callable[..., RealNode]:
         return RealNode if self._engine is None else partial(EngineNode, self._engine)

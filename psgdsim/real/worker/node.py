@@ -259,6 +259,11 @@ class RealNode(Node):
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
         """Return a message that has already arrived, or wait for one."""
+        message = await self._receive(src, tag, timeout)
+        self.log.note_sender(message.src)
+        return message
+
+    async def _receive(self, src: int | None, tag: str, timeout: float | None) -> Message:
         if src is ANY:
             loss = self.mailbox.take_loss(tag)
             if loss is not None:

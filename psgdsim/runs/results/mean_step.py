@@ -43,7 +43,7 @@ def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> flo
     has_rounds = period > 1 or experiment.scenario.strategy.parameters.get("double_buffer")
     repeats_from = strategy.steps.repeats_from
     first, usable = (period, steps - 1) if repeats_from is None else (repeats_from - 1, steps)
-    ends = {row["step"]: row["time"] for row in outcome.reports[experiment.counting_ranks[0]].rows}
+    ends = {row["step"]: row["time"] for row in outcome.reports[experiment.timed_ranks(outcome.reports)[0]].rows}
     opened = first + opening_rounds(experiment) * period
     has_opened = first < opened <= usable - period and opened in ends
     if not (strategy.is_lock_step and (has_rounds or has_opened)):

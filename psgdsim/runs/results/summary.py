@@ -13,7 +13,6 @@ from psgdsim._version import __version__
 from psgdsim.base import trees
 from psgdsim.base.errors import Interrupted, notes_of
 from psgdsim.compat.summaries import FORMER_ENGINES
-from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
@@ -115,7 +114,7 @@ def summarize(
         "final": final_metrics(outcome.evals),
         **({"scored_rank": scored_rank(experiment, outcome)} if outcome.evals else {}),
         "params_sha256": trees.digest(outcome.models) if outcome.models else None,
-        "seconds": _seconds(outcome),
+        "seconds": experiment.mean_seconds(outcome, range(experiment.num_ranks)),
         "staleness": experiment.strategy.staleness(staleness),
         **_recovery(experiment, outcome, steps, samples),
         "versions": versions(),
@@ -127,6 +126,8 @@ def summarize(
     summary |= _parameters(experiment) | _privacy(experiment, steps) | _versus_ring(experiment, summary)
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
+    if (server := experiment.leading_server(outcome.reports)) is not None:
+        summary["leading_server"] = server
     if outcome.machines:
         summary["machines"] = outcome.machines
     if outcome.devices:
@@ -145,7 +146,7 @@ def summarize(
 def scored_rank(experiment: Experiment, outcome: Outcome) -> int:
     """Return the rank whose models a run's last evaluation has scored."""
     members = () if outcome.membership is None else outcome.membership.members
-    return min(members, default=experiment.counting_ranks[0])
+    return min(members, default=experiment.timed_ranks(outcome.reports)[0])
 
 
 def _engine(outcome: Outcome) -> dict[str, Any]:
@@ -302,12 +303,6 @@ def _links(outcome: Outcome) -> dict[str, Any]:
     """Return the busiest links; ties in utilisation are broken by bytes carried."""
     busiest = sorted(outcome.links, key=lambda link: (-link.utilisation, -link.nbytes))[:MAX_LINKS]
     return {link.name: {"nbytes": link.nbytes, "utilisation": link.utilisation} for link in busiest if link.nbytes}
-
-
-def _seconds(outcome: Outcome) -> dict[str, float]:
-    """Return the mean over ranks of the seconds spent on each activity; they add up to a rank's time."""
-    num = max(1, len(outcome.reports))
-    return {name: math.fsum(report.seconds[name] for report in outcome.reports) / num for name in ACTIVITIES}
 
 
 def versions() -> dict[str, str]:

@@ -177,6 +177,7 @@ class LinkStats:
         self._spread: _Spread | None = None
         self._before = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
         self._most = np.zeros(len(network.topology.links), np.int64)  # booked messages at once
+        self._of_training: list[LinkReport] = []
 
     def book(self, traffic: Traffic) -> None:
         """Count traffic that bypasses the network; all previously booked traffic must have finished.
@@ -218,8 +219,18 @@ class LinkStats:
         progress = min(1.0, max(0.0, (now - start) / (end - start)))
         return amounts + traffic * progress
 
+    def end_training(self, now: float) -> None:
+        """Count only bytes from `now` on, so that the time in which stragglers catch up dilutes no mean."""
+        self._of_training = self._reports_until(now)
+
     def reports(self, now: float) -> list[LinkReport]:
         """Return the totals of each link up to `now`."""
+        totals = self._reports_until(now)
+        if not self._of_training:
+            return totals
+        return [link._replace(nbytes=total.nbytes) for link, total in zip(self._of_training, totals, strict=True)]
+
+    def _reports_until(self, now: float) -> list[LinkReport]:
         elapsed = now or 1.0  # a run may end at time 0
         # The counters include the virtual links, which come last and have no names here.
         counters = zip(self._names, self._counters(now).tolist(), strict=False)

@@ -141,15 +141,16 @@ class SimNode(Process):
             loss = self.mailbox.take_loss(tag)
             if loss is not None:
                 raise PeerLost(self.rank, *loss)
-        kept = self.mailbox.take(src, tag)
-        if kept is not None:
-            return kept
-        self._check_alive(src)
-        self.log.enter("wait")
-        try:
-            return await self.mailbox.arrival(src, tag, timeout)
-        finally:
-            self.log.leave("wait")
+        message = self.mailbox.take(src, tag)
+        if message is None:
+            self._check_alive(src)
+            self.log.enter("wait")
+            try:
+                message = await self.mailbox.arrival(src, tag, timeout)
+            finally:
+                self.log.leave("wait")
+        self.log.note_sender(message.src)
+        return message
 
     def _check_alive(self, src: int | None) -> None:
         """Raise `PeerLost` if no message can come from `src` any more."""

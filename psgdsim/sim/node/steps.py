@@ -57,6 +57,8 @@ class StepEnds:
             run.resuming.end_step(node.step, run.distinct_nodes, run.evaluations.known, is_end=not continues)
         if not continues:
             run.members.end()
+            if node is run.members.leading_server:
+                run.cluster.link_stats.end_training(run.env.now)
         return continues
 
     async def _decide(self, node: Rank) -> bool:

@@ -9,7 +9,7 @@ import simpy
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import EvaluationTimer, Score
+from psgdsim.core.stop_rules import EvaluationTimer, Score, ServerVerdict
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.membership import Membership
@@ -53,6 +53,7 @@ class Barrier:
         self._is_reached = False
         self._passed = 0  # the last step that is known not to end the run
         self._last = math.inf  # the step that is known to end it
+        self._verdict = ServerVerdict()
 
     def rewind(self, step: int) -> None:
         """Forget all ranks and decisions, because the run goes back to the end of a step."""
@@ -125,7 +126,8 @@ class Barrier:
         """Return whether a node continues after its step; ranks wait only if an evaluation must be judged first.
 
         Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
-        rank has them, in zero virtual time, so that measuring does not affect the run.
+        rank has them, in zero virtual time, so that measuring does not affect the run. A leading server decides
+        alone, and waits for no worker.
         """
         step = node.step
         standstill = self._time.look(node.ranks[0], step, node.first_time)
@@ -133,6 +135,10 @@ class Barrier:
             raise standstill
         if not self._is_lock_step:
             return await self._decide_alone(node)
+        if node is self._members.leading_server:
+            return await self._lead(node)
+        if step <= self._verdict.step:
+            return self._verdict.continues_after(step)
         is_evaluation = self.is_evaluation(node.earliest, step)
         if self.awaits_verdict(node.earliest, step):
             return await self._meet(node)
@@ -142,6 +148,16 @@ class Barrier:
         if node is self._members.first and (is_evaluation or is_last):
             self._evaluate(step, node.first_time)
         return not is_last
+
+    async def _lead(self, server: Rank) -> bool:
+        """Judge the step of a leading server, and release the workers that have ended it earlier."""
+        await server.catch_up()
+        continues = self._judge(server.step)
+        self._verdict = ServerVerdict(server.step, continues)
+        self._continues &= continues
+        if any(node.step <= server.step for node in self._arrived):
+            self._release(continues=continues)
+        return continues
 
     async def _decide_alone(self, node: Rank) -> bool:
         """Let an asynchronous rank decide by its own step and time; the end is a barrier for all counting ranks."""
@@ -158,8 +174,9 @@ class Barrier:
         return await self._meet(node)
 
     def _evaluate(self, step: int, time: float) -> Score:
-        # A member that was ahead may have had this step evaluated, and then crashed.
-        if self._members.is_elastic and step <= self._evaluated:
+        # A member that was ahead may have had this step evaluated, and then crashed or lost the lead to its server.
+        may_repeat = self._members.is_elastic or self._members.leading_server is not None
+        if may_repeat and step <= self._evaluated:
             return None
         self._evaluated = step
         return self._score(step, time)
@@ -198,11 +215,14 @@ class Barrier:
             self._continues = self._judge(max(node.step for node in self._arrived))
         else:
             self._continues = False  # asynchronous ranks meet only at the end
+        self._release(continues=self._continues)
+
+    def _release(self, *, continues: bool) -> None:
         self._arrived = []
         self._num_arrived = 0
         opened = self._opened
         self._opened = self._env.event()
-        opened.succeed(self._continues)
+        opened.succeed(continues)
 
     def _judge(self, step: int) -> bool:
         """Evaluate the models if that is due, and return whether the run continues."""

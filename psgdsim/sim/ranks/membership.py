@@ -46,6 +46,11 @@ class Membership(ABC):
         """The node whose steps are reported as the run's progress."""
 
     @property
+    def leading_server(self) -> Rank | None:
+        """The server in lock step that has taken the lead, if any; see `Experiment.may_server_lead`."""
+        return None
+
+    @property
     def view(self) -> View | None:
         """The latest view; None without a coordinator."""
         return None
@@ -131,6 +136,7 @@ class FixedMembers(Membership):
         self._experiment = experiment
         self._nodes = nodes
         self._counting = experiment.counting_ranks
+        self._may_server_lead = experiment.may_server_lead
         self._gone: set[int] = set()  # the counting ranks that will not come back
 
     @property
@@ -149,8 +155,16 @@ class FixedMembers(Membership):
         return len(self._counting) - len(self._gone)
 
     @property
+    def leading_server(self) -> Rank | None:
+        """The server, if it may lead and has ended a step without some workers."""
+        server = self._nodes[-1]
+        return server if self._may_server_lead and server.log.has_skipped_workers and server.is_up else None
+
+    @property
     def first(self) -> Rank:
-        """The node of the first counting rank that is up, or of the first counting rank if none is."""
+        """A leading server; otherwise the first counting rank that is up, or the first counting rank if none is."""
+        if (server := self.leading_server) is not None:
+            return server
         for rank in self._counting:
             if self._nodes[rank].is_up:
                 return self._nodes[rank]
@@ -158,8 +172,8 @@ class FixedMembers(Membership):
 
     @property
     def reporter(self) -> Rank:
-        """The node of the first counting rank."""
-        return self._nodes[self._counting[0]]
+        """A leading server, or else the node of the first counting rank."""
+        return self.leading_server or self._nodes[self._counting[0]]
 
     def lose(self, node: Process, at_step: int | None) -> None:  # noqa: ARG002 - only a coordinator waits for a step
         """Stop expecting a counting rank that will not come back."""

@@ -1,0 +1,24 @@
+"""No barrier of a real run makes a leading server wait for a straggler."""
+
+from __future__ import annotations
+
+import pytest
+from paired_code import with_straggler
+
+import psgdsim
+
+pytestmark = pytest.mark.real
+
+
+@pytest.mark.parametrize(
+    "changes", [{}, {"target_accuracy": 1.0, "checkpoint": {"every": "2 steps"}}], ids=["deferred", "judged"]
+)
+def test_the_times_are_those_of_the_server(changes, tmp_path):
+    scenario = with_straggler() | changes | {"max_steps": 4}
+    overrides = ["real.emulate=user", "compute.delay=400 ms"]
+    run = psgdsim.run(scenario, mode="real", out=tmp_path / "real", overrides=overrides)
+    straggler_ends, server_ends = (run.steps["time"][run.steps["rank"] == rank] for rank in (0, 4))
+    assert run.summary["time_s"] == pytest.approx(server_ends[-1])
+    assert run.evals["time"][run.evals["step"] > 0] == pytest.approx(server_ends[1::2])
+    assert server_ends[2] < straggler_ends[1]  # a barrier at the first evaluation would reverse this order
+    assert run.summary["final"] == pytest.approx(psgdsim.run(scenario, out=tmp_path / "sim").summary["final"])
