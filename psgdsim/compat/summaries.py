@@ -59,3 +59,15 @@ def former_step(summary: Summary) -> dict[str, float]:
     num_ranks = summary["world_size"] + summary.get("num_servers", 0)
     computing = summary["seconds"].get("compute", math.nan) * num_ranks / summary["world_size"]
     return {"step_s": summary["time_s"] / summary["steps"], "utilisation": min(computing / summary["time_s"], 1.0)}
+
+
+def former_worker_seconds(summary: Summary, steps: Mapping[str, Any]) -> dict[str, float]:
+    """Return `worker_seconds` where it is missing, by taking the servers' rows of `steps.csv` out of `seconds`."""
+    seconds, num_workers, num_servers = summary["seconds"], summary["world_size"], summary["num_servers"]
+    is_server = steps["rank"] >= num_workers
+    busy = {}
+    for name in ("compute", "encode", "transfer"):
+        # The mean row stands for every step, because `trace: off` may keep only the last one.
+        of_server = float(steps[f"{name}_s"][is_server].mean()) * summary["steps"] if is_server.any() else 0.0
+        busy[name] = max(0.0, seconds[name] + (seconds[name] - of_server) * num_servers / num_workers)
+    return {**busy, "wait": max(0.0, sum(seconds.values()) - sum(busy.values()))}

@@ -9,7 +9,7 @@ from typing import Literal, SupportsFloat
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
-from psgdsim.compat.summaries import is_of_early_release
+from psgdsim.compat.summaries import former_worker_seconds, is_of_early_release
 from psgdsim.core.privacy import EPSILON
 from psgdsim.report.large_models import whose
 from psgdsim.report.personal import column_of
@@ -23,6 +23,14 @@ METRICS = {"test_accuracy": "test accuracy", "test_loss": "test loss", "train_lo
 """Columns of `evals.csv` and their labels, the most informative first."""
 
 LOSSES = ("test_loss", "train_loss")
+
+
+def worker_seconds(result: RunResult) -> dict[str, float]:
+    """Return the mean time that a worker has spent on each activity [s]; servers do not count."""
+    summary = result.summary
+    if "num_servers" not in summary:
+        return dict(summary["seconds"])
+    return summary.get("worker_seconds") or former_worker_seconds(summary, result.steps)
 
 
 def rows_per_second(result: RunResult, *, all_models: bool = True) -> float:

@@ -13,7 +13,7 @@ from psgdsim.core.columns import ACTIVITIES, Activity
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import Run
 from psgdsim.report.compare.speedup import Curve, baselines, curves_of, speedup
-from psgdsim.report.metrics import Quantity, metric_over
+from psgdsim.report.metrics import Quantity, metric_over, worker_seconds
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
 
@@ -113,10 +113,10 @@ def shares(run: RunResult) -> tuple[list[int], dict[Activity, np.ndarray]]:
 
 
 def breakdown(settings: Collection[Sequence[RunResult]]) -> dict[Activity, list[float]]:
-    """Return, for each activity, its share of the ranks' time [%] in each setting: the mean over the setting's runs."""
+    """Return, for each activity, its share of a worker's time [%] in each setting: the mean over the setting's runs."""
 
     def share(run: RunResult, activity: Activity) -> float:
-        seconds = run.summary["seconds"]
+        seconds = worker_seconds(run)
         return float(seconds[activity]) / (sum(seconds.values()) or 1.0)
 
     return {name: [100 * sum(share(run, name) for run in runs) / len(runs) for runs in settings] for name in ACTIVITIES}

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.privacy import EPSILON
-from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second
+from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second, worker_seconds
 from psgdsim.runs.results import RunResult
 
 CONFIDENCE: Final = 0.95
@@ -133,8 +133,8 @@ def summary_number(result: RunResult, key: str) -> float:
 
 
 def waiting(result: RunResult) -> float:
-    """Return the fraction of time that ranks spend waiting."""
-    seconds = result.summary["seconds"]
+    """Return the fraction of time that workers spend waiting."""
+    seconds = worker_seconds(result)
     total = math.fsum(seconds.values())
     return round(seconds["wait"] / total, 12) if total else math.nan  # sums of times leave a rounding error
 

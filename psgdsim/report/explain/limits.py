@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.explain.causes import (
@@ -21,6 +20,7 @@ from psgdsim.report.explain.causes import (
 from psgdsim.report.explain.explanation import Bound, explain
 from psgdsim.report.explain.records import advisor_of, record_of
 from psgdsim.report.explain.timeline import FILE
+from psgdsim.report.metrics import worker_seconds
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.summary import redundancy_of
 
@@ -32,7 +32,7 @@ def limit_of(run: RunResult) -> Bound | None:
     """Return a run's main bottleneck, from its critical path or, without a timeline, from its summary's totals."""
     with suppress(PsgdsimError, OSError):
         return _on_critical_path(run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns)
-    found = max(_estimates(run.summary), key=lambda bound: bound.part)
+    found = max(_estimates(run), key=lambda bound: bound.part)
     return found._replace(advice=_advice(run, found.advice)) if found.part > MOSTLY else None
 
 
@@ -47,14 +47,15 @@ def _on_critical_path(folder: Path, _changed: int) -> Bound | None:
     return explain(record_of(load_run(folder))).limit
 
 
-def _estimates(summary: Mapping[str, Any]) -> list[Bound]:
-    """Divide the time in which ranks compute nothing new: the busiest link takes its share first.
+def _estimates(run: RunResult) -> list[Bound]:
+    """Divide the time in which workers compute nothing new: the busiest link takes its share first.
 
     The `advice` of each bound is only its goal.
     """
-    total = sum(summary["seconds"].values()) or 1.0
-    transfer, wait, encode = (summary["seconds"][name] / total for name in ("transfer", "wait", "encode"))
-    redundant = summary["seconds"]["compute"] / total * (1 - 1 / redundancy_of(summary))
+    summary, seconds = run.summary, worker_seconds(run)
+    total = sum(seconds.values()) or 1.0
+    transfer, wait, encode = (seconds[name] / total for name in ("transfer", "wait", "encode"))
+    redundant = seconds["compute"] / total * (1 - 1 / redundancy_of(summary))
     found = [Bound("coding", encode, 0, CODE_CHEAPLY), Bound(REDUNDANCY, redundant, 0, COMPUTE_LESS)]
     if not summary["links"]:  # real mode measures none
         return [*found, Bound("messages", transfer, 0, SEND_LESS), Bound("slower ranks", wait, 0, SKIP_STRAGGLERS)]

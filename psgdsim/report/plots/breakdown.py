@@ -1,4 +1,4 @@
-"""Plots of the ranks' time per activity, and of gradient staleness."""
+"""Plots of the workers' time per activity, and of gradient staleness."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _PATTERNS: Final = ("", "////", "....", "xxxx")
 def plot_breakdown(
     results: Mapping[str, Sequence[RunResult]], *, ax: Axes | None = None, title: str | None = None
 ) -> Axes:
-    """Draw the share of time that ranks compute, encode, transfer and wait, with one bar per setting.
+    """Draw the share of time that workers compute, encode, transfer and wait, with one bar per setting.
 
     Args:
         results: name -> runs, of which the mean is drawn.

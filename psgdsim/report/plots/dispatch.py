@@ -78,7 +78,7 @@ def plot(
         folders: runs, sweeps, plans and comparisons, or their folders, or lists of these.
         kind: `speedup` over ranks with a band of 95 % confidence over seeds, `accuracy` over time, `bytes` (accuracy
             over bytes), `loss` over time, `loss-bytes`, `target` (time to a test accuracy), `throughput` (samples
-            per second), `breakdown` of ranks' time, `staleness`, or of a single run `timeline`, `utilisation` or
+            per second), `breakdown` of worker time, `staleness`, or of a single run `timeline`, `utilisation` or
             `workers` (a metric for each worker). By default the metric if there is an `x`, else `target` if there is
             one, else `speedup` if a method has several sizes and there is no `y` or `best_of`, else the metric.
             For a plan, the default is the time to its target, over its setting. With simulated and real runs,

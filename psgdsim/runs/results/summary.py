@@ -126,6 +126,8 @@ def summarize(
     summary |= _parameters(experiment) | _privacy(experiment, steps) | _versus_ring(experiment, summary)
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
+    if experiment.strategy.num_servers:
+        summary["worker_seconds"] = experiment.mean_seconds(outcome, range(scenario.world_size))
     if (server := experiment.leading_server(outcome.reports)) is not None:
         summary["leading_server"] = server
     if outcome.machines:
