@@ -54,6 +54,9 @@ class Steps:
         between_steps: what it does with a worker's single steps, for the refusal of a model with `train=`. None if it
             does nothing, and its workers hand whole rounds of such a model to `OwnRounds`.
         turns: lets a few steps tell the time of a long period; None if its exchanges take no turns.
+        num_updates: `(world_size)` -> the number of updates at the full learning rate that the model gets from one
+            gradient of each worker: 1 for their mean, `world_size` if each is applied alone. `compare` warns if it
+            differs between strategies that are ranked at one learning rate.
     """
 
     period: int = 1
@@ -66,10 +69,13 @@ class Steps:
     redundancy: int | Callable[[Task, int], float] | None = None
     between_steps: str | None = "acts on single steps"
     turns: Turns | None = None
+    num_updates: Callable[[int], float] = lambda _world_size: 1
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
             raise ValueError(f"period: expected a whole number of at least 1; got {self.period!r}")
+        if not callable(self.num_updates):
+            raise ValueError(f"num_updates: expected a function of world_size; got {self.num_updates!r}")
         is_count = isinstance(self.redundancy, int) and self.redundancy >= 1
         if not (is_count or self.redundancy is None or callable(self.redundancy)):
             raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")

@@ -22,6 +22,7 @@ from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varyin
 from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
 from psgdsim.report.compare.speedup import baseline_warnings, baselines, of_mode, speedup
 from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
+from psgdsim.report.compare.step_sizes import step_size_warnings
 from psgdsim.report.compare.steps import STEP, STEP_MEASURES, UTILISATION, is_untrained, step_notes
 from psgdsim.report.large_models import model_warnings, whose
 from psgdsim.report.metrics import (
@@ -247,6 +248,7 @@ def compare_runs(
             *[BY_BANDS] * is_by_bands,
             *_warnings(runs, ranking),
             *edges,
+            *step_size_warnings(ranking, [] if RATE in tuned else parts),
             *rarity_warnings(ranking, pairs),
             *_trade_offs(parts),
         ),

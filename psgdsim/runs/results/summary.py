@@ -46,6 +46,7 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
     scenario, num_servers = experiment.scenario, experiment.strategy.num_servers
     measures = experiment.task.measures
     num_models = len(experiment.strategy.models.seed_offsets(scenario.world_size))
+    num_updates = float(experiment.strategy.steps.num_updates(scenario.world_size))
     goals, positives = measures.goals, measures.positive_classes
     return {
         "mode": mode,
@@ -54,6 +55,7 @@ def facts(experiment: Experiment, mode: str) -> dict[str, Any]:
         "world_size": scenario.world_size,
         **({"num_servers": num_servers} if num_servers else {}),
         **({"num_models": num_models} if num_models > 1 else {}),
+        **({"updates_per_step": num_updates} if num_updates != 1 else {}),
         **({"metrics": goals} if goals else {}),
         **_privacy(experiment, None),
         **({"positive_classes": positives} if positives else {}),

@@ -194,6 +194,9 @@ def parameter_server(
                 f"power_sgd, because each server gets an unnamed slice; got {servers}"
             )
 
+    def rule_for(world_size: int) -> Rule:
+        return _rule(sync, k if backup is None else world_size - backup, delay_compensation)
+
     async def worker(node: Node, task: Task) -> None:
         # A worker has nothing to do without the server, but with `wait` it must fail so that the run stops waiting.
         with contextlib.suppress(*(tolerated if on_peer_loss == "drop" else ())):
@@ -206,8 +209,7 @@ def parameter_server(
                 await work(node, task, downlink, is_server_driven=is_server_driven)
 
     async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
-        rule = _rule(sync, k if backup is None else node.world_size - backup, delay_compensation)
-        rule = replace(rule, awaits_lost=on_peer_loss == "wait", downlink=downlink)
+        rule = replace(rule_for(node.world_size), awaits_lost=on_peer_loss == "wait", downlink=downlink)
         rule = replace(rule, aggregation=aggregation, attackers=attackers)
         program: Callable[..., Server] = RestartingServer if sync in RESTARTING else Server
         if staleness_bound is not None:
@@ -225,7 +227,7 @@ def parameter_server(
         num_servers=servers,
         is_lock_step=not is_server_driven,
         check_task=partial(check_shards, num_servers=servers) if servers > 1 else None,
-        steps=Steps(depends_on_time=is_server_driven),
+        steps=Steps(depends_on_time=is_server_driven, num_updates=lambda size: rule_for(size).num_full_updates(size)),
         recovery=Recovery(
             survives_loss=on_peer_loss == "drop",
             awaits_lost=on_peer_loss == "wait",

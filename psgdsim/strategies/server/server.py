@@ -81,6 +81,12 @@ class Rule:
         before, after = (-(-steps * world_size // self.num_gradients) for steps in (step - 1, step))
         return after - before
 
+    def num_full_updates(self, world_size: int) -> float:
+        """Return `Steps.num_updates`; a discounted update counts with its weight at the mean staleness."""
+        num_gradients = self.num_gradients or world_size
+        discount = max(1.0, (world_size - 1) / num_gradients) if self.is_discounted else 1.0
+        return world_size / num_gradients / discount
+
 
 class Push(NamedTuple):
     """A gradient, the parameter version at which it was computed, and the reply its worker requests."""
