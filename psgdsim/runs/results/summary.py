@@ -117,6 +117,7 @@ def summarize(
         **({"scored_rank": scored_rank(experiment, outcome)} if outcome.evals else {}),
         "params_sha256": trees.digest(outcome.models) if outcome.models else None,
         "seconds": experiment.mean_seconds(outcome, range(experiment.num_ranks)),
+        **_with_servers(experiment, outcome),
         "staleness": experiment.strategy.staleness(staleness),
         **_recovery(experiment, outcome, steps, samples),
         "versions": versions(),
@@ -128,10 +129,6 @@ def summarize(
     summary |= _parameters(experiment) | _privacy(experiment, steps) | _versus_ring(experiment, summary)
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
-    if experiment.strategy.num_servers:
-        summary["worker_seconds"] = experiment.mean_seconds(outcome, range(scenario.world_size))
-    if (server := experiment.leading_server(outcome.reports)) is not None:
-        summary["leading_server"] = server
     if outcome.machines:
         summary["machines"] = outcome.machines
     if outcome.devices:
@@ -151,6 +148,16 @@ def scored_rank(experiment: Experiment, outcome: Outcome) -> int:
     """Return the rank whose models a run's last evaluation has scored."""
     members = () if outcome.membership is None else outcome.membership.members
     return min(members, default=experiment.timed_ranks(outcome.reports)[0])
+
+
+def _with_servers(experiment: Experiment, outcome: Outcome) -> dict[str, Any]:
+    """Return the entries that only a run with servers has."""
+    if not experiment.strategy.num_servers:
+        return {}
+    entries: dict[str, Any] = {"worker_seconds": experiment.mean_seconds(outcome, range(experiment.world_size))}
+    if (server := experiment.leading_server(outcome.reports)) is not None:
+        entries["leading_server"] = server
+    return entries
 
 
 def _engine(outcome: Outcome) -> dict[str, Any]:

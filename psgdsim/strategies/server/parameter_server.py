@@ -185,6 +185,7 @@ def parameter_server(
     _check_losses(sync, on_peer_loss, servers)
     is_server_driven = sync != "bsp" or on_peer_loss != "fail"
     tolerated = tolerated_by(on_peer_loss)
+    rule_for = partial(_rule, sync, k, backup, delay_compensation)
 
     def check(world_size: int, codec: Codec) -> None:
         _check_counts(world_size, k, backup, aggregation)
@@ -193,9 +194,6 @@ def parameter_server(
                 "servers: expected 1 with a codec that looks at single arrays of the model, such as layers or "
                 f"power_sgd, because each server gets an unnamed slice; got {servers}"
             )
-
-    def rule_for(world_size: int) -> Rule:
-        return _rule(sync, k if backup is None else world_size - backup, delay_compensation)
 
     async def worker(node: Node, task: Task) -> None:
         # A worker has nothing to do without the server, but with `wait` it must fail so that the run stops waiting.
@@ -265,12 +263,12 @@ def _needs(sync: Sync, servers: int, on_peer_loss: OnPeerLoss) -> str:
     return f"on_peer_loss is {on_peer_loss!r}; with 'drop', sync {sync!r} continues with the remaining workers"
 
 
-def _rule(sync: Sync, num: int | None, compensation: DelayCompensation | None) -> Rule:
-    """Return the rule of a mode that updates with `num` gradients, or one if None."""
+def _rule(sync: Sync, k: int | None, backup: int | None, compensation: DelayCompensation | None, world_size: int) -> Rule:
+    """Return the rule of a mode that updates with all but `backup` gradients, with `k`, or else with one."""
     if sync == "bsp":
         return Rule()
     return Rule(
-        num_gradients=num or 1,
+        num_gradients=(k or 1) if backup is None else world_size - backup,
         is_waiting=False,
         is_distinct=sync not in ("k_batch_sync", "k_batch_async", "staleness_aware"),
         is_discounted=sync == "staleness_aware",
