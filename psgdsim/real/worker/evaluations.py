@@ -54,6 +54,13 @@ class RankEvaluations:
         if self._experiment.keeps_local and self._node.role == "server":
             self._node.copies = PersonalCopies(self._ask, lambda: mesh.lost, saved)
 
+    async def warm_up(self) -> None:
+        """Compile the evaluation, and discard its result."""
+        loop = asyncio.get_running_loop()
+        await loop.run_in_executor(
+            self._executor, lambda: self._task.evaluator.evaluate_all(self._experiment.initial_models(), {})
+        )
+
     async def evaluate_start(self) -> Rows:
         """Evaluate the initial models."""
         models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)

@@ -320,6 +320,8 @@ class Participant:
         is_fresh = welcome.first_step == 1 and welcome.incarnation == 1
         if is_fresh and welcome.rank == experiment.counting_ranks[0] and schedule.evaluates_start:
             initial = await self._evaluations.evaluate_start()
+        if experiment.may_server_lead and self._latest is not None and self._latest.log.has_skipped_workers:
+            await self._evaluations.warm_up()  # no clock pauses for the evaluations of a leading server
 
         ready = await self._in_thread(self._describe)
         await self._channel.send(ready)

@@ -263,7 +263,9 @@ def _needs(sync: Sync, servers: int, on_peer_loss: OnPeerLoss) -> str:
     return f"on_peer_loss is {on_peer_loss!r}; with 'drop', sync {sync!r} continues with the remaining workers"
 
 
-def _rule(sync: Sync, k: int | None, backup: int | None, compensation: DelayCompensation | None, world_size: int) -> Rule:
+def _rule(
+    sync: Sync, k: int | None, backup: int | None, compensation: DelayCompensation | None, world_size: int
+) -> Rule:
     """Return the rule of a mode that updates with all but `backup` gradients, with `k`, or else with one."""
     if sync == "bsp":
         return Rule()
