@@ -70,7 +70,8 @@ def former_worker_seconds(summary: Summary, steps: Mapping[str, Any]) -> dict[st
         # The mean row stands for every step, because `trace: off` may keep only the last one.
         of_server = float(steps[f"{name}_s"][is_server].mean()) * summary["steps"] if is_server.any() else 0.0
         busy[name] = max(0.0, seconds[name] + (seconds[name] - of_server) * num_servers / num_workers)
-    return {**busy, "wait": max(0.0, sum(seconds.values()) - sum(busy.values()))}
+    total = min(summary["time_s"], sum(seconds.values()))  # no worker waits after the final model
+    return {**busy, "wait": max(0.0, total - sum(busy.values()))}
 
 
 def former_updates_per_step(scenario: Mapping[str, Any]) -> float:

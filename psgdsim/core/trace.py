@@ -435,8 +435,9 @@ class RankReport:
     has_skipped_workers: bool = False
 
     def seconds_until(self, end: float) -> dict[str, float]:
-        """Return `seconds` up to `end` [s]; a rank whose steps took longer counts at its mean shares."""
-        own_end = self.rows[-1]["time"] if self.rows else 0.0
+        """Return `seconds` up to `end` [s]; a rank that worked for longer counts at its mean shares."""
+        busy_seconds = math.fsum(self.seconds.values()) - self.seconds["wait"]
+        own_end = max(busy_seconds, self.rows[-1]["time"] if self.rows else 0.0)
         share = end / own_end if own_end > end else 1.0
         busy = {name: share * seconds for name, seconds in self.seconds.items() if name != "wait"}
         return {**busy, "wait": max(0.0, end - math.fsum(busy.values()))}

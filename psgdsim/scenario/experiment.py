@@ -249,11 +249,11 @@ class Experiment:
         server = self.leading_server(reports)
         return self.counting_ranks if server is None else [server]
 
-    def mean_seconds(self, outcome: Outcome, ranks: range) -> dict[str, float]:
-        """Return the mean time of some ranks in each activity [s], without the time after a leading server's end."""
-        is_led = self.leading_server(outcome.reports) is not None
+    def mean_seconds(self, outcome: Outcome, ranks: range, *, is_cut: bool = False) -> dict[str, float]:
+        """Return some ranks' mean time per activity [s]; up to the final model if `is_cut` or a server leads."""
+        is_cut |= self.leading_server(outcome.reports) is not None
         reports = [report for report in outcome.reports if report.rank in ranks]
-        spent = [report.seconds_until(outcome.time) if is_led else report.seconds for report in reports]
+        spent = [report.seconds_until(outcome.time) if is_cut else report.seconds for report in reports]
         return {name: math.fsum(seconds[name] for seconds in spent) / max(1, len(spent)) for name in ACTIVITIES}
 
     def end_time(self, reports: Sequence[RankReport]) -> float:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.compat.summaries import former_updates_per_step
@@ -19,7 +19,7 @@ class _Setting(NamedTuple):
     """A row of a ranking; `rate` is None if the scenario has no learning rate."""
 
     name: str
-    scenario: dict[str, Any]
+    scenario: Mapping[str, Any]
     rate: float | None
     num_updates: float
 

@@ -154,7 +154,9 @@ def _with_servers(experiment: Experiment, outcome: Outcome) -> dict[str, Any]:
     """Return the entries that only a run with servers has."""
     if not experiment.strategy.num_servers:
         return {}
-    entries: dict[str, Any] = {"worker_seconds": experiment.mean_seconds(outcome, range(experiment.world_size))}
+    # A worker that its server has dismissed does not wait for a straggler's last gradient.
+    seconds = experiment.mean_seconds(outcome, range(experiment.world_size), is_cut=experiment.is_server_driven)
+    entries: dict[str, Any] = {"worker_seconds": seconds}
     if (server := experiment.leading_server(outcome.reports)) is not None:
         entries["leading_server"] = server
     return entries

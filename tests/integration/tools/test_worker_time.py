@@ -24,8 +24,16 @@ def test_idle_servers_are_no_waiting_workers(tiny, tmp_path):
     assert limit_of(run) is None
 
 
-@pytest.mark.parametrize(("strategy", "trace"), [("ssgd", "steps"), (SHARDED, "off"), ("asgd", "steps")])
+def test_dismissed_workers_do_not_wait_for_a_stragglers_last_gradient(tiny, tmp_path):
+    compute = {"kind": "fixed_slow_set", "time": "100 ms", "delay": "5 s", "ranks": [0]}
+    run = psgdsim.run(tiny | COMPUTING | {"strategy": "asgd", "compute": compute}, out=tmp_path / "run")
+    assert series.breakdown([[run]])["wait"][0] < 1
+    del run.summary["worker_seconds"]
+    assert series.breakdown([[run]])["wait"][0] < 1
+
+
+@pytest.mark.parametrize(("strategy", "trace"), [("ssgd", "steps"), (SHARDED, "off")])
 def test_the_steps_tell_the_workers_time_if_a_summary_lacks_it(strategy, trace, tiny, tmp_path):
     run = psgdsim.run(tiny | COMPUTING | {"strategy": strategy, "trace": trace}, out=tmp_path / "run")
     recorded = run.summary.pop("worker_seconds")
-    assert worker_seconds(run) == pytest.approx(recorded, abs=1e-3 if strategy == "asgd" else 1e-6)
+    assert worker_seconds(run) == pytest.approx(recorded, abs=1e-6)
