@@ -320,8 +320,8 @@ class Participant:
         is_fresh = welcome.first_step == 1 and welcome.incarnation == 1
         if is_fresh and welcome.rank == experiment.counting_ranks[0] and schedule.evaluates_start:
             initial = await self._evaluations.evaluate_start()
-        if experiment.may_server_lead and self._latest is not None and self._latest.log.has_skipped_workers:
-            await self._evaluations.warm_up()  # no clock pauses for the evaluations of a leading server
+        if self._evaluates_while_timed(experiment):
+            await self._evaluations.warm_up()
 
         ready = await self._in_thread(self._describe)
         await self._channel.send(ready)
@@ -366,6 +366,13 @@ class Participant:
             self._deferred = self._deferred_evaluations(experiment)
         meet = self._meet if len(counting_ranks) > 1 else None
         return AsyncStop(schedule, self._deferred, meet)
+
+    def _evaluates_while_timed(self, experiment: Experiment) -> bool:
+        """Whether this rank's clock would count the compilation of its first evaluation."""
+        if experiment.strategy.is_lock_step:
+            return experiment.may_server_lead and self._latest is not None and self._latest.log.has_skipped_workers
+        task = experiment.task
+        return self._deferred is not None and task.schedule.has_target and not task.measures.needs_replicas
 
     def _deferred_evaluations(self, experiment: Experiment) -> DeferredEvaluations:
         schedule = experiment.task.schedule

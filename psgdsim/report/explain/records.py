@@ -158,7 +158,7 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     membership = None if outcome.membership is None else outcome.membership.summary()
     recoveries = _recoveries(membership, [each._asdict() for each in outcome.restarts or ()])
     num_steps = experiment.num_steps(outcome.rows)
-    redundancy = experiment.strategy.steps.redundancy or 1
+    redundancy = experiment.redundancy
     advisor = Advisor(changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps), redundancy=redundancy)
     is_full = experiment.timeline_steps == math.inf
     record = Record(

@@ -44,6 +44,8 @@ def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
         return False
     if strategy.engines.arrivals_first is not None or experiment.has_undeclared_redundancy(outcome):
         return True
+    if experiment.leading_server(outcome.reports) is not None:
+        return True
     if experiment.redundancy > 1 and not strategy.is_lock_step:  # slow workers abandon their copies
         return True
     return any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports)
@@ -90,6 +92,7 @@ def step_times(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
     """Return the steps of the evaluated model and their completion times [s]; times never decrease."""
     rows, evals = run.steps, run.evals
     first = run.summary["world_size"] if "num_servers" in run.summary and not is_lock_step(run) else 0
+    first = run.summary.get("leading_server", first)
     counting = np.flatnonzero(rows["rank"] >= first)
     counting = counting[np.argsort(rows["rank"][counting], kind="stable")]
     steps, places = np.unique(np.concatenate([evals["step"], rows["step"][counting]]), return_index=True)

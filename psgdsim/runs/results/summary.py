@@ -284,7 +284,7 @@ def _bytes(outcome: Outcome) -> dict[str, Any]:
 
 def _versus_ring(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's computation and tensor bytes, relative to one uncompressed ring all-reduce per model and step."""
-    redundancy = float(experiment.strategy.steps.redundancy or 1)
+    redundancy = float(experiment.redundancy)
     if redundancy <= 1:
         return {}
     gradient_nbytes = device_memory(experiment.clock_task, None, experiment.world_size).gradients

@@ -7,6 +7,7 @@ from paired_code import STEP_SECONDS, with_straggler
 
 import psgdsim
 from psgdsim.report import series
+from psgdsim.runs.results.progress import step_times
 
 LINKS = {"topology": {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "1 ms"}}
 SAVED = {"checkpoint": {"every": "2 steps"}}
@@ -68,3 +69,10 @@ def test_an_extended_run_equals_a_longer_one(tmp_path):
 def test_a_server_that_cannot_lead_gets_the_line_to_write(tmp_path):
     run = psgdsim.run(with_straggler(is_replicated=False), out=tmp_path / "run")
     assert "write Strategy(..., is_lock_step=False)" in run.summary["remarks"][-1]
+
+
+def test_progress_follows_the_server(tmp_path):
+    run = psgdsim.run(with_straggler(), out=tmp_path / "run")
+    steps, times = step_times(run)
+    assert times == pytest.approx(STEP_SECONDS * steps)
+    assert run.summary["samples"] == 8 * 4 * 16

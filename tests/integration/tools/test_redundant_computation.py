@@ -56,6 +56,9 @@ def test_the_report_names_it(run_with):
         (4, CCDC, "(strategy={kind: all_reduce, algorithm: ring})", "(strategy.redundancy"),  # 6 models instead of 1
         (5, CCDC, "a strategy with less redundancy", "="),
         (4, CCDC | {"code": "cdc_all_gather"}, "(strategy.redundancy=1)", "linear"),
+        (4, CCDC | {"redundancy": "all but one"}, "strategy.code=linear", "pieces"),
+        (4, CCDC | {"code": "linear"}, "(strategy.redundancy=1)", "strategy.code"),
+        (4, CODING | {"stragglers": 0, "pieces": 3}, "(strategy.pieces=1)", "stragglers"),
         (4, CODING, "(strategy.stragglers=1)", "copies"),
         (3, CODING | {"code": "fractional_repetition"}, "(strategy.stragglers=", "copies"),
         (4, CODING | {"code": "stochastic", "copies": 3}, "(strategy.copies=1)", "stragglers"),
