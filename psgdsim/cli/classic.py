@@ -111,7 +111,8 @@ def server(
         "max_steps" if is_step_an_epoch else "epochs": epochs,
     }
     if mode == "real":
-        scenario |= {"topology": _REAL_NETWORK, "real": {"processes": "manual", "host": ip, "port": working_ports}}
+        real = {"processes": "manual", "servers": "local", "host": ip, "port": working_ports}
+        scenario |= {"topology": _REAL_NETWORK, "real": real}
     else:
         scenario |= _SIMULATED_CLUSTER
         _, text = _first_valid(scenario, counts, changes)
@@ -119,7 +120,7 @@ def server(
     if len(counts) > 1:
         _sweep(scenario, counts, mode, changes, out, is_json=as_json)
     else:
-        _run(scenario, mode, changes, out, is_json=as_json)
+        run_and_print(scenario, mode, out=out, overrides=changes, seed=None, is_json=as_json)
 
 
 def _flag(option: str) -> str:
@@ -156,15 +157,6 @@ def _print_assumptions(text: str, *, has_address: bool) -> None:
         output.print_message(f"  --set '{key}={as_yaml(written.get(key))}'")
     if has_address:
         output.print_message("--ip and --working-ports are only used with --mode real")
-
-
-def _run(scenario: dict[str, Any], mode: Mode, changes: list[str], out: Out, *, is_json: bool) -> None:
-    with contextlib.ExitStack() as stack:
-        if mode == "real":
-            from psgdsim.real.launchers.launch import starting_servers
-
-            stack.enter_context(starting_servers())
-        run_and_print(scenario, mode, out=out, overrides=changes, seed=None, is_json=is_json)
 
 
 def _sweep(

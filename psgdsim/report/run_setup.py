@@ -14,7 +14,7 @@ from psgdsim.strategies.base import strategies
 
 Spec = Mapping[str, Any]
 
-_TELLING: Final = ("code", "pieces", "k", "backup", "staleness_bound", "proximal")
+_TELLING: Final = ("code", "pieces", "downlink", "k", "backup", "staleness_bound", "proximal")
 """The settings that are named if they have a value, besides the first one of a part."""
 
 _OF_LINKS: Final = {
@@ -45,8 +45,7 @@ def _part_name(spec: Spec) -> str:
     given = spec.get("codecs") or spec.get("codec")
     if inner := [each for each in (given if isinstance(given, list) else [given]) if isinstance(each, Mapping)]:
         return f"{spec['kind']} of {' and '.join(map(_part_name, inner))}"
-    if isinstance(code := spec.get("code"), Mapping):
-        spec = {**spec, "code": code.get("kind")}
+    spec = {**spec, **{name: spec[name].get("kind") for name in _TELLING if isinstance(spec.get(name), Mapping)}}
     settings = ", ".join(f"{name}: {as_yaml(spec[name])}" for name in _essential(spec))
     return f"{spec['kind']} ({settings})" if settings else str(spec["kind"])
 

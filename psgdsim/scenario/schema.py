@@ -264,6 +264,9 @@ class RealMode(Section):
         default="local",
         description="local: start the workers here; manual: wait for `psgdsim worker --connect HOST:PORT`",
     )
+    servers: Literal["local"] | None = Field(
+        default=None, description="local: start the servers here, even with processes: manual; null: like the workers"
+    )
     host: Annotated[str, Field(min_length=1, max_length=253)] = Field(
         default="127.0.0.1",
         description="the address that the coordinator listens on (0.0.0.0 for all), or an interface such as eth0",

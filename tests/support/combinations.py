@@ -123,7 +123,7 @@ LARGE_JOBS: list[Settings] = [
     {"model.lora": {"rank": 1}, "timed_as": LARGE},
 ]
 
-_OF_REAL_MODE = ("processes", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
+_OF_REAL_MODE = ("processes", "servers", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
 _OF_REAL_MODE += ("collectives", "max_message", "may_differ")
 NOT_DRAWN = {
     "execution": "the laws run each scenario with both values",

@@ -137,7 +137,7 @@ def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None)
         first_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
         takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
         groups=Groups() if elasticity is None else elasticity.groups,
-        starts_servers=is_manual and launch.STARTS_SERVERS.get(),
+        starts_servers=is_manual and experiment.scenario.real.servers == "local",
     )
 
 

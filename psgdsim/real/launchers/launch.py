@@ -11,9 +11,8 @@ import signal
 import socket
 import sys
 from asyncio.subprocess import PIPE, STDOUT, Process
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from contextvars import ContextVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
@@ -227,20 +226,6 @@ async def stop(children: Iterable[Child], *, timeout: float = STOP_TIMEOUT, grac
                 task.cancel()
     for child in running:
         await child.wait()
-
-
-STARTS_SERVERS: Final = ContextVar("starts_servers", default=False)
-"""Whether a run begins within `starting_servers`."""
-
-
-@contextmanager
-def starting_servers() -> Iterator[None]:
-    """Let runs with `real.processes: manual` start their servers on this machine, and wait only for workers."""
-    token = STARTS_SERVERS.set(True)
-    try:
-        yield
-    finally:
-        STARTS_SERVERS.reset(token)
 
 
 def invitation(world_size: int, host: str, port: int, num_servers: int = 0) -> str:
