@@ -30,6 +30,7 @@ def main(folder):
     if summaries["sim"]["params_sha256"] != summaries["real"]["params_sha256"]:
         sys.exit("the two modes have ended with different parameters")
     print("\nCCDC has learnt the same parameters in both modes, bit for bit")
+    print("the measured time also has the cost of 8 workers sharing this machine's cores")
     print("to see each worker's timeline, open these files in https://ui.perfetto.dev:")
     print(f"  {folder}/sim/trace.json  {folder}/real/trace.json\n", flush=True)
     rows = [row_of(RUNS[name][0], summary, summaries["alone"]) for name, summary in summaries.items()]

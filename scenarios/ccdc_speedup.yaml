@@ -2,7 +2,7 @@
 # See: not on the fast network, where a step of 4 workers takes 103 ms without coding, and 301 ms with CCDC at a
 # redundancy of 3. On the slow network CCDC wins with 413 ms, against 435 ms without coding and 604 ms for a ring
 # all-reduce. With more workers, CCDC trains many models at once, but each of them slowly.
-# notebooks/speedup_curves.ipynb draws the speed-up curves, and adds points that were measured in real mode.
+# A single worker beats them all there; coded_speedup has codes that make one model faster.
 name: ccdc-speedup
 seed: 1
 world_size: 4

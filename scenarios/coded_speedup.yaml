@@ -1,12 +1,12 @@
 # Question: on which network does a code train one model faster, with 2 to 9 workers?
-# See: on slow uplinks. There, a step of 9 workers takes 655 ms with a linear code, and 1004 ms without one. No uncoded
-# run beats a single worker, which takes 900 ms. On a fast switch, the code takes 204 ms, and a ring 105 ms. With one
-# straggler, a gradient code takes 211 ms, and a ring 605 ms; but a backup worker takes only 111 ms.
+# See: on slow uplinks. There, a step of 9 workers takes 652 ms with a linear code, and 1004 ms with a broadcast. A
+# single worker takes 900 ms. On a fast switch, the code takes 204 ms, and a ring 105 ms. With a straggler, a gradient
+# code takes 212 ms, and a ring 605 ms; but a backup worker is faster than both.
 # notebooks/speedup_curves.ipynb draws the speed-up curves, and adds points that were measured in real mode.
 name: coded-speedup
 seed: 1
 world_size: 9
-model: {kind: sized, parameters: 26122}   # as large as the model of ccdc_8nodes, but nothing is trained
+model: {kind: quadratic, dim: 26122}      # as large as the model of ccdc_8nodes, but quicker to compile
 data: {kind: none}
 global_batch_size: 144                    # the same job for any number of workers
 optimizer: {kind: sgd, learning_rate: 0.05}
@@ -30,4 +30,4 @@ sweep:
     cluster:
       - {name: fast switch}
       - {name: slow uplinks, topology.bandwidth: 100 Mbit/s, topology.uplink: 1 Mbit/s}
-      - {name: one straggler, compute: {kind: fixed_slow_set, time: 100 ms, rows: 16, delay: 500 ms, ranks: [0]}}
+      - {name: straggler, compute: {kind: fixed_slow_set, time: 100 ms, rows: 16, delay: 500 ms, ranks: [0]}}

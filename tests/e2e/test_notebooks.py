@@ -15,9 +15,10 @@ NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"))
 
 SMALL = {
     "codecs": "SEEDS, STEPS = 1, 10",
-    "coding": "BANDWIDTHS, SEEDS, STEPS = ['1 Mbit/s', '1 Gbit/s'], 1, 1",
-    "speedup_curves": "SIZES, SEEDS, STEPS = [1, 2], 1, 4; SIMULATED = {'world_size': [2, 3], 'method': ['ring']}; "
-    "MEASURED = {'world_size': [2], 'method': ['ring'], 'link': ['1 Gbit/s switch']}",
+    "coding": "SEEDS, TARGET, SIZES, ONLY = 1, 0.2, [1], {'method': ['linear code', 'ASGD']}",
+    "many_machines": "SIZES, SEEDS, STEPS = [1, 2], 1, 4",
+    "speedup_curves": "SIMULATED, CCDC_SIZES = {'world_size': [2, 3], 'method': ['linear code']}, [3, 4]; "
+    "MEASURED = [{'world_size': [2], 'method': ['linear code'], 'cluster': ['fast switch']}]",
     "strategies": "SEEDS, STEPS = 1, 10",
     "which_method": "BANDWIDTHS, SEEDS, TARGET, CHANGES = '1 Gbit/s,1 Tbit/s', 1, 9, ['world_size=2', 'max_steps=4', "
     "'model={kind: softmax_regression}', 'sweep.grid={batch_size: [2]}']",

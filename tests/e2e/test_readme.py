@@ -221,6 +221,8 @@ def test_make_demo(tmp_path: Path, bin_folder: Path) -> None:
     ended = execute(["make", "demo", f"VENV={tmp_path}", f"RUNS={runs}"], ROOT, bin_folder, users_environment())
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "the same parameters in both modes, bit for bit" in ended.stdout
+    table = next(block.content for block in blocks(README) if block.language == "text")
+    assert re.search("".join(map(pattern_of, table.splitlines())) + "$", ended.stdout), ended.stdout
     for mode in ("sim", "real"):
         assert json.loads((runs / "demo" / mode / "summary.json").read_text(encoding="utf-8"))["mode"] == mode
         assert f"{runs}/demo/{mode}/trace.json" in ended.stdout

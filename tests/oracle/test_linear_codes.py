@@ -133,7 +133,7 @@ def test_adam_takes_the_steps_of_an_all_reduce(strategy, tiny):
 )
 def test_a_worker_sends_its_share_of_a_gradient(strategy, multicast, gradients):
     size = 1_200_000
-    changes = [f"strategy={strategy}", f"topology.multicast={multicast}", f"model.parameters={size}"]
+    changes = [f"strategy={strategy}", f"topology.multicast={multicast}", f"model={{kind: sized, parameters: {size}}}"]
     outcome = run_sim(build(load("coded_speedup", [*changes, "world_size=6", "max_steps=1"])))
     assert outcome.reports[0].rows[-1]["bytes"] == pytest.approx(4 * size * gradients, rel=1e-3)
 

@@ -95,6 +95,7 @@ def test_the_strategy_says_whether_a_state_is_sent_unless_the_model_does(state, 
     "strategy",
     [
         {"kind": "coded_shuffle", "redundancy": 2},
+        {"kind": "coded_shuffle", "redundancy": 2, "code": "linear"},
         {"kind": "gradient_coding", "stragglers": 1, "code": "cyclic_repetition"},
         {"kind": "parameter_server", "sync": "k_batch_sync", "k": 3},
         {"kind": "slow_mo", "period": 2},

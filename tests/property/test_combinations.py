@@ -333,6 +333,21 @@ def test_an_estimate_has_the_step_of_a_drawn_model_and_network(seed, tmp_path, m
     assert row.seconds_per_step - 1 == pytest.approx(summary["time_s"] / summary["steps"] - 1, rel=0.05)
 
 
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        {"kind": "coded_shuffle", "code": "linear", "redundancy": "all but one"},
+        {"kind": "coded_shuffle", "code": "ndc", "redundancy": 2, "assignment": [[1, 1], [1, 0], [0, 1]]},
+        {"kind": "gradient_coding", "stragglers": 1, "pieces": 2},
+        {"kind": "gradient_coding", "stragglers": 1, "code": [[0.5, 1, 0], [0, 1, -1], [0.5, 0, 1]]},
+    ],
+    ids=["linear", "ndc", "pieces", "matrix"],
+)
+def test_a_code_keeps_every_law(strategy, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy}, tmp_path), monkeypatch, capsys)
+
+
 def test_one_worker_keeps_every_law(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     _check_laws(Case(plain_scenario(1) | {"seed": 0}, tmp_path), monkeypatch, capsys)

@@ -47,6 +47,14 @@ codecs_8nodes_sweep:
   "": MB~58.7
   "row 25": MB~0.87
   "row 19": steps~50
+coded_speedup:
+  "": ms=105
+  "row 3": ms=605
+  "row 5": ms=1004
+  "row 10": ms=204
+  "row 11": ms=652
+  "row 15": ms=212
+  "world_size=1": ms=900
 diloco_1b_64nodes:
   "max_steps=500": computing=61
   "strategy.period=100; max_steps=100": computing=24
@@ -116,6 +124,11 @@ lag_8nodes:
   "": up~3.4 accuracy=0.93
   "strategy={kind: parameter_server}": up=6.6 accuracy=0.93
   "strategy.trigger=server": up~0.95 down~0.95
+linear_code_9nodes:
+  "": ms=603
+  "strategy={kind: all_reduce, algorithm: broadcast}": ms=1005
+  "strategy={kind: all_reduce}; world_size=1": ms=900
+  "strategy={kind: gradient_coding, stragglers: 1, pieces: 3}": ms=753
 local_sgd_8nodes:
   "": MB=41 s=10.4 accuracy=0.93
   "strategy={kind: all_reduce}": MB=324 s=40.5 accuracy=0.93
@@ -216,3 +229,5 @@ wan_8nodes:
   "row 1": s=16.6 accuracy=0.88
 which_method: {}
 which_method_124m: {}
+when_to_code:
+  derived: ""

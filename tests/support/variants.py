@@ -143,6 +143,9 @@ VARIANTS: Final[tuple[Variant, ...]] = (
     Variant("coded_shuffle", {"redundancy": 2}),
     Variant("coded_shuffle", {"redundancy": 2, "code": "combine"}),
     Variant("coded_shuffle", {"redundancy": 2, "code": "cdc_all_gather"}),
+    Variant("coded_shuffle", {"redundancy": 2, "code": "ndc"}),
+    Variant("coded_shuffle", {"redundancy": 2, "code": "linear"}, 3, {"redundancy": 1}, is_symmetric=True),
+    Variant("gradient_coding", {"stragglers": 1, "pieces": 2}, 4, {"stragglers": 0, "pieces": 1}, is_symmetric=True),
 )
 """What is written down; a built-in strategy that is missing here is tried with its defaults."""
 

@@ -48,6 +48,8 @@ _METHODS: Final = {
     "HSDP": (14, "hsdp"),
     "FSDP": (15, "fsdp"),
     "CCDC": (16, "ccdc"),
+    "linear code": (14, "linear code"),  # the codes share colours with methods for far larger models
+    "gradient code": (8, "gradient cod(e|ing)"),
     "gossip": (7, "gossip|sgp|a?d ?psgd"),
     "asynchronous SGD": (5, "async|asynchronous|asgd"),
     "parameter server": (11, "server|ssgd"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -34,7 +35,19 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
         counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
     if _has_unused_gradients(experiment, outcome):
         return min(counted, steps * experiment.task.global_rows * models)
+    if any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports):
+        return _without_dropped(experiment, counted, steps)
     return round(counted / experiment.redundancy)
+
+
+def _without_dropped(experiment: Experiment, counted: int, steps: int) -> int:
+    """Limit the counted samples to those of a server's updates, the last of which may reach beyond its step."""
+    declared = experiment.strategy.steps
+    if declared.has_epochs:
+        return counted
+    per_step = declared.num_updates(experiment.world_size)
+    num_updates = math.ceil(round(steps * per_step, 6))
+    return min(counted, round(num_updates / per_step * experiment.task.global_rows))
 
 
 def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
@@ -46,9 +59,7 @@ def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
         return True
     if experiment.leading_server(outcome.reports) is not None:
         return True
-    if experiment.redundancy > 1 and not strategy.is_lock_step:  # slow workers abandon their copies
-        return True
-    return any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports)
+    return experiment.redundancy > 1 and not strategy.is_lock_step  # slow workers abandon their copies
 
 
 def _until(report: RankReport, time: float) -> float:

@@ -94,7 +94,10 @@ def _alone(job: Job) -> dict[str, str]:
     if compute.part.is_built_in and compute.parameters.get("ranks"):  # the one worker is no straggler
         kept["compute.ranks"] = "[]"
     if job.resolved.script is None:
-        return kept | _ALONE | _of_own_rounds(job.resolved)
+        alone = kept | _ALONE | _of_own_rounds(job.resolved)
+        if not job.resolved.model.build().facts.has_values and job.resolved.data.partition.kind == "iid":
+            del alone["data.partition"]  # such a scenario may have no `data` to put it in
+        return alone
     of_script = {key: value for key, value in _ALONE.items() if key.partition(".")[0] not in STAND_INS}
     return kept | of_script | {"script.nproc_per_node": "null"}
 

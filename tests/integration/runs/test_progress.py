@@ -77,3 +77,9 @@ def test_all_curves_of_speed_up_have_the_fastest_single_rank_as_baseline(tmp_pat
 
 def test_no_two_curves_look_alike():
     assert len({tuple(curve_style(place).values()) for place in range(96)}) == 96
+
+
+def test_the_throughput_of_backup_workers_does_not_depend_on_the_length_of_the_run(tmp_path):
+    for steps in (1, 2, 3):
+        scenario = {**SCENARIO, "strategy": "backup_workers", "max_steps": steps}
+        assert rows_per_second(psgdsim.run(scenario, out=tmp_path / str(steps))) == pytest.approx(3 * 8 / 0.01)
