@@ -41,7 +41,7 @@ install-dev: $(VENV)/dev.stamp  ## install what working on the project needs
 
 demo: $(VENV)/core.stamp  ## compare the main scenario with one worker and a ring, and run it for real over TCP
 	rm -rf $(RUNS)/demo
-	$(BIN)/python benchmarks/demo.py $(RUNS)/demo
+	$(BIN)/python docs/make_demo.py $(RUNS)/demo
 
 test: $(VENV)/dev.stamp  ## run the quick tests
 	$(PYTEST) -m "not slow" --ignore=tests/external

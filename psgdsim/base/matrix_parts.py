@@ -68,10 +68,14 @@ class MatrixPart:
         return ValueError(f"{self.key}: {self.name}: {message}")
 
     def _as_array(self, result: Any) -> np.ndarray:
+        if hasattr(result, "toarray"):  # scipy's sparse matrices
+            result = result.toarray()
+        if hasattr(result, "detach"):  # PyTorch's tensors
+            result = result.detach().cpu()
         try:
             matrix = np.asarray(result)
         except (ValueError, RuntimeError):
-            raise self.error(f"expected a matrix with rows of equal length; got {shown(result)}") from None
+            raise self.error(f"expected a single matrix with rows of equal length; got {shown(result)}") from None
         if matrix.dtype.kind not in "biuf":
             got = "complex ones" if matrix.dtype.kind == "c" else shown(result)
             raise self.error(f"expected a matrix of real numbers; got {got}")

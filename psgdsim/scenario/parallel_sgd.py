@@ -56,7 +56,7 @@ _NAMES: Final[dict[str, dict[str, str]]] = {
     "psgd": {name: name for name in _METHODS},
     "codec": {"plain unicast": "identity", "ps psclient": _PS}
     | {name: name for name, method in _METHODS.items() if method.psgd},
-    "server_codec": {"simple": _PS, "grad GradDiffPS": "identity", "dc dc-asgd": "dc-asgd"},
+    "server_codec": {"simple": _PS, "grad graddiff GradDiffPS": "identity", "dc dc-asgd": "dc-asgd"},
     "block_assignment": {"iid subsets": "subsets", "dpa duplicate": "duplicate", "cyclic": "cyclic"},
 }
 """For each option, the method, codec or assignment that its values stand for."""

@@ -359,8 +359,9 @@ class WordOrSpecOf(SpecOf):
         if value in self.family:
             return read_spec(self.family, {"kind": value})
         valid = [*self.words, *(part.name for part in self.family if not part.is_built_in)]
+        own = f"your own needs `register_{self.family.name}`, and its module in `plugins`"
         meant = misspelt(value, valid)
-        hint = "a part of your own needs its module in `plugins`" if meant is None else f"did you mean {meant!r}?"
+        hint = own if meant is None else f"did you mean {meant!r}?"
         raise custom("rejected", f"expected one of {', '.join(valid)}, or a matrix; got {value!r}; {hint}")
 
 
@@ -398,8 +399,11 @@ def _parameters_model(part: Part) -> type[BaseModel]:
 def _refuse_unreadable(part: Part, parameter: Parameter) -> None:
     where = f"{part.family} {part.name!r} ({part.module}): parameter {parameter.name!r}"
     if parameter.annotation is REQUIRED:
-        supplied = f"; psgdsim itself gives only {', '.join(part.supplied)}" if part.supplied else ""
-        raise PsgdsimError(f"{where} has no annotation; its type is what a scenario may write there{supplied}")
+        if part.supplied:
+            raise PsgdsimError(
+                f"{where}: rename it to one of {', '.join(part.supplied)}, or give it a type to make it a key"
+            )
+        raise PsgdsimError(f"{where} has no annotation; its type is what a scenario may write there")
     if parameter.name in {"kind", PARTITION} or parameter.name.startswith("_"):
         raise PsgdsimError(f"{where}: the name is reserved; choose another")
     if type(parameter.default) in BY_PRODUCT:

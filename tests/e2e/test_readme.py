@@ -180,7 +180,8 @@ def is_there(file: Path, anchor: str) -> bool:
     if not file.exists() or not anchor:
         return file.exists()
     headings = _HEADING.findall(file.read_text(encoding="utf-8"))
-    return anchor in {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    counts = Counter(re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings)
+    return anchor in {*counts, *(f"{name}-{i}" for name, count in counts.items() for i in range(1, count))}
 
 
 def test_every_page_is_in_one_group_of_at_most_seven() -> None:

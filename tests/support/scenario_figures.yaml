@@ -28,6 +28,7 @@ byzantine_9nodes_sweep:
 ccdc_8nodes:
   "": gradients=1.1 accuracy=0.84
   "strategy={kind: all_reduce, algorithm: ring}": gradients=14 accuracy=0.84
+  derived: 7 times the computation
 ccdc_8nodes_sweep:
   "": accuracy=0.95
   derived: 7/24

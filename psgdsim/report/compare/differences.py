@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -28,6 +29,10 @@ _ONLY_OF_BUILT_INS: Final = frozenset(
     {"model", "data", "optimizer", "batch_size", "evaluate", "execution"}
     | {key for key, declared in declarations_of(Scenario).items() if declared.with_script}
 )
+
+_NUMBERS: Final = r"\[\[[\[\]\d\s.,e+-]*\]"
+_AFTER_KEY: Final = "|".join(f"(?<={key}: )" for key in ("code", "assignment", "code.rows", "assignment.rows"))
+_MATRIX: Final = re.compile(rf"\{{kind: matrix, rows: (?P<rows>{_NUMBERS})\}}|(?:{_AFTER_KEY}){_NUMBERS}")
 
 Settings = dict[str, str]
 """Keys of a scenario and their values, as YAML."""
@@ -55,7 +60,17 @@ def differences(results: Sequence[RunResult], listed: Mapping[Path, Mapping[str,
     known = [identity for identity in identities if identity is not None]
     if len(known) == len(results):
         found = [_briefly(*each) for each in zip(found, swept, known, strict=True)]
+    found = list(map(_with_short_matrices, found))
     return [settings | more for settings, more in zip(found, _circumstances(results, identities), strict=True)]
+
+
+def _with_short_matrices(settings: Settings) -> Settings:
+    """Replace the matrix of a code or an assignment by a checksum, which still tells the runs apart."""
+
+    def short(matrix: re.Match[str]) -> str:
+        return f"matrix {zlib.crc32((matrix['rows'] or matrix[0]).encode()):08x}"
+
+    return {key: _MATRIX.sub(short, f"{key}: {value}").removeprefix(f"{key}: ") for key, value in settings.items()}
 
 
 def _labels(swept: Sequence[Settings | None], documents: Sequence[Any], scenarios: Sequence[str]) -> list[Settings]:

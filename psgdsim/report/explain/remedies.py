@@ -195,6 +195,9 @@ def _send_less(setup: _Setup) -> Iterator[Remedy]:
     ways = (_local_work, _fewer_clients, _codec) if setup.is_federated else (_codec, _local_work, _fewer_clients)
     for way in ways:
         yield from way(setup)
+    is_coded_multicast = "code" in setup.parameters and not setup.strategy.num_servers
+    if is_coded_multicast and setup.scenario.topology.build().multicast == "unicast":
+        yield from setup.accepted("a network that copies multicasts", "topology.multicast=relay")
     has_hot_spot = setup.strategy.num_servers > 0 or setup.parameters.get("algorithm") == "broadcast"
     if has_hot_spot and setup.scenario.world_size > 2 and setup.site_size is None:
         yield from _variant(setup, "a ring", "all_reduce", algorithm="ring")

@@ -28,7 +28,9 @@ class CodeSettings:
     def __post_init__(self) -> None:
         name = self.part.name
         if self.copies is not None and not self.part.takes("copies"):
-            raise ValueError(f"copies: only codes 'stochastic' and 'bernoulli' have copies; got code {name!r}")
+            raise ValueError(
+                f"copies: expected a code with that argument, such as stochastic or bernoulli; got {name!r}"
+            )
         if self.pieces > 1 and not (self._is_own or self.part.takes("pieces")):
             raise ValueError(f"pieces: expected 1 with the approximate code {name!r}; got {self.pieces}")
 

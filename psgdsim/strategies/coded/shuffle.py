@@ -37,6 +37,7 @@ def coded_shuffle(
     With `ccdc`, ranks sum the gradients of their blocks, cut the sums into K shards and exchange the missing shards as
     XORs of raw float bits. It trains J = C(K, r+1) models at once, or one if r = K-1. docs/coded_shuffle.md compares
     the codes. All gain most where the network copies multicasts (`topology.multicast: native` or `relay`).
+    None takes a codec; `gradient_coding` with `pieces` does.
 
     Wire size: with `linear`, 1/r of a gradient per rank. With `ccdc`, (1 - r/K)(r + 1)/r times the values wanted; each
     packet also contains a 4-byte checksum for each of its r terms, which detects damaged packets and ranks whose

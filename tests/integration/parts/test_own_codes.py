@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import numpy as np
 import pytest
 from fault_cases import BASE
@@ -89,6 +91,10 @@ def test_a_code_with_fewer_blocks_does_not_wait_for_the_straggler(tmp_path):
         (with_server(RING), r"strategy.code: matrix: without the workers \[0\], no combination .* `approximate: true`"),
         (with_server([[1, 0], [1, 0], [1, 0]]), "even with all workers"),
         (with_server([[1, 0], [1, 1e-4], [0, 1]]), r"without the workers \[2\], decoding multiplies .* by 1?[\d,]{5}"),
+        (with_server([[0.3333, 1, 0], [0, 1, -0.5], [0.6667, 0, 1]]), "if the entries are rounded"),
+        (with_server(np.transpose(TANDON).tolist()), "the transpose decodes"),
+        (with_server(TANDON, stragglers=2), "= 3 workers, but one is on 2"),
+        (shuffle(RING), "as the `assignment` of the code linear"),
         (with_server([[1], [1], [0]]), "only zeros for worker 2"),
         (with_server(TANDON[:2]), r"a row for each of the 3 workers.*got shape \(2, 3\)"),
         (with_server([[1], [1, 1], [1]]), "rows of equal length"),
@@ -109,6 +115,13 @@ def test_a_code_with_fewer_blocks_does_not_wait_for_the_straggler(tmp_path):
 def test_a_mistake_gets_one_error(strategy, message):
     with pytest.raises(ScenarioError, match=message):
         read(strategy)
+
+
+def test_a_comparison_names_matrices_briefly(tmp_path):
+    strategies = [with_server(TANDON), with_server([[1], [1], [1]]), shuffle(assignment=RING)]
+    runs = [psgdsim.run(read(strategy), out=tmp_path / str(i)) for i, strategy in enumerate(strategies)]
+    for num in (2, 3):
+        assert len(set(re.findall(r"matrix [0-9a-f]{8}", psgdsim.compare(*runs[:num]).to_pandas().to_csv()))) == num
 
 
 def test_an_approximate_code_is_decoded_by_least_squares(tmp_path):

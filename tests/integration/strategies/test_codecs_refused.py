@@ -32,7 +32,7 @@ REFUSALS = {
     "laq": ({}, "codec: laq rounds gradients by itself, to `bits` bits; expected codec 'identity'"),
     "coded_shuffle": (
         {"redundancy": 2},
-        "codec: coded_shuffle XORs the raw bits of gradients; expected codec 'identity'",
+        "codec: coded_shuffle decodes from exact packets; expected codec 'identity'",
     ),
 }
 

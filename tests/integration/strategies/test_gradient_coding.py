@@ -46,7 +46,7 @@ def run(tmp_path):
         ({"stragglers": 1, "code": "bernoulli", "copies": 0}, "strategy.copies: expected at least 1; got 0"),
         (
             {"stragglers": 1, "copies": 2},
-            "strategy.copies: only codes 'stochastic' and 'bernoulli' have copies; got code 'cyclic_repetition'",
+            "strategy.copies: expected a code with that argument, .*; got 'cyclic_repetition'",
         ),
     ],
 )

@@ -27,8 +27,7 @@ def test_two_of_three_copies_are_redundant(run_with, strategy, trace):
     limit = limit_of(run_with(strategy=strategy, trace=trace))
     assert limit.what == REDUNDANCY
     assert limit.advice.startswith(COMPUTE_LESS)
-    is_with_idle_server = strategy is CODING and trace == "steps"  # totals are means over all five ranks
-    assert limit.part == pytest.approx(2 / 3 * (4 / 5 if is_with_idle_server else 1), abs=1e-3)
+    assert limit.part == pytest.approx(2 / 3, abs=1e-3)
 
 
 def test_a_delay_stays_with_the_straggler(run_with):

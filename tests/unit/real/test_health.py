@@ -17,7 +17,7 @@ def test_who_is_slow_silent_or_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     ranks = group(5).membership
     for member in ranks.workers.values():
         member.last_heartbeat = now
-    training: Any = SimpleNamespace(evals=[], counting=[0])
+    training: Any = SimpleNamespace(evals=[], first=0)
     known = health.Findings(ranks, training)
     for rank, member in ranks.workers.items():
         seconds = 0.3 if rank == 2 else 0.1

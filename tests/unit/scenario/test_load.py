@@ -64,7 +64,7 @@ def test_what_a_file_says() -> None:
     assert scenario.max_time == 7200.0
     assert scenario.evaluate.every == Interval(count=1, unit="epoch")
     assert scenario.strategy.kind == "coded_shuffle"
-    assert scenario.topology.parameters == {"bandwidth": 1e8, "latency": 2e-4, "multicast": "native"}
+    assert scenario.topology.parameters == {"bandwidth": 1e8, "latency": 2e-4, "multicast": "native", "uplink": None}
     assert scenario.compute.parameters == {"shift": 0.02, "mean": 0.005, "rows": None}
     schedule = scenario.optimizer.parameters["schedule"]
     assert isinstance(schedule, PartSpec)

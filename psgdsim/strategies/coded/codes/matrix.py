@@ -79,6 +79,11 @@ class MatrixCode(GradientCode):
         decoder = np.where(np.abs(decoder) > NEGLIGIBLE * np.abs(decoder).max(), decoder, 0.0)
         return _nonzero_rows(decoder / self._norms)
 
+    def deviation(self, stragglers: Sequence[int]) -> float:
+        """Return how far the best combination of the other workers' rows misses the weight of a block."""
+        columns = np.delete(self._unit_rows, list(stragglers), axis=0).T
+        return float(np.abs(columns @ np.linalg.lstsq(columns, self._target)[0] - self._target).max())
+
     def largest_weight(self, straggler_sets: np.ndarray) -> float:
         """Return the largest decoding weight for some sets of stragglers; infinity if a set cannot be decoded."""
         return max(float(np.abs(decoders / self._norms).max()) for decoders in self._in_batches(straggler_sets))

@@ -6,7 +6,6 @@ import math
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from psgdsim.base import rng
 from psgdsim.base.lazy import np
 from psgdsim.base.matrix_parts import MatrixPart, matrix_spec
 from psgdsim.base.names import FamilyNames
@@ -18,6 +17,9 @@ from psgdsim.strategies.coded.codes.fractional import fractional_code
 from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH, MatrixCode, straggler_sets
 
 CodeName = Literal["fractional_repetition", "cyclic_repetition", "stochastic", "bernoulli"]
+
+_ROUNDED: Final = 1e-2
+"""A code that misses by less than this probably has rounded entries."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -58,7 +60,7 @@ class Code(MatrixPart):
             "pieces": pieces,
             "copies": copies or stragglers + pieces,
             "code_seed": seed,
-            "rng": rng.stream(seed, "own code"),
+            "rng": np.random.default_rng(seed),  # so that users can draw the same matrix themselves
         }
         if isinstance(code := self.call(**supplied), GradientCode):
             return code
@@ -70,7 +72,11 @@ class Code(MatrixPart):
             expected = f"the shape (workers, blocks, {pieces}), with a coefficient for each piece of each block"
             if pieces == 1:
                 expected = "the shape (workers, blocks), as the strategy has 1 piece"
-            raise self.error(f"expected {expected}; got {matrix.shape}")
+            is_assignment = matrix.ndim == 2 and np.isin(matrix, (0, 1)).all()
+            hint = (
+                "; coded_shuffle takes zeros and ones as the `assignment` of the code linear" if is_assignment else ""
+            )
+            raise self.error(f"expected {expected}; got {matrix.shape}{hint}")
         return coefficients
 
     def check(self, code: GradientCode, advice: str = "") -> str:
@@ -89,16 +95,33 @@ class Code(MatrixPart):
             raise self.error(f"expected a block for each worker; got only zeros for worker {idle[0]}")
         if not code.is_exact:
             return ""
-        stragglers, growth = code.worst_case
-        when = f"without the workers {list(stragglers)}"
-        if not stragglers or code.weights(range(code.num)) is None:
-            when = "even with all workers"
-        if growth == math.inf:
-            raise self.error(f"{when}, no combination of the rows counts each block once, to six digits{advice}")
+        growth = code.worst_case.growth
         if growth > MAX_GROWTH:
-            expected = f"expected at most {MAX_GROWTH:,.0f}{advice}"
-            raise self.error(f"{when}, decoding multiplies the rounding errors of float32 by {growth:,.0f}; {expected}")
+            another_draw = "; another seed of the code may pass" if self.is_random else ""
+            raise self.error(_diagnosis(code, otherwise=another_draw + advice))
         return f"code {self.name} decodes{_tested_sets(code)}, and multiplies rounding errors by up to {growth:.3g}"
+
+
+def _diagnosis(code: MatrixCode, otherwise: str) -> str:
+    """Say why a code is refused, and name the likely mistake; `otherwise` is the advice if there is none."""
+    stragglers, growth = code.worst_case
+    if code.weights(range(code.num)) is None:
+        stragglers = ()
+    when = f"without the workers {list(stragglers)}" if stragglers else "even with all workers"
+    if growth < math.inf:
+        expected = f"expected at most {MAX_GROWTH:,.0f}"
+        return f"{when}, decoding multiplies the rounding errors of float32 by {growth:,.0f}; {expected}{otherwise}"
+    failure = f"{when}, no combination of the rows counts each block once"
+    if (deviation := code.deviation(stragglers)) < _ROUNDED:
+        return f"{failure}, but one misses by only {deviation:.1g}; if the entries are rounded, give them in float64"
+    if code.num_blocks == code.num:
+        transposed = MatrixCode(code.coefficients.swapaxes(0, 1), code.stragglers)
+        if transposed.worst_case.growth < math.inf:
+            return f"{failure}; the transpose decodes: rows are workers, and columns are blocks"
+    num_needed = code.stragglers + code.pieces
+    if (fewest := min(map(len, code.holders()))) < num_needed:
+        failure += f"; each block must be on stragglers + pieces = {num_needed} workers, but one is on {fewest}"
+    return failure + otherwise
 
 
 def _tested_sets(code: GradientCode) -> str:

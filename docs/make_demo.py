@@ -1,10 +1,12 @@
-"""`make demo`: does CCDC make the scenario ccdc_8nodes faster, and does a real run agree with the simulation?
+"""`make demo`: compare ccdc_8nodes with one worker, with a ring, and with a real run on its links.
 
-python benchmarks/demo.py FOLDER
+python docs/make_demo.py FOLDER
 """
 
 import sys
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 import psgdsim
 from psgdsim.base.display import Table
@@ -22,7 +24,8 @@ RUNS = {
 """The title, the mode and the overrides of each run, by its folder."""
 
 
-def main(folder):
+def main(folder: Path) -> None:
+    """Make the runs in a folder, and print their table."""
     summaries = {}
     for name, (title, mode, overrides) in RUNS.items():
         print(f"running: {title}", flush=True)
@@ -37,7 +40,8 @@ def main(folder):
     show(Table(("5 epochs at 100 Mbit/s", "time", "speed-up", "sent", "accuracy"), rows, right=(1, 2, 3, 4)))
 
 
-def row_of(title, summary, alone):
+def row_of(title: str, summary: Mapping[str, Any], alone: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the cells of a run; `alone` is the summary of one worker."""
     seconds = summary["time_s"]
     speedup = alone["time_s"] / seconds
     accuracy = summary["final"]["test_accuracy"]
