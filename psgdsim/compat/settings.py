@@ -8,6 +8,7 @@ Its `scenario.yaml` lacks their keys, which all later runs write. The list is cl
 | 0.4 | `model.legacy_loading`, `data.raw_cells`, `data.quoting`, `line_search`, `guess_positive` |
 | 0.6 | no `strategy.chunk` and `strategy.channels` beside buckets or a double buffer, where they were ignored |
 | 0.13 | `model.head: as_is` for a classifier of `hugging_face`, whose saved arrays fit no other |
+| 0.17 | `strategy.code_seed: 0` in `gradient_coding`, which they store, but their fingerprint omits as the default |
 """
 
 from __future__ import annotations
@@ -46,10 +47,11 @@ def old_meanings(folder: Path) -> dict[str, str]:
 
 
 def continued_warnings(meanings: Mapping[str, str]) -> Iterator[str]:
-    """Yield the warning of a resumed run for each of `old_meanings`."""
+    """Yield the warning of a resumed run for each of `old_meanings` that is not empty."""
     for override, meaning in meanings.items():
         key = override.partition("=")[0]
-        yield f"{key}: the run continues as it began, {meaning}"
+        if meaning:
+            yield f"{key}: the run continues as it began, {meaning}"
 
 
 def overridden_sections(settings: Mapping[str, Any], overrides: Iterable[str]) -> dict[str, Any]:
@@ -92,6 +94,8 @@ def _of_strategy(strategy: Mapping[str, Any]) -> _Meanings:
         for key in ("channels", "chunk"):
             if strategy.get(key) is not None:
                 yield f"strategy.{key}=null", f"without {key}"
+    if strategy.get("kind") == "gradient_coding" and "pieces" not in strategy and strategy.get("code_seed") == 0:
+        yield "strategy.code_seed=0", "with the placement of seed 0" if strategy.get("code") == "bernoulli" else ""
 
 
 def _of_data(spec: Any, folder: Path) -> _Meanings:
