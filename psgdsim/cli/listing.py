@@ -61,7 +61,6 @@ def index() -> list[Block]:
     return [
         Table(("list", "entries", "for example"), rows, right=(1,)),
         *[f"from plugins: {', '.join(own)}"] * bool(own),
-        "",
         "to show a list: psgdsim list codecs",
         "to explain an entry, by any of its names: psgdsim list top_k",
     ]

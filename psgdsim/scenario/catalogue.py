@@ -120,7 +120,8 @@ def _unknown(name: str) -> str:
         return f"{name}: {refusal(of_key, ...)}"
     lists = [SCENARIOS, KEYS, *FAMILIES, *FAMILY_OF_KEY, *Scenario.model_fields]
     kinds = (misspelt_kind(family, name) for family in FAMILIES.values())
-    meant = misspelt(name, lists) or next(filter(None, kinds), None)
+    # A word halfway between `codes` and `codecs` more likely means the latter.
+    meant = misspelt(name, lists) or misspelt(name, ["codecs"]) or next(filter(None, kinds), None)
     hint = "" if meant is None else f"did you mean {meant!r}? "
     return f"nothing is called {name!r}; {hint}`psgdsim list` shows what there is"
 

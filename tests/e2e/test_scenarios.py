@@ -106,7 +106,8 @@ def test_scenario_runs(path: Path, tmp_path: Path) -> None:
     num_workers, num_servers = summary["world_size"], summary.get("num_servers", 0)
     assert len(summary["bytes"]["sent"]) == num_workers + num_servers
     assert summary["bytes"]["total"] == sum(summary["bytes"]["sent"])
-    assert all((value is not None) == has_values for value in summary["final"].values())
+    metrics = ["train_loss"] if has_values and load(path).data.kind == "none" else summary["final"]
+    assert all((summary["final"][name] is not None) == has_values for name in metrics)
     with (tmp_path / "run" / "steps.csv").open(newline="", encoding="utf-8") as file:
         rows = list(csv.DictReader(file))
     ended = sorted((int(row["rank"]), int(row["step"])) for row in rows)

@@ -162,6 +162,8 @@ def build(text):
         num_ranks=int(world_size),
         counting_ranks=range(int(world_size)),
         is_server_driven=False,
+        may_server_lead=False,
+        initial_models=list,
         keeps_local=False,
         resumed=None,
         start_log=RankLog,

@@ -7,7 +7,9 @@ from typing import get_args
 
 from psgdsim.codecs.base import Codec
 from psgdsim.strategies.coded.codes.base import GradientCode
+from psgdsim.strategies.coded.codes.cyclic import in_place_of_rings
 from psgdsim.strategies.coded.codes.parts import Code, CodeName
+from psgdsim.strategies.coded.packets import MAX_GROWTH_IN_16_BITS
 
 
 @dataclass(frozen=True)
@@ -69,11 +71,14 @@ class CodeSettings:
         """Return the seed of the code."""
         return run_seed if self.follows_run_seed else self.code_seed or 0
 
-    def build(self, world_size: int, seed: int) -> GradientCode:
-        """Return the code, or raise `ValueError` if there is none."""
-        return self.part.build(
+    def build(self, world_size: int, seed: int, *, is_coarse: bool = False) -> GradientCode:
+        """Return the code, for packets of 16 bits if `is_coarse`; or raise `ValueError` if there is none."""
+        code = self.part.build(
             world_size, self.stragglers, self.pieces, seed=seed, copies=self.copies, is_exact=self.is_exact
         )
+        if is_coarse and self.part.name == "cyclic_repetition" and code.growth() > MAX_GROWTH_IN_16_BITS:
+            return in_place_of_rings(world_size, self.stragglers, self.pieces)
+        return code
 
     def check(self, code: GradientCode) -> str:
         """Return a note on the code, or raise `ValueError` if it does not decode."""

@@ -22,7 +22,7 @@ from psgdsim.strategies.capabilities import Models, Needs, Steps
 from psgdsim.strategies.coded.code_settings import CodeSettings
 from psgdsim.strategies.coded.codes.base import GradientCode, Weight
 from psgdsim.strategies.coded.codes.parts import Code, CodeName, as_code
-from psgdsim.strategies.coded.packets import PacketCoder
+from psgdsim.strategies.coded.packets import PacketCoder, check_precision, has_16_bits
 from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers, driven_by_server
 
@@ -57,8 +57,8 @@ def gradient_coding(
     weighted sum of the pieces of its blocks. From any N - s of these sums the server can compute g(w), the gradient of
     all samples, and applies `w <- w - eta g(w)`. Then it sends w to all workers; those that are still computing abandon
     it. The result equals synchronous SGD, except for rounding, no matter who straggles, and up to s workers may be
-    lost. Each worker computes s + m times as much. That pays off if stragglers are slow regardless of their load, or if
-    uplinks are slow. s = 0 with m = 1 is synchronous SGD.
+    lost. Each worker computes s + m times as much. That can beat waiting if stragglers are slow regardless of their
+    load, or if uplinks are slow. s = 0 with m = 1 is synchronous SGD.
 
     The codes `stochastic` and `bernoulli` give an approximate gradient, and a worker computes d times as much for any
     s. `decoding_error` in `steps.csv` is sum_i (count_i - 1)^2 over the blocks.
@@ -68,7 +68,7 @@ def gradient_coding(
     Source: Tandon, Lei, Dimakis and Karampatziakis, ICML 2017, arXiv 1612.03301; Ye and Abbe, arXiv 1802.03475.
 
     Note:
-        Sums are encoded and decoded in float64 and sent as float32. Codes that would multiply rounding errors by more
+        Sums are encoded and decoded in float64 and sent rounded. Codes that multiply rounding errors by more
         than 1,000 are refused; among the built-in ones, only those with both many stragglers and many pieces. Decoding
         multiplies the errors of a lossy codec, too. The server waits for N - s sums even where fewer would do.
 
@@ -87,7 +87,7 @@ def gradient_coding(
     build = functools.cache(settings.build)
 
     def code_of(task: Task, world_size: int) -> GradientCode:
-        return build(world_size, settings.seed(task.seed))
+        return build(world_size, settings.seed(task.seed), is_coarse=has_16_bits(task))
 
     def num_blocks(world_size: int) -> int:
         return build(world_size, settings.seed(0)).num_blocks
@@ -99,8 +99,10 @@ def gradient_coding(
             settings.check(first)
 
     def check_task(task: Task, world_size: int) -> None:
-        settings.check(code_of(task, world_size))
-        if code_of(task, world_size).num_blocks != num_blocks(world_size):
+        drawn = code_of(task, world_size)
+        settings.check(drawn)
+        check_precision(drawn, task)
+        if drawn.num_blocks != num_blocks(world_size):
             raise settings.part.error("expected the same number of blocks for every seed")
 
     def redundancy(task: Task, world_size: int) -> float:

@@ -14,7 +14,28 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
 from psgdsim.strategies.coded.codes.base import GradientCode, Weight
+
+MAX_GROWTH_IN_16_BITS: Final = 10
+"""The largest accepted growth of rounding errors in packets of 16 bits; that makes about 2 % with bfloat16."""
+
+
+def has_16_bits(task: Task) -> bool:
+    """Whether the model that learns has parameters, and so packets, of 16 bits."""
+    trained = task.origin or task  # the large model of `timed_as` must get the code of the small one
+    if not trained.model.facts.has_values:
+        return False
+    return any(array.dtype.itemsize == 2 for array in jax.tree.leaves(trained.backward.shapes))
+
+
+def check_precision(code: GradientCode, task: Task) -> None:
+    """Raise `ValueError` if the model's type is too coarse for a code."""
+    if has_16_bits(task) and (growth := code.growth()) > MAX_GROWTH_IN_16_BITS:
+        raise ValueError(
+            f"strategy.code: decoding multiplies rounding errors by {growth:.3g}; expected at most "
+            f"{MAX_GROWTH_IN_16_BITS} for parameters of 16 bits: keep them in float32, as with `dtype: mixed`"
+        )
 
 
 class PacketCoder:
@@ -109,7 +130,7 @@ def _decode(weight_parts: Array, packets: Sequence[PyTree], like: Params) -> Par
             stacked = jnp.stack(received).astype(jnp.float64)
             pieces = weights @ stacked
             # The other pieces leave rounding errors where a gradient is zero, which Adam would turn into whole steps.
-            rounding = jnp.abs(weights) @ jnp.abs(stacked) * float(np.finfo(np.float32).eps / 2)
+            rounding = jnp.abs(weights) @ jnp.abs(stacked) * float(jnp.finfo(array.dtype).eps / 2)
             pieces *= jnp.abs(pieces) > rounding
             return pieces.ravel()[: array.size].reshape(array.shape).astype(array.dtype)
 

@@ -17,7 +17,7 @@ from psgdsim.strategies.coded.codes.constructions import without_stragglers
 from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH
 from psgdsim.strategies.coded.codes.parts import Code, as_code
 from psgdsim.strategies.coded.exchanges import Exchange, LinearExchange, SliceExchange, SumExchange, XorExchange
-from psgdsim.strategies.coded.packets import PacketCoder
+from psgdsim.strategies.coded.packets import PacketCoder, check_precision
 from psgdsim.strategies.coded.placement import Placement, ccdc, cdc, check_redundancy, expected_load, of_holders
 
 ShuffleCode = Literal["ccdc", "combine", "cdc_all_gather", "linear", "ndc"]
@@ -38,12 +38,14 @@ class Scheme:
         placement: the ranks that compute each block.
         exchange: returns a rank's exchange.
         note: what a run should say about the code; may be empty.
+        check_task: raises `ValueError` if the code does not suit the model.
     """
 
     name: str
     placement: Placement
     exchange: Callable[[Node, Task], Exchange]
     note: str = ""
+    check_task: Callable[[Task], None] = lambda _task: None
 
     def summary(self, rows: Sequence[Row]) -> dict[str, Any]:
         """Return the loads of a run: bytes sent per byte of values needed, counting a multicast once."""
@@ -130,4 +132,10 @@ def _of_linear_code(name: str, code: GradientCode, note: str = "") -> Scheme:
         return LinearExchange(PacketCoder(code, rows))
 
     placement = of_holders(code.num, code.pieces, code.holders())
-    return Scheme(name, placement, lambda _node, task: for_rows(tuple(task.rows(code.num_blocks))), note)
+    return Scheme(
+        name,
+        placement,
+        lambda _node, task: for_rows(tuple(task.rows(code.num_blocks))),
+        note,
+        functools.partial(check_precision, code),
+    )

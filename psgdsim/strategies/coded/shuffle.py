@@ -87,6 +87,7 @@ def coded_shuffle(
     return Strategy(
         worker,
         check,
+        check_task=lambda task, world_size: scheme(world_size).check_task(task),
         describe=lambda _task, world_size: scheme(world_size).note,
         summarize=summarize,
         steps=Steps(

@@ -165,3 +165,12 @@ def test_built_in_parts_stay_words_in_any_spelling():
     parameters = read(shuffle("NDC", redundancy="all_but_one", assignment="iid")).strategy.parameters
     assert [parameters[key] for key in ("code", "redundancy", "assignment")] == ["ndc", "all but one", "subsets"]
     assert read(with_server({"kind": "bernoulli"})).strategy.parameters["code"] == "bernoulli"
+
+
+def test_parameters_of_16_bits_get_a_code_that_keeps_their_precision():
+    model = {"kind": "transformer", "depth": 1, "width": 8, "heads": 1, "dtype": "bfloat16"}
+    coarse = {"model": model, "data": {"kind": "text", "path": __file__, "context": 4}}
+    experiment = build(read(with_server("cyclic_repetition", stragglers=2), world_size=9, **coarse))
+    assert any("fractional_repetition is used" in line for line in experiment.lines())
+    with pytest.raises(ScenarioError, match="expected at most 10 for parameters of 16 bits"):
+        build(read(with_server([[1, 0], [1, 0.01], [0, 1]]), **coarse))

@@ -102,8 +102,8 @@ def test_catalogue_of_one_family() -> None:
 
 
 def test_catalogue_of_nothing_known() -> None:
-    with pytest.raises(ScenarioError, match=r"nothing is called 'cdecs'; did you mean 'codecs'\?"):
-        catalogue(["cdecs"])
+    with pytest.raises(ScenarioError, match=r"nothing is called 'codcs'; did you mean 'codecs'\?"):
+        catalogue(["codcs"])
 
 
 @pytest.mark.parametrize(

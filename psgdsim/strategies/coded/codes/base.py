@@ -48,6 +48,10 @@ class GradientCode(ABC):
             Weights of some of these workers; None if their sums are not enough.
         """
 
+    def growth(self) -> float:
+        """Return the largest factor by which exact decoding multiplies the rounding errors of the packets."""
+        return 1.0
+
     def holders(self) -> list[tuple[int, ...]]:
         """Return for each block the workers that compute it, ascending."""
         holders: list[list[int]] = [[] for _ in range(self.num_blocks)]

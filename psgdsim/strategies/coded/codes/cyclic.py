@@ -43,10 +43,15 @@ def cyclic_code(num: int, stragglers: int, pieces: int, seed: int) -> GradientCo
     """
     if pieces == 1 and (ring := _random_ring(num, stragglers, seed)):
         return ring
-    teams = TeamRepetition(num, stragglers, pieces)  # what it refuses, rings cannot do either
-    if rings := _small_rings(num, stragglers, pieces, seed):
-        return rings
-    teams.note = f"fractional_repetition is used, because rings would amplify rounding errors; {teams.note}"
+    teams = in_place_of_rings(num, stragglers, pieces)  # what it refuses, rings cannot do either
+    return _small_rings(num, stragglers, pieces, seed) or teams
+
+
+def in_place_of_rings(num: int, stragglers: int, pieces: int) -> GradientCode:
+    """Return fractional repetition, with a note that says why."""
+    teams = TeamRepetition(num, stragglers, pieces)
+    reason = "fractional_repetition is used, because rings would amplify rounding errors"
+    teams.note = f"{reason}; {teams.note}" if teams.note else reason
     return teams
 
 
@@ -56,6 +61,10 @@ class RandomRing(GradientCode):
     def __init__(self, matrix: np.ndarray, stragglers: int) -> None:
         super().__init__(len(matrix), stragglers)
         self.matrix = matrix
+
+    def growth(self) -> float:
+        """Return that of the worst set of stragglers."""
+        return MatrixCode(self.matrix[..., None], self.stragglers).growth() if self.stragglers else 1.0
 
     def row(self, worker: int) -> dict[int, float]:
         """Return a row of the matrix."""
@@ -115,6 +124,10 @@ class SmallRings(GradientCode):
         self._firsts = list(itertools.accumulate((ring.num for ring in rings[:-1]), initial=0))
         if len(rings) > 1:
             self.note = f"{len(rings)} groups of workers code their own blocks, which keeps rounding errors small"
+
+    def growth(self) -> float:
+        """Return that of the worst set of stragglers."""
+        return max(ring.growth() for ring in self._rings)
 
     def row(self, worker: int) -> dict[int, Weight]:
         """Return the worker's row in the code of its group."""

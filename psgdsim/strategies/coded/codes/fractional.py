@@ -77,6 +77,10 @@ class TeamRepetition(GradientCode):
                 f"workers compute {min(loads)} to {max(loads)} blocks, as {self._teams.num} does not divide {num}"
             )
 
+    def growth(self) -> float:
+        """Return that of the worst set of stragglers."""
+        return self._teams.growth()
+
     def row(self, worker: int) -> dict[int, Weight]:
         """Return the coefficient of the worker's team for its share of the blocks."""
         position, team = divmod(worker, self._teams.num)

@@ -79,6 +79,10 @@ class MatrixCode(GradientCode):
         decoder = np.where(np.abs(decoder) > NEGLIGIBLE * np.abs(decoder).max(), decoder, 0.0)
         return _nonzero_rows(decoder / self._norms)
 
+    def growth(self) -> float:
+        """Return that of the worst set of stragglers."""
+        return self.worst_case.growth if self.is_exact else 1.0
+
     def deviation(self, stragglers: Sequence[int]) -> float:
         """Return how far the best combination of the other workers' rows misses the weight of a block."""
         columns = np.delete(self._unit_rows, list(stragglers), axis=0).T
