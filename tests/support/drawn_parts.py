@@ -144,6 +144,8 @@ class PartDrawer:
         if FAMILY_KEY in field:
             return self.part(field[FAMILY_KEY], depth=depth + 1)
         if forms := field.get("anyOf") or field.get("oneOf"):
+            # Their built-in parts are among the words, and a drawn matrix would hardly ever be valid.
+            forms = [form for form in forms if form.get(FAMILY_KEY) not in ("code", "assignment")]
             return self.value(choice([each for each in forms if each.get("type") != "null"]), depth)
         if "enum" in field:
             return choice(field["enum"])

@@ -130,7 +130,8 @@ def _decode(weight_parts: Array, packets: Sequence[PyTree], like: Params) -> Par
             stacked = jnp.stack(received).astype(jnp.float64)
             pieces = weights @ stacked
             # The other pieces leave rounding errors where a gradient is zero, which Adam would turn into whole steps.
-            rounding = jnp.abs(weights) @ jnp.abs(stacked) * float(jnp.finfo(array.dtype).eps / 2)
+            precision = float(jnp.finfo(array.dtype).eps) / 2  # type: ignore[no-untyped-call]
+            rounding = jnp.abs(weights) @ jnp.abs(stacked) * precision
             pieces *= jnp.abs(pieces) > rounding
             return pieces.ravel()[: array.size].reshape(array.shape).astype(array.dtype)
 

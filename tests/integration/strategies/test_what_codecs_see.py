@@ -79,6 +79,7 @@ def is_synchronous(variant):
     return (
         variant.kind in kinds
         and is_exact
+        and "pieces" not in settings  # a packet mixes different parameters
         and settings.get("sync", "bsp") == "bsp"
         and settings.get("algorithm") not in RIDING
     )

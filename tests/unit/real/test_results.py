@@ -43,9 +43,8 @@ def collect(*tellings, heirs=(0, 1, 2), stage="training"):
             worker.accept_parcels(100, None, None)
             if telling is not None:
                 tasks.append(asyncio.create_task(telling(group, worker)))
-        missing = await Collector(group.supervisor, SimpleNamespace(counting=heirs, first=0), heirs).collect_partial(
-            ERROR
-        )
+        training = SimpleNamespace(counting=heirs, first=heirs[0])
+        missing = await Collector(group.supervisor, training, heirs).collect_partial(ERROR)
         now = asyncio.get_running_loop().time()
         await cancel(*tasks)
         return group.membership.workers, missing, now
