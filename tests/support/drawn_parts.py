@@ -81,7 +81,16 @@ def built_in(family: str) -> list[str]:
 @functools.cache
 def schema_of(family: str, kind: str) -> dict[str, Any]:
     """Return the JSON schema of a part's parameters."""
-    return {"properties": {}, "required": []} | parameters_schema(BY_NAME[family][kind])
+    schema = {"properties": {}, "required": []} | parameters_schema(BY_NAME[family][kind])
+    return schema | {"properties": {name: _without_matrices(field) for name, field in schema["properties"].items()}}
+
+
+def _without_matrices(field: dict[str, Any]) -> dict[str, Any]:
+    """Keep only the words of a code or an assignment, because a drawn matrix would hardly ever be valid."""
+    forms = field.get("anyOf", [{}])
+    if forms[-1].get(FAMILY_KEY) not in ("code", "assignment"):
+        return field
+    return forms[0] | {"default": field["default"]}
 
 
 def _is_size(family: str, name: str, field: dict[str, Any]) -> bool:
@@ -144,8 +153,6 @@ class PartDrawer:
         if FAMILY_KEY in field:
             return self.part(field[FAMILY_KEY], depth=depth + 1)
         if forms := field.get("anyOf") or field.get("oneOf"):
-            # Their built-in parts are among the words, and a drawn matrix would hardly ever be valid.
-            forms = [form for form in forms if form.get(FAMILY_KEY) not in ("code", "assignment")]
             return self.value(choice([each for each in forms if each.get("type") != "null"]), depth)
         if "enum" in field:
             return choice(field["enum"])

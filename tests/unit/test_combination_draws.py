@@ -62,7 +62,7 @@ def test_every_key_is_drawn_with_a_valid_value():
 @pytest.mark.parametrize("kind", built_in("strategy"))
 def test_every_parameter_of_a_strategy_can_be_drawn(kind):
     def can_be_drawn(name):
-        return any(Draw(seed, is_valid, world_size=4).add_strategy_parameter(kind, name) for seed in range(30))
+        return any(Draw(seed, is_valid, world_size=4).add_strategy_parameter(kind, name) for seed in range(10))
 
     assert [name for name in schema_of("strategy", kind)["properties"] if not can_be_drawn(name)] == []
 
