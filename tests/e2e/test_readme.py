@@ -219,7 +219,8 @@ def test_make_demo(tmp_path: Path, bin_folder: Path) -> None:
     (tmp_path / "bin").symlink_to(bin_folder)
     (tmp_path / "core.stamp").touch()
     runs = tmp_path / "runs"
-    ended = execute(["make", "demo", f"VENV={tmp_path}", f"RUNS={runs}"], ROOT, bin_folder, users_environment())
+    command = ["make", "--no-print-directory", "demo", f"VENV={tmp_path}", f"RUNS={runs}"]
+    ended = execute(command, ROOT, bin_folder, users_environment())
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "the same parameters in both modes, bit for bit" in ended.stdout
     table = next(block.content for block in blocks(README) if block.language == "text")
