@@ -68,7 +68,7 @@ def losses(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
     if not len(rows["time"]):
         return np.zeros(0), np.zeros(0)
     has_loss = np.isfinite(rows["loss"].astype(float))
-    if "leading_server" in run.summary:  # stragglers go on to compute the losses of old models
+    if "leading_server" in run.summary:  # stragglers keep computing the losses of old models
         has_loss &= rows["time"] <= run.summary["time_s"]
     order = np.argsort(rows["time"][has_loss], kind="stable")
     times, values = (rows[name][has_loss][order].astype(float) for name in ("time", "loss"))

@@ -18,7 +18,7 @@ from psgdsim.scenario.yaml.writer import as_yaml
 Spec = dict[str, Any]
 
 
-class Method(NamedTuple):
+class _StrategyChoice(NamedTuple):
     """A strategy, and the options that can change it.
 
     Attributes:
@@ -34,19 +34,19 @@ class Method(NamedTuple):
 
 _WITH_SERVER: Final = ("codec", "server_codec")
 _BLOCKS: Final = ("redundancy", "block_assignment")
-_SERVER_SSGD: Final = Method({"kind": "ssgd"}, takes=_WITH_SERVER)
+_SERVER_SSGD: Final = _StrategyChoice({"kind": "ssgd"}, takes=_WITH_SERVER)
 _DC_ASGD: Final = {"kind": "parameter_server", "sync": "async", "delay_compensation": {"kind": "adaptive"}}
 
 _METHODS: Final = {
-    "ssgd": Method({"kind": "all_reduce", "algorithm": "broadcast"}, takes=("codec", *_BLOCKS)),
-    "asgd": Method({"kind": "asgd"}, takes=_WITH_SERVER),
-    "pa": Method({"kind": "pa"}, takes=("codec",)),
-    "fast": Method({"kind": "fast"}, takes=("codec",)),
-    "ccdc": Method({"kind": "coded_shuffle", "code": "cdc_all_gather"}, "ssgd", ("redundancy",)),
-    "ndc": Method({"kind": "coded_shuffle", "code": "ndc"}, "ssgd", _BLOCKS),
-    "dc-asgd": Method(_DC_ASGD, "asgd", _WITH_SERVER),
-    "fed-avg": Method({"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}, "ssgd", ("codec",)),
-    "laq": Method({"kind": "laq", "bits": 4}, "ssgd"),
+    "ssgd": _StrategyChoice({"kind": "all_reduce", "algorithm": "broadcast"}, takes=("codec", *_BLOCKS)),
+    "asgd": _StrategyChoice({"kind": "asgd"}, takes=_WITH_SERVER),
+    "pa": _StrategyChoice({"kind": "pa"}, takes=("codec",)),
+    "fast": _StrategyChoice({"kind": "fast"}, takes=("codec",)),
+    "ccdc": _StrategyChoice({"kind": "coded_shuffle", "code": "cdc_all_gather"}, "ssgd", ("redundancy",)),
+    "ndc": _StrategyChoice({"kind": "coded_shuffle", "code": "ndc"}, "ssgd", _BLOCKS),
+    "dc-asgd": _StrategyChoice(_DC_ASGD, "asgd", _WITH_SERVER),
+    "fed-avg": _StrategyChoice({"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}, "ssgd", ("codec",)),
+    "laq": _StrategyChoice({"kind": "laq", "bits": 4}, "ssgd"),
 }
 
 _PS: Final = "ps"
@@ -111,7 +111,7 @@ class MethodOptions:
             strategy["downlink"] = {"kind": downlink}
         return {"strategy": strategy, "codec": {"kind": self._compressor("codec") or "identity"}}
 
-    def _method(self) -> tuple[str, Method]:
+    def _method(self) -> tuple[str, _StrategyChoice]:
         """Return the option that chooses the method, and the method."""
         chooser, name = "psgd", self._meaning("psgd")
         for option in _WITH_SERVER:

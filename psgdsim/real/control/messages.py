@@ -276,16 +276,16 @@ class Resume(Message):
     pause: float
 
 
-class Judged(Message):
+class ServerStepEnded(Message):
     """A leading server has ended a step without a barrier; the coordinator answers the workers that wait at one.
 
     Attributes:
         step: the step.
-        go_on: whether there is another step.
+        continues: whether there is another step.
     """
 
     step: int
-    go_on: bool
+    continues: bool
 
 
 class Finished(Message):

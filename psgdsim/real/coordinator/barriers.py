@@ -286,8 +286,8 @@ class Training:
                     if member.rank in self._counting_ranks and member is not said.member
                 ]
                 self._membership.send_all(others, messages.Stop())
-        elif isinstance(message, messages.Judged):
-            self._verdict = ServerVerdict(message.step, message.go_on)
+        elif isinstance(message, messages.ServerStepEnded):
+            self._verdict = ServerVerdict(message.step, message.continues)
         elif isinstance(message, messages.Evaluated) and message.time is not None:  # no barrier has asked for it
             self.take(message)
         else:

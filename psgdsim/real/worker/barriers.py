@@ -217,7 +217,7 @@ class ServerBarrier:
         continues = await self._alone.decide(node, step)
         if not continues or not self._is_lead_known or self._schedule.is_evaluation(step):
             self._is_lead_known = True
-            await self._send(messages.Judged(step, continues))
+            await self._send(messages.ServerStepEnded(step, continues))
         return continues
 
 

@@ -8,7 +8,7 @@ from typing import get_args
 from psgdsim.codecs.base import Codec
 from psgdsim.strategies.coded.codes.base import GradientCode
 from psgdsim.strategies.coded.codes.cyclic import in_place_of_rings
-from psgdsim.strategies.coded.codes.parts import Code, CodeName
+from psgdsim.strategies.coded.codes.parts import CodeName, CodePart
 from psgdsim.strategies.coded.packets import MAX_GROWTH_IN_16_BITS
 
 
@@ -20,7 +20,7 @@ class CodeSettings:
         ValueError: the code cannot use one of them.
     """
 
-    part: Code
+    part: CodePart
     stragglers: int
     pieces: int
     copies: int | None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from typing import Any, Protocol
 
 from psgdsim.base.errors import StrategyError
@@ -14,7 +15,7 @@ from psgdsim.strategies.coded.packets import PacketCoder
 from psgdsim.strategies.coded.placement import Group, Placement, uncoded_sends
 
 
-class Exchange(Protocol):
+class GradientExchange(Protocol):
     """The communication of one step."""
 
     async def __call__(self, node: Node, gradients: list[Params], shares: list[float], step: int, /) -> list[Params]:
@@ -43,8 +44,11 @@ class LinearExchange:
         return [await self._coder.decode(node, self._weights, dict(enumerate(packets)), gradients[0])]
 
 
-class _BitExchange:
+class _BitExchange(ABC):
     """An exchange of the values that a rank lacks; all holders of a block must compute the same bits."""
+
+    sums: tuple[np.ndarray, np.ndarray]
+    """The table and the mask of `REDUCE`."""
 
     def __init__(self, node: Node, placement: Placement) -> None:
         self.placement = placement
@@ -69,12 +73,9 @@ class _BitExchange:
         node.record(shuffle_nbytes=sum(map(wire.tensor_nbytes, sent)), packets=len(sent), value_nbytes=value_nbytes)
         return await node.compute(kernels.ASSEMBLE, shards, gradients[0])  # type: ignore[no-any-return]
 
+    @abstractmethod
     async def exchange(self, node: Node, values: Any, step: int) -> tuple[Any, list[Any]]:
         """Return the values that this rank lacked, (n, r, W), and the payloads it sent."""
-        raise NotImplementedError
-
-    sums: tuple[np.ndarray, np.ndarray]
-    """The table and the mask of `REDUCE`."""
 
 
 class XorExchange(_BitExchange):
@@ -82,7 +83,8 @@ class XorExchange(_BitExchange):
 
     def __init__(self, node: Node, placement: Placement, *, has_values: bool) -> None:
         super().__init__(node, placement)
-        rank, self._has_values = node.rank, has_values
+        rank = node.rank
+        self._has_values = has_values
         self.groups = [(i, group) for i, group in enumerate(placement.groups) if rank in group.members]
         self.encode_table = np.asarray([self._terms(group, rank) for _, group in self.groups], np.int32)
         senders = [[self._terms(group, sender) for sender in group.others(rank)] for _, group in self.groups]

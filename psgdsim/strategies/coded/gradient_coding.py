@@ -21,7 +21,7 @@ from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Steps
 from psgdsim.strategies.coded.code_settings import CodeSettings
 from psgdsim.strategies.coded.codes.base import GradientCode, Weight
-from psgdsim.strategies.coded.codes.parts import Code, CodeName, as_code
+from psgdsim.strategies.coded.codes.parts import CodeName, CodePart, as_code
 from psgdsim.strategies.coded.packets import PacketCoder, check_precision, has_16_bits
 from psgdsim.strategies.common.peer_loss import Tolerated
 from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers, driven_by_server
@@ -44,7 +44,7 @@ MODEL: Final = "model"
 )
 def gradient_coding(
     stragglers: Annotated[int, Field(ge=0)],
-    code: CodeName | Code = "cyclic_repetition",
+    code: CodeName | CodePart = "cyclic_repetition",
     code_seed: Annotated[int, Field(ge=0)] | None = None,
     copies: Count | None = None,
     *,
@@ -131,9 +131,12 @@ class _Worker:
     """Compute a coded sum at the parameters of the server's last call."""
 
     def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
-        self._node, self._task, self._tolerated = node, task, tolerated
+        self._node = node
+        self._task = task
+        self._tolerated = tolerated
         [self._server] = node.servers
-        self._blocks, self._held = task.blocks(code.num_blocks), list(code.row(node.rank))
+        self._blocks = task.blocks(code.num_blocks)
+        self._held = list(code.row(node.rank))
         self._coder = PacketCoder(code, self._blocks.rows)
         self._is_sending = False
 
@@ -178,13 +181,16 @@ class _Server:
     """Update the model from the first N - s sums, and send it to all workers."""
 
     def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
-        self._node, self._task, self._code = node, task, code
+        self._node = node
+        self._task = task
+        self._code = code
         self._workers = Workers(node, task, tolerated, self._lose)
         self._coder = PacketCoder(code, task.rows(code.num_blocks))
 
     async def run(self) -> None:
         """Update the model until the run ends, then stop the workers."""
-        node, task, workers = self._node, self._task, self._workers
+        node, task = self._node, self._task
+        workers = self._workers
         state = await node.compute(task.init, 0, None)
         await workers.start(await self._coder.template(node, state.params))
         state = await node.restore(state)

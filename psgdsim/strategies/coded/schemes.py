@@ -15,8 +15,8 @@ from psgdsim.strategies.base import Row
 from psgdsim.strategies.coded.codes.base import GradientCode
 from psgdsim.strategies.coded.codes.constructions import without_stragglers
 from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH
-from psgdsim.strategies.coded.codes.parts import Code, as_code
-from psgdsim.strategies.coded.exchanges import Exchange, LinearExchange, SliceExchange, SumExchange, XorExchange
+from psgdsim.strategies.coded.codes.parts import CodePart, as_code
+from psgdsim.strategies.coded.exchanges import GradientExchange, LinearExchange, SliceExchange, SumExchange, XorExchange
 from psgdsim.strategies.coded.packets import PacketCoder, check_precision
 from psgdsim.strategies.coded.placement import Placement, ccdc, cdc, check_redundancy, expected_load, of_holders
 
@@ -30,7 +30,7 @@ MAX_COEFFICIENTS: Final = 2**25
 
 
 @dataclass(frozen=True)
-class Scheme:
+class ShuffleScheme:
     """A code for a number of workers.
 
     Attributes:
@@ -43,7 +43,7 @@ class Scheme:
 
     name: str
     placement: Placement
-    exchange: Callable[[Node, Task], Exchange]
+    exchange: Callable[[Node, Task], GradientExchange]
     note: str = ""
     check_task: Callable[[Task], None] = lambda _task: None
 
@@ -67,7 +67,9 @@ class Scheme:
         return summary
 
 
-def make_scheme(code: str | Code, assignment: str | AssignmentPart, world_size: int, redundancy: int) -> Scheme:
+def make_scheme(
+    code: str | CodePart, assignment: str | AssignmentPart, world_size: int, redundancy: int
+) -> ShuffleScheme:
     """Return the scheme of the strategy's parameters.
 
     Raises:
@@ -81,20 +83,20 @@ def make_scheme(code: str | Code, assignment: str | AssignmentPart, world_size: 
             return _of_xors(code, cdc(world_size, redundancy))
         case "combine":
             placement = ccdc(world_size, redundancy)
-            return Scheme(code, placement, lambda node, _task: SumExchange(node, placement))
+            return ShuffleScheme(code, placement, lambda node, _task: SumExchange(node, placement))
         case "ndc":
             placement = of_holders(world_size, redundancy, assign(assignment, world_size, redundancy).holders)
-            return Scheme(code, placement, lambda node, _task: SliceExchange(node, placement))
+            return ShuffleScheme(code, placement, lambda node, _task: SliceExchange(node, placement))
         case "linear":
             return _of_linear_code(code, _linear_code(world_size, assign(assignment, world_size, redundancy)))
     return _of_own_code(as_code(code), world_size, redundancy)
 
 
-def _of_xors(name: str, placement: Placement) -> Scheme:
-    def exchange(node: Node, task: Task) -> Exchange:
+def _of_xors(name: str, placement: Placement) -> ShuffleScheme:
+    def exchange(node: Node, task: Task) -> GradientExchange:
         return XorExchange(node, placement, has_values=task.model.facts.has_values)
 
-    return Scheme(name, placement, exchange)
+    return ShuffleScheme(name, placement, exchange)
 
 
 @functools.lru_cache(maxsize=2)
@@ -113,7 +115,7 @@ def _linear_code(world_size: int, assignment: Assignment) -> GradientCode:
     return code
 
 
-def _of_own_code(part: Code, world_size: int, redundancy: int) -> Scheme:
+def _of_own_code(part: CodePart, world_size: int, redundancy: int) -> ShuffleScheme:
     # An exact code's draw does not change the gradient, so all seeds may share it.
     code = part.build(world_size, stragglers=0, pieces=redundancy)
     if not code.is_exact:
@@ -126,13 +128,13 @@ def _of_own_code(part: Code, world_size: int, redundancy: int) -> Scheme:
     return _of_linear_code(part.name, code, note)
 
 
-def _of_linear_code(name: str, code: GradientCode, note: str = "") -> Scheme:
+def _of_linear_code(name: str, code: GradientCode, note: str = "") -> ShuffleScheme:
     @functools.cache
-    def for_rows(rows: tuple[int, ...]) -> Exchange:
+    def for_rows(rows: tuple[int, ...]) -> GradientExchange:
         return LinearExchange(PacketCoder(code, rows))
 
     placement = of_holders(code.num, code.pieces, code.holders())
-    return Scheme(
+    return ShuffleScheme(
         name,
         placement,
         lambda _node, task: for_rows(tuple(task.rows(code.num_blocks))),

@@ -15,15 +15,15 @@ from psgdsim.core.task import Task
 from psgdsim.data.blocks.assignment import AssignmentName, AssignmentPart, Redundancy, num_holders
 from psgdsim.strategies.base import Row, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates, declared_redundancy
-from psgdsim.strategies.coded.codes.parts import Code
-from psgdsim.strategies.coded.schemes import BITWISE_CODES, Scheme, ShuffleCode, make_scheme
+from psgdsim.strategies.coded.codes.parts import CodePart
+from psgdsim.strategies.coded.schemes import BITWISE_CODES, ShuffleCode, ShuffleScheme, make_scheme
 
 
 @register_strategy("coded_shuffle")
 @also_called(keys={"r computation_load": "redundancy", "block_assignment": "assignment"})
 def coded_shuffle(
     redundancy: Redundancy,
-    code: ShuffleCode | Code = "ccdc",
+    code: ShuffleCode | CodePart = "ccdc",
     learning_rates: list[Annotated[float, Field(gt=0)]] | None = None,
     seeds: list[Annotated[int, Field(ge=0)]] | None = None,
     assignment: AssignmentName | AssignmentPart = "cyclic",
@@ -60,7 +60,7 @@ def coded_shuffle(
     """
 
     @functools.cache
-    def scheme(world_size: int) -> Scheme:
+    def scheme(world_size: int) -> ShuffleScheme:
         return make_scheme(code, assignment, world_size, num_holders(redundancy, world_size))
 
     def check(world_size: int, codec: Codec) -> None:
@@ -107,7 +107,7 @@ def coded_shuffle(
     )
 
 
-async def _train(node: Node, task: Task, scheme: Scheme, jobs: list[tuple[int, float | None]]) -> None:
+async def _train(node: Node, task: Task, scheme: ShuffleScheme, jobs: list[tuple[int, float | None]]) -> None:
     """Train all jobs, one optimizer step each per step."""
     placement = scheme.placement
     exchange = scheme.exchange(node, task)

@@ -38,7 +38,7 @@ MESSAGES = [
     messages.Stop(),
     messages.Save(12),
     messages.Resume(3, True, 0.125),
-    messages.Judged(3, True),
+    messages.ServerStepEnded(3, True),
     messages.Finished(1.5),
     messages.Finished(1.5, {2: "it sent no heartbeat"}),
     messages.Collect(),

@@ -23,7 +23,7 @@ _ROUNDED: Final = 1e-2
 
 
 @dataclass(frozen=True, eq=False)
-class Code(MatrixPart):
+class CodePart(MatrixPart):
     """A code that a scenario names, before the number of workers is known."""
 
     key = "code"
@@ -136,11 +136,11 @@ SUPPLIED: Final = ("world_size", "stragglers", "pieces", "copies", "code_seed", 
 
 _NAMES: Final = FamilyNames(bare=matrix_spec, line="strategy: {kind: gradient_coding, stragglers: 1, code: $value}")
 
-codes = Family("code", product=Code, names=_NAMES, supplied=SUPPLIED)
+codes = Family("code", product=CodePart, names=_NAMES, supplied=SUPPLIED)
 register_code = codes.register
 
 
-def as_code(code: str | Code) -> Code:
+def as_code(code: str | CodePart) -> CodePart:
     """Return a code that may be given by its name."""
     return codes[code].build() if isinstance(code, str) else code
 
