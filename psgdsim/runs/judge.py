@@ -125,8 +125,10 @@ def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
     """Warn if the times of a run are those of workers that its servers did not wait for."""
     if experiment.leading_server(outcome.reports) is None and _have_servers_run_ahead(experiment, outcome):
         single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
+        server_end = max(row["time"] for row in outcome.rows if row["rank"] >= experiment.world_size)
         outcome.warnings.append(
-            "a server ended steps without some workers, but the times of this run include the wait for them; "
+            "a server ended steps without some workers, but this run scores a worker's model, so it waits for them: "
+            f"the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
             f"to time the server's model,{single} {SERVER_ONLY}"
         )
         logger.info(outcome.warnings[-1])
