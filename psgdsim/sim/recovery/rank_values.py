@@ -23,8 +23,8 @@ from psgdsim.sim.values.shapes import Blank, Shapes
 from psgdsim.sim.values.vectorized import VectorizedValues
 
 ASTRAY: Final = (
-    "the strategy's steps before the checkpoint are not those that were saved, as if they depended on where the run "
-    "ends; start a new run"
+    "the strategy's steps before the checkpoint are not those that were saved: its code has changed, or they depend on "
+    "where the run ends; start a new run"
 )
 
 FEW_NBYTES: Final = 1024
