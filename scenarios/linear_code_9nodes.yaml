@@ -1,7 +1,8 @@
 # Question: can a code make 9 workers with slow uplinks faster than any exact uncoded run?
 # See: yes. Each worker computes three blocks and sends a third of a gradient, so a step takes 603 ms. Without a code it
 # takes 1005 ms, and a single worker needs 900 ms for the same samples. With a server, which may also leave out one
-# straggler, a step takes 753 ms (--set strategy='{kind: gradient_coding, stragglers: 1, pieces: 3}').
+# straggler, a step takes 753 ms (--set strategy='{kind: gradient_coding, stragglers: 1, pieces: 3}'). Parallel-SGD's
+# slices take 596 ms, but need equal bits on all machines (--set strategy.code=ndc --set strategy.assignment=duplicate).
 name: linear-code-9-nodes
 seed: 1
 world_size: 9

@@ -130,6 +130,7 @@ linear_code_9nodes:
   "strategy={kind: all_reduce, algorithm: broadcast}": ms=1005
   "strategy={kind: all_reduce}; world_size=1": ms=900
   "strategy={kind: gradient_coding, stragglers: 1, pieces: 3}": ms=753
+  "strategy.code=ndc; strategy.assignment=duplicate": ms=596
 local_sgd_8nodes:
   "": MB=41 s=10.4 accuracy=0.93
   "strategy={kind: all_reduce}": MB=324 s=40.5 accuracy=0.93
