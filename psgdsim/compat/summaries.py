@@ -72,14 +72,3 @@ def former_worker_seconds(summary: Summary, steps: Mapping[str, Any]) -> dict[st
         busy[name] = max(0.0, seconds[name] + (seconds[name] - of_server) * num_servers / num_workers)
     total = min(summary["time_s"], sum(seconds.values()))  # no worker waits after the final model
     return {**busy, "wait": max(0.0, total - sum(busy.values()))}
-
-
-def former_updates_per_step(scenario: Mapping[str, Any]) -> float:
-    """Return `updates_per_step` where it is missing: 1, except for the parameter servers of earlier releases."""
-    strategy = scenario.get("strategy") or {}
-    sync = {"asgd": "async", "parameter_server": strategy.get("sync")}.get(strategy.get("kind", ""))
-    if sync in (None, "bsp"):
-        return 1.0
-    size = scenario["world_size"]
-    num_gradients = size - strategy["backup"] if sync == "backup" else strategy.get("k") or 1
-    return float(size / (max(num_gradients, size - 1) if sync == "staleness_aware" else num_gradients))

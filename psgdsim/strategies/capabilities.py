@@ -55,8 +55,8 @@ class Steps:
             does nothing, and its workers hand whole rounds of such a model to `OwnRounds`.
         turns: lets a few steps tell the time of a long period; None if its exchanges take no turns.
         num_updates: `(world_size)` -> the number of updates at the full learning rate that the model gets from one
-            gradient of each worker: 1 for their mean, `world_size` if each is applied alone. `compare` warns if it
-            differs between strategies that are ranked at one learning rate.
+            gradient of each active worker: 1 for their mean, `world_size` if each is applied alone. `compare` warns
+            if it differs between strategies that are ranked at one learning rate.
     """
 
     period: int = 1

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from psgdsim.compat.summaries import former_updates_per_step
+from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.compare.groups import SIZE, Group
 from psgdsim.report.compare.ranking import RATE, Ranking, some_settings
+from psgdsim.scenario.parts.families import FAMILIES
+from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import scenario_data
 
 _ALIKE: Final = 1.5
@@ -26,7 +29,7 @@ class _Setting(NamedTuple):
     @classmethod
     def of(cls, group: Group) -> _Setting:
         summary, scenario = group.runs[0].summary, scenario_data(group.runs[0].folder)
-        num_updates = summary.get("updates_per_step") or former_updates_per_step(scenario)
+        num_updates = summary.get("updates_per_step") or declared_updates(scenario)
         return cls(group.name, scenario, (scenario.get("optimizer") or {}).get("learning_rate"), num_updates)
 
     @property
@@ -37,7 +40,20 @@ class _Setting(NamedTuple):
     @property
     def conditions(self) -> str:
         """The settings that make a comparison of strategies look fair if they are equal."""
-        return repr([self.scenario.get(key) for key in ("optimizer", SIZE, "batch_size", "global_batch_size")])
+        strategy = self.scenario.get("strategy") or {}
+        common = [self.scenario.get(key) for key in ("optimizer", SIZE, "batch_size", "global_batch_size")]
+        return repr([*common, strategy.get("client_fraction", 1.0), strategy.get("server_optimizer")])
+
+
+def declared_updates(scenario: Mapping[str, Any]) -> float:
+    """Return `Steps.num_updates` of a stored scenario, for a summary that lacks it; 1 for a user's strategy."""
+    # Inner parts, such as codecs, do not change the number, and may need a plugin.
+    spec = {key: value for key, value in (scenario.get("strategy") or {}).items() if not isinstance(value, Mapping)}
+    part = FAMILIES["strategies"].get(spec.get("kind", ""))
+    if part is not None and part.is_built_in:
+        with suppress(PsgdsimError, ValueError):
+            return float(read_spec(FAMILIES["strategies"], spec).build().steps.num_updates(scenario[SIZE]))
+    return 1.0
 
 
 def step_size_warnings(ranking: Ranking, parts: Sequence[Sequence[Group]]) -> Iterator[str]:

@@ -78,7 +78,7 @@ def fedbuff(
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
     buffer = _Buffer(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
-    return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
+    return _buffered(clients, buffer)
 
 
 @register_strategy("fedasync")
@@ -124,7 +124,7 @@ def fedasync(
         local_steps: batches per update, instead of `local_epochs`.
     """
 
-    def weight(tau: int) -> float:
+    def weight(tau: float) -> float:
         if hinge is None:
             return float(mixing * (1 + tau) ** -staleness_decay)
         return mixing / (1 + staleness_decay * max(0, tau - hinge))
@@ -133,7 +133,13 @@ def fedasync(
     clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
     buffer = _Buffer(1, weight, max_staleness, has_models=True)
-    return federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
+    return _buffered(clients, buffer)
+
+
+def _buffered(clients: Clients, buffer: _Buffer) -> Strategy:
+    strategy = federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
+    steps = replace(strategy.steps, num_updates=lambda size: buffer.num_full_updates(clients.num_active(size)))
+    return replace(strategy, steps=steps)
 
 
 def _check_work(local_epochs: int, local_steps: int | None) -> None:
@@ -156,10 +162,20 @@ class _Buffer:
     """
 
     size: int
-    weight: Callable[[int], float]
+    weight: Callable[[float], float]
     max_staleness: int | None
     optimizer: Optimizer | None = None
     has_models: bool = False
+
+    def num_full_updates(self, num_active: int) -> float:
+        """Return `Steps.num_updates`, at the mean staleness of this many clients."""
+        staleness = (num_active - 1) / self.size
+        if self.max_staleness is not None:
+            staleness = min(staleness, self.max_staleness)
+        weight = self.weight(staleness)
+        if self.has_models:  # a stale model also takes back a share of the changes that it has missed
+            weight /= 1 + weight * staleness
+        return weight * num_active / self.size
 
 
 class _BufferServer(FederatedServer):

@@ -80,7 +80,9 @@ def easgd(period: Period = 10, beta: Positive = 0.9, sync: Sync = "async") -> St
         await _Centre(node, task, period, beta / node.world_size, is_waiting=sync == "bsp").run()
 
     updates = Updates(is_weighted=False, sends_models=True)
-    return driven_by_server(worker, server, check, steps=Steps(period=period), updates=updates)
+    # The forces cancel out, so the workers' updates are spread over their models and the centre.
+    steps = Steps(period=period, num_updates=lambda world_size: world_size / (world_size + 1))
+    return driven_by_server(worker, server, check, steps=steps, updates=updates)
 
 
 class _Worker:

@@ -6,7 +6,7 @@ import pytest
 from small_scenario import SMALL
 
 import psgdsim
-from psgdsim.compat.summaries import former_updates_per_step
+from psgdsim.report.compare.step_sizes import declared_updates
 from psgdsim.strategies import Steps
 from psgdsim.strategies.server.parameter_server import parameter_server
 
@@ -52,7 +52,32 @@ def test_scaled_tuned_and_separately_ranked_strategies_get_no_warning(runs):
 )
 def test_a_server_declares_its_updates_and_an_earlier_scenario_tells_them(settings, expected):
     scenario = {"world_size": 8, "strategy": {"kind": "parameter_server", **settings}}
-    assert parameter_server(**settings).steps.num_updates(8) == former_updates_per_step(scenario) == expected
+    assert parameter_server(**settings).steps.num_updates(8) == declared_updates(scenario) == expected
+
+
+def progress_per_sample(strategy, folder):
+    """Return the summary, and the fall of a loss that is nearly linear over so short a way."""
+    scenario = SCENARIO | {"strategy": strategy, "max_steps": 60, "evaluate": {"every": "20 steps"}}
+    run = psgdsim.run(scenario, out=folder, overrides={"optimizer.learning_rate": 1e-4})
+    *_, early, _, late = run.evals["train_loss"]
+    return run.summary, (early - late) / run.summary["samples"]
+
+
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        {"kind": "asgd"},
+        {"kind": "easgd", "period": 1},
+        {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 1},
+        {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 1, "max_staleness": 1},
+        {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 8},
+        {"kind": "fedasync", "client_fraction": 1.0, "local_steps": 1},
+    ],
+)
+def test_the_declared_number_is_the_measured_progress(strategy, tmp_path):
+    summary, progress = progress_per_sample(strategy, tmp_path / "run")
+    _, of_ssgd = progress_per_sample("ssgd", tmp_path / "ssgd")
+    assert summary["updates_per_step"] == pytest.approx(progress / of_ssgd, rel=0.1)
 
 
 def test_a_number_of_updates_must_be_a_function():
