@@ -330,7 +330,9 @@ def test_a_warning_of_transformers_is_one_of_the_run(transformers, here, monkeyp
         return forward(*arguments, **keywords)
 
     monkeypatch.setattr(transformers.GPT2Model, "forward", warning)
-    assert task_of(scenario("gpt", TEXT)).model.setup.warnings == ("transformers: mind the gap",)
+    warnings = task_of(scenario("gpt", TEXT)).model.setup.warnings
+    # Only the first test of a process to load this model is warned of its temperature.
+    assert [line for line in warnings if "temperature" not in line] == ["transformers: mind the gap"]
 
 
 def test_a_new_head_is_float32_except_in_a_run_of_an_earlier_release(here):
