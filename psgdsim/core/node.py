@@ -379,6 +379,9 @@ class Node(FastPaths, ABC):
         """Return the current moment, to pass to an `end_step` that is deferred until more is known about the step."""
         return None
 
+    def drop_samples(self) -> None:
+        """Leave the samples since the last step out of the throughput, because their update was not used."""
+
     @abstractmethod
     def end_step(self, step: int, moment: Any = None) -> None:
         """End a step on a rank that does not count steps; this only closes its row in `steps.csv`.

@@ -269,6 +269,11 @@ class RankLog:
         if self._share_left < _NO_SHARE:
             self._count_open_samples()
 
+    def drop_samples(self) -> None:
+        """Forget the samples that no row has yet."""
+        self.samples = self._samples_in_rows
+        self._open_samples = 0
+
     def _count_open_samples(self) -> None:
         self.samples += self._open_samples
         self._open_samples = 0

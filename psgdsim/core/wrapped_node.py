@@ -98,6 +98,9 @@ class WrappedNode(Node):
     def moment(self) -> Any:
         return self._node.moment()
 
+    def drop_samples(self) -> None:
+        self._node.drop_samples()
+
     def end_step(self, step: int, moment: Any = None) -> None:
         self._node.end_step(step, moment)
 

@@ -439,6 +439,10 @@ class RealNode(Node):
         """Return the values that a step's row would have if the step ended now."""
         return self.log.moment()
 
+    def drop_samples(self) -> None:
+        """Leave out the samples since the last step."""
+        self.log.drop_samples()
+
     def end_step(self, step: int, moment: Moment | None = None) -> None:
         """Close the row of a step."""
         if self.incarnation > 1:

@@ -237,6 +237,10 @@ class SimNode(Process):
         """Return what the row of a step that ends now would say."""
         return self.log.moment()
 
+    def drop_samples(self) -> None:
+        """Leave out the samples since the last step."""
+        self.log.drop_samples()
+
     def end_step(self, step: int, moment: Moment | None = None) -> None:
         """Close the row of a step, and begin the next."""
         self._close(step, moment)

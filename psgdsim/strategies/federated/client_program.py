@@ -101,6 +101,8 @@ class _Client:
             values, number, moment = self._open
             self._node.record(**values | {"staleness": staleness, "version": number + staleness})
             self._node.end_step(next(self._counts), moment)
+        elif self._open is not None:
+            self._node.drop_samples()
         self._open = None
 
     async def _take_part(self, call: Call) -> None:
