@@ -54,9 +54,11 @@ class Steps:
         between_steps: what it does with a worker's single steps, for the refusal of a model with `train=`. None if it
             does nothing, and its workers hand whole rounds of such a model to `OwnRounds`.
         turns: lets a few steps tell the time of a long period; None if its exchanges take no turns.
-        num_updates: `(world_size)` -> the number of updates at the full learning rate that the model gets from one
-            gradient of each active worker: 1 for their mean, `world_size` if each is applied alone. `compare` warns
-            if it differs between strategies that are ranked at one learning rate.
+        num_updates: `(world_size)` -> the number of updates that the model gets from `world_size` gradients: 1 for
+            their mean, `world_size` if each is applied alone. `compare` warns if it differs between strategies that
+            are ranked at one learning rate.
+        mean_weight: `({staleness: share of the gradients})` -> the mean factor on a gradient, if stale ones count less.
+        has_own_optimizer: whether it scales its steps itself, as with outer momentum, so that their size is unknown.
     """
 
     period: int = 1
@@ -70,6 +72,8 @@ class Steps:
     between_steps: str | None = "acts on single steps"
     turns: Turns | None = None
     num_updates: Callable[[int], float] = lambda _world_size: 1
+    mean_weight: Callable[[Mapping[float, float]], float] | None = None
+    has_own_optimizer: bool = False
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
@@ -79,6 +83,22 @@ class Steps:
         is_count = isinstance(self.redundancy, int) and self.redundancy >= 1
         if not (is_count or self.redundancy is None or callable(self.redundancy)):
             raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")
+
+    def num_full_updates(self, world_size: int, staleness: Mapping[float, int]) -> float | None:
+        """Return `num_updates` times their mean weight, or None if the size of the steps is unknown.
+
+        Args:
+            world_size: the number of workers.
+            staleness: the number of a run's gradients for each staleness.
+        """
+        if self.has_own_optimizer:
+            return None
+        num_updates = float(self.num_updates(world_size))
+        if self.mean_weight is None:
+            return num_updates
+        total = sum(staleness.values())
+        shares = {tau: count / total for tau, count in sorted(staleness.items()) if count}
+        return num_updates * self.mean_weight(shares) if shares else None
 
     def batches(self, task: Task, world_size: int) -> Sequence[Sequence[int]]:
         """Return for each block of samples the sizes that its batches can have."""

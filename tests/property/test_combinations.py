@@ -87,6 +87,7 @@ def _assert_same(got: psgdsim.RunResult, expected: psgdsim.RunResult) -> None:
     _assert_same_course(got, expected)
     assert got.summary["params_sha256"] == expected.summary["params_sha256"]
     assert got.summary["final"] == expected.summary["final"]
+    assert got.summary.get("updates_per_step") == expected.summary.get("updates_per_step")
     if (expected.folder / "personal.npz").exists():
         np.testing.assert_equal(*(personal.read(run.folder / personal.FILE) for run in (got, expected)))
 
@@ -345,6 +346,12 @@ def test_an_estimate_has_the_step_of_a_drawn_model_and_network(seed, tmp_path, m
 )
 def test_a_code_keeps_every_law(strategy, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
+    _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy}, tmp_path), monkeypatch, capsys)
+
+
+def test_dropped_stale_updates_keep_every_law(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    strategy = {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 1, "max_staleness": 1}
     _check_laws(Case(plain_scenario(3) | {"seed": 0, "strategy": strategy}, tmp_path), monkeypatch, capsys)
 
 

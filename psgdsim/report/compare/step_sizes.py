@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from statistics import fmean
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.compare.groups import SIZE, Group
@@ -14,22 +15,26 @@ from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import scenario_data
 
+if TYPE_CHECKING:
+    from psgdsim.strategies.capabilities import Steps
+
 _ALIKE: Final = 1.5
 """Factors up to this one, such as those of a few backup workers, are finer than a grid of learning rates."""
 
 
 class _Setting(NamedTuple):
-    """A row of a ranking; `rate` is None if the scenario has no learning rate."""
+    """A row of a ranking; `rate` and `num_updates` are None where they are unknown."""
 
     name: str
     scenario: Mapping[str, Any]
     rate: float | None
-    num_updates: float
+    num_updates: float | None
 
     @classmethod
     def of(cls, group: Group) -> _Setting:
-        summary, scenario = group.runs[0].summary, scenario_data(group.runs[0].folder)
-        num_updates = summary.get("updates_per_step") or declared_updates(scenario)
+        scenario = scenario_data(group.runs[0].folder)
+        known = [num for run in group.runs if (num := updates_per_step(run.summary, scenario))]
+        num_updates = fmean(known) if known else None
         return cls(group.name, scenario, (scenario.get("optimizer") or {}).get("learning_rate"), num_updates)
 
     @property
@@ -42,17 +47,23 @@ class _Setting(NamedTuple):
         """The settings that make a comparison of strategies look fair if they are equal."""
         strategy = self.scenario.get("strategy") or {}
         common = [self.scenario.get(key) for key in ("optimizer", SIZE, "batch_size", "global_batch_size")]
-        return repr([*common, strategy.get("client_fraction", 1.0), strategy.get("server_optimizer")])
+        return repr([*common, strategy.get("full_batch", False), strategy.get("server_optimizer")])
 
 
-def declared_updates(scenario: Mapping[str, Any]) -> float:
-    """Return `Steps.num_updates` of a stored scenario, for a summary that lacks it; 1 for a user's strategy."""
+def updates_per_step(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> float | None:
+    """Return a run's `Steps.num_full_updates`. A summary lacks the number if it is 1, and in earlier releases."""
+    if "updates_per_step" in summary:
+        stored: float | None = summary["updates_per_step"]
+        return stored
+    histogram = (summary.get("staleness") or {}).get("histogram", {})
+    staleness = {float(tau): count for tau, count in histogram.items()}
     # Inner parts, such as codecs, do not change the number, and may need a plugin.
     spec = {key: value for key, value in (scenario.get("strategy") or {}).items() if not isinstance(value, Mapping)}
     part = FAMILIES["strategies"].get(spec.get("kind", ""))
     if part is not None and part.is_built_in:
         with suppress(PsgdsimError, ValueError):
-            return float(read_spec(FAMILIES["strategies"], spec).build().steps.num_updates(scenario[SIZE]))
+            steps: Steps = read_spec(FAMILIES["strategies"], spec).build().steps
+            return steps.num_full_updates(scenario[SIZE], staleness)
     return 1.0
 
 
@@ -65,20 +76,21 @@ def step_size_warnings(ranking: Ranking, parts: Sequence[Sequence[Group]]) -> It
     for setting in settings.values():
         rates[setting.method].add(setting.rate)
     advice = [
-        f"{setting.rate / factor:.3g} for {setting.name} ({factor:.3g} times as far)"
+        f"{setting.rate / factor:.3g} for {setting.name} ({factor:.3g} times as many)"
         for part in parts
         for setting, factor in _factors([settings[group.runs[0].folder] for group in part])
         if factor > _ALIKE and setting.rate and len(rates[setting.method]) == 1
     ]
     if advice:
         yield (
-            "at one learning rate, strategies with more updates move further per sample; "
+            "at one learning rate, strategies with more updates per sample move further; "
             f"tune {RATE} for each, or set it to {some_settings(advice)}"
         )
 
 
 def _factors(settings: Sequence[_Setting]) -> list[tuple[_Setting, float]]:
     """Return each setting with its number of updates, relative to the fewest under the same conditions."""
-    descending = sorted(settings, key=lambda setting: -setting.num_updates)
-    fewest = {setting.conditions: setting.num_updates for setting in descending}
-    return [(setting, setting.num_updates / fewest[setting.conditions]) for setting in descending]
+    known = [(setting, setting.num_updates) for setting in settings if setting.num_updates]
+    descending = sorted(known, key=lambda pair: -pair[1])
+    fewest = {setting.conditions: num for setting, num in descending}
+    return [(setting, num / fewest[setting.conditions]) for setting, num in descending]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
@@ -138,7 +138,7 @@ def fedasync(
 
 def _buffered(clients: Clients, buffer: _Buffer) -> Strategy:
     strategy = federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
-    steps = replace(strategy.steps, num_updates=lambda size: buffer.num_full_updates(clients.num_active(size)))
+    steps = replace(strategy.steps, num_updates=lambda size: size / buffer.size, mean_weight=buffer.mean_weight)
     return replace(strategy, steps=steps)
 
 
@@ -167,15 +167,14 @@ class _Buffer:
     optimizer: Optimizer | None = None
     has_models: bool = False
 
-    def num_full_updates(self, num_active: int) -> float:
-        """Return `Steps.num_updates`, at the mean staleness of this many clients."""
-        staleness = (num_active - 1) / self.size
-        if self.max_staleness is not None:
-            staleness = min(staleness, self.max_staleness)
-        weight = self.weight(staleness)
-        if self.has_models:  # a stale model also takes back a share of the changes that it has missed
-            weight /= 1 + weight * staleness
-        return weight * num_active / self.size
+    def mean_weight(self, shares: Mapping[float, float]) -> float:
+        """Return `Steps.mean_weight`."""
+        weights = {tau: share * self.weight(tau) for tau, share in shares.items()}
+        if not self.has_models:
+            return sum(weights.values())
+        # A stale model also takes back a share of each change that it has missed.
+        taken_back = sum(tau * weight for tau, weight in weights.items())
+        return sum(weights.values()) / (1 + taken_back)
 
 
 class _BufferServer(FederatedServer):

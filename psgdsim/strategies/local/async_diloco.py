@@ -98,7 +98,7 @@ def async_diloco(
         server,
         check,
         tolerated,
-        steps=Steps(period=period, between_steps=None),
+        steps=Steps(period=period, between_steps=None, has_own_optimizer=True),
         updates=Updates(is_encoded=False),
     )
 

@@ -117,7 +117,9 @@ def decoupled_diloco(
         await _Syncer(node, task, plan, Workers(node, task, tolerated)).run()
 
     updates = Updates(is_encoded=False, fragments=fragments)
-    return driven_by_server(worker, server, check, tolerated, steps=Steps(period=period), updates=updates)
+    return driven_by_server(
+        worker, server, check, tolerated, steps=Steps(period=period, has_own_optimizer=True), updates=updates
+    )
 
 
 @dataclass(frozen=True)

@@ -96,7 +96,7 @@ def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | No
         _CHECK,
         check_task=_check_sizes,
         updates=Updates(takes_signed_steps=True, is_encoded=False),
-        steps=Steps(depends_on_time=False),
+        steps=Steps(depends_on_time=False, has_own_optimizer=True),
         needs=_needs(sends_all=k >= chunk**2 and bits is None),
     )
 
@@ -152,7 +152,7 @@ def sparse_loco(
         rounds.program(step),
         _CHECK,
         check_task=_check_sizes,
-        steps=Steps(period=period, depends_on_time=False),
+        steps=Steps(period=period, depends_on_time=False, has_own_optimizer=True),
         needs=_needs(sends_all=(density == 1 or chunk == 1) and bits is None),
         updates=Updates(is_encoded=False),
     )

@@ -89,7 +89,7 @@ def diloco(
     rounds = Rounds(period, "maintain", reducer, inner=inner)
     strategy = reducer.strategy(
         rounds.program(outer.step),
-        steps=Steps(period=period),
+        steps=Steps(period=period, has_own_optimizer=True),
         check=check,
         models=Models(averages_state=True),
         recovery=Recovery(group=replicas),

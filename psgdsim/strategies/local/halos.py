@@ -101,7 +101,11 @@ def halos(
         await AsyncServer(node, task, regions, DelayedNesterov(*central), pace, None).run()
 
     strategy = driven_by_server(
-        worker, server, check, steps=Steps(period=period, between_steps=None), updates=Updates(is_encoded=False)
+        worker,
+        server,
+        check,
+        steps=Steps(period=period, between_steps=None, has_own_optimizer=True),
+        updates=Updates(is_encoded=False),
     )
     return in_micro_batches(strategy, micro_batches, "micro_batches")
 

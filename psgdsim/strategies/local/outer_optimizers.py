@@ -92,7 +92,9 @@ def slow_mo(
         return Synced(params, params, (buffer, now))
 
     rounds = Rounds(period, buffers, reducer)
-    strategy = reducer.strategy(rounds.program(step), steps=Steps(period=period), models=Models(averages_state=True))
+    strategy = reducer.strategy(
+        rounds.program(step), steps=Steps(period=period, has_own_optimizer=True), models=Models(averages_state=True)
+    )
     return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
@@ -148,7 +150,9 @@ def bmuf(
         return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, buffer, change, *settings))
 
     rounds = Rounds(period, buffers, reducer)
-    strategy = reducer.strategy(rounds.program(step), steps=Steps(period=period), models=Models(averages_state=True))
+    strategy = reducer.strategy(
+        rounds.program(step), steps=Steps(period=period, has_own_optimizer=True), models=Models(averages_state=True)
+    )
     return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 

@@ -85,7 +85,9 @@ def sparta(
     if period is not None:
         rounds = Rounds(period, "maintain", reducer, inner=inner, inner_periods=(1,))
         strategy = reducer.strategy(
-            rounds.program(momentum_rule(*outer).step), steps=Steps(period=period), updates=Updates(is_encoded=False)
+            rounds.program(momentum_rule(*outer).step),
+            steps=Steps(period=period, has_own_optimizer=True),
+            updates=Updates(is_encoded=False),
         )
         return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
     if outer != (0.7, 0.9):

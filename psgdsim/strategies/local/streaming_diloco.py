@@ -122,7 +122,7 @@ def streaming_diloco(
     strategy = reducer.strategy(
         Symmetric(worker),
         check=partial(_check, reducer),
-        steps=Steps(period=period, turns=turns if turns.shortest <= period else None),
+        steps=Steps(period=period, turns=turns if turns.shortest <= period else None, has_own_optimizer=True),
         updates=Updates(is_in_pieces=True, fragments=fragments),
         recovery=Recovery(invariant=_invariant),
         choose=lambda _, codec: {"algorithm": _fitted(reducer, codec).algorithm},

@@ -23,7 +23,7 @@ from psgdsim.strategies.common.attacks import Attackers
 from psgdsim.strategies.common.peer_loss import OnPeerLoss, tolerated_by
 from psgdsim.strategies.delay_compensation import DelayCompensation
 from psgdsim.strategies.other_names import bound_of_ssp, with_backup
-from psgdsim.strategies.server.server import Rule, Server, SynchronousServer
+from psgdsim.strategies.server.server import Rule, Server, SynchronousServer, mean_discount
 from psgdsim.strategies.server.shards import ShardServer, check_shards
 from psgdsim.strategies.server.sync_modes import BoundedServer, RestartingServer, RingmasterServer
 from psgdsim.strategies.server.workers import BoundedWorker, RestartedWorker, work
@@ -225,7 +225,11 @@ def parameter_server(
         num_servers=servers,
         is_lock_step=not is_server_driven,
         check_task=partial(check_shards, num_servers=servers) if servers > 1 else None,
-        steps=Steps(depends_on_time=is_server_driven, num_updates=lambda size: rule_for(size).num_full_updates(size)),
+        steps=Steps(
+            depends_on_time=is_server_driven,
+            num_updates=lambda size: size / (rule_for(size).num_gradients or size),
+            mean_weight=mean_discount if sync == "staleness_aware" else None,
+        ),
         recovery=Recovery(
             survives_loss=on_peer_loss == "drop",
             awaits_lost=on_peer_loss == "wait",

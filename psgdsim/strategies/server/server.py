@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, NamedTuple
@@ -81,11 +81,10 @@ class Rule:
         before, after = (-(-steps * world_size // self.num_gradients) for steps in (step - 1, step))
         return after - before
 
-    def num_full_updates(self, world_size: int) -> float:
-        """Return `Steps.num_updates`; a discounted update counts with its weight at the mean staleness."""
-        num_gradients = self.num_gradients or world_size
-        discount = max(1.0, (world_size - 1) / num_gradients) if self.is_discounted else 1.0
-        return world_size / num_gradients / discount
+
+def mean_discount(shares: Mapping[float, float]) -> float:
+    """Return `Steps.mean_weight` for a rule that `is_discounted`."""
+    return sum(share / max(1, tau) for tau, share in shares.items())
 
 
 class Push(NamedTuple):

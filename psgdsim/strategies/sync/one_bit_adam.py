@@ -79,7 +79,7 @@ def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.99
         check,
         needs=Needs(sgd=True),
         updates=Updates(is_encoded=False, takes_signed_steps=True),
-        steps=Steps(depends_on_time=False),
+        steps=Steps(depends_on_time=False, has_own_optimizer=True),
     )
 
 

@@ -6,11 +6,13 @@ import pytest
 from small_scenario import SMALL
 
 import psgdsim
-from psgdsim.report.compare.step_sizes import declared_updates
+from psgdsim.report.compare.step_sizes import updates_per_step
 from psgdsim.strategies import Steps
 from psgdsim.strategies.server.parameter_server import parameter_server
 
 SCENARIO = SMALL | {"world_size": 4, "max_steps": 2, "compute": {"kind": "constant", "time": "10 ms"}}
+UNEQUAL = {"compute": {"kind": "exponential", "mean": "10 ms"}}
+CLIENTS = {"client_fraction": 1.0, "local_steps": 1}
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +31,7 @@ def warnings(*runs, **options):
 
 def test_the_warning_has_the_factor_and_the_learning_rate(runs):
     [warning] = warnings(runs["ssgd"], runs["asgd"])
-    assert warning.endswith("set it to 0.025 for asgd (4 times as far)")
+    assert warning.endswith("set it to 0.025 for asgd (4 times as many)")
 
 
 def test_scaled_tuned_and_separately_ranked_strategies_get_no_warning(runs):
@@ -47,37 +49,80 @@ def test_scaled_tuned_and_separately_ranked_strategies_get_no_warning(runs):
         ({"sync": "ssp", "staleness_bound": 2}, 8),
         ({"sync": "k_async", "k": 2}, 4),
         ({"sync": "backup", "backup": 3}, 8 / 5),
-        ({"sync": "staleness_aware"}, 8 / 7),
     ],
 )
 def test_a_server_declares_its_updates_and_an_earlier_scenario_tells_them(settings, expected):
     scenario = {"world_size": 8, "strategy": {"kind": "parameter_server", **settings}}
-    assert parameter_server(**settings).steps.num_updates(8) == declared_updates(scenario) == expected
+    assert parameter_server(**settings).steps.num_updates(8) == updates_per_step({}, scenario) == expected
 
 
-def progress_per_sample(strategy, folder):
-    """Return the summary, and the fall of a loss that is nearly linear over so short a way."""
-    scenario = SCENARIO | {"strategy": strategy, "max_steps": 60, "evaluate": {"every": "20 steps"}}
-    run = psgdsim.run(scenario, out=folder, overrides={"optimizer.learning_rate": 1e-4})
-    *_, early, _, late = run.evals["train_loss"]
-    return run.summary, (early - late) / run.summary["samples"]
+def test_an_earlier_summary_tells_the_weights_by_its_staleness():
+    scenario = {"world_size": 8, "strategy": {"kind": "parameter_server", "sync": "staleness_aware"}}
+    summary = {"staleness": {"histogram": {"0": 10, "4": 10}}}
+    assert updates_per_step(summary, scenario) == 8 * (1 + 1 / 4) / 2
+    assert updates_per_step({}, scenario) is None
 
 
 @pytest.mark.parametrize(
     "strategy",
     [
-        {"kind": "asgd"},
-        {"kind": "easgd", "period": 1},
-        {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 1},
-        {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 1, "max_staleness": 1},
-        {"kind": "fedbuff", "client_fraction": 1.0, "local_steps": 1, "buffer_size": 8},
-        {"kind": "fedasync", "client_fraction": 1.0, "local_steps": 1},
+        {"kind": "diloco", "period": 2},
+        {"kind": "fedavg", **CLIENTS, "full_batch": True},
+        {"kind": "fedavg", **CLIENTS, "server_optimizer": {"kind": "sgd", "learning_rate": 4}},
     ],
 )
-def test_the_declared_number_is_the_measured_progress(strategy, tmp_path):
-    summary, progress = progress_per_sample(strategy, tmp_path / "run")
-    _, of_ssgd = progress_per_sample("ssgd", tmp_path / "ssgd")
-    assert summary["updates_per_step"] == pytest.approx(progress / of_ssgd, rel=0.1)
+def test_no_factor_is_given_against_another_optimizer_or_batch(strategy, runs, tmp_path):
+    other = psgdsim.run(SCENARIO | {"strategy": strategy}, out=tmp_path / "run")
+    assert not warnings(other, runs["asgd"])
+
+
+def test_fewer_clients_make_more_updates_per_sample(runs, tmp_path):
+    strategy = {"kind": "fedavg", **CLIENTS, "client_fraction": 0.5}
+    [warning] = warnings(runs["ssgd"], psgdsim.run(SCENARIO | {"strategy": strategy}, out=tmp_path / "run"))
+    assert "set it to 0.05 for fedavg" in warning
+
+
+def progress_per_sample(scenario, folder):
+    """Return the summary, and the fall of a loss that is nearly linear over so short a way."""
+    scenario = scenario | {"max_steps": 120, "evaluate": {"every": "40 steps"}}
+    run = psgdsim.run(scenario, out=folder, overrides={"optimizer.learning_rate": 1e-4})
+    *_, early, _, late = run.evals["train_loss"]
+    return run.summary, (early - late) / run.summary["samples"]
+
+
+@pytest.fixture(scope="module")
+def progress_of_ssgd(tmp_path_factory):
+    return progress_per_sample(SCENARIO | {"strategy": "ssgd"}, tmp_path_factory.mktemp("ssgd") / "run")[1]
+
+
+@pytest.mark.parametrize("speeds", [{}, UNEQUAL], ids=["equal", "unequal"])
+@pytest.mark.parametrize(
+    "strategy",
+    [
+        {"kind": "asgd"},
+        {"kind": "parameter_server", "sync": "staleness_aware"},
+        {"kind": "easgd", "period": 1},
+        {"kind": "fedavg", **CLIENTS, "client_fraction": 0.5},
+        {"kind": "fedbuff", **CLIENTS, "buffer_size": 1},
+        {"kind": "fedbuff", **CLIENTS, "buffer_size": 1, "max_staleness": 1},
+        {"kind": "fedbuff", **CLIENTS, "buffer_size": 8},
+        {"kind": "fedasync", **CLIENTS},
+        {"kind": "fedasync", **CLIENTS, "max_staleness": 1},
+    ],
+)
+def test_the_declared_number_is_the_measured_progress(strategy, speeds, progress_of_ssgd, tmp_path):
+    summary, progress = progress_per_sample(SCENARIO | speeds | {"strategy": strategy}, tmp_path / "run")
+    assert summary["updates_per_step"] == pytest.approx(progress / progress_of_ssgd, rel=0.1)
+
+
+@pytest.mark.parametrize("trace", ["full", "off"])
+def test_the_samples_of_dropped_updates_do_not_count(trace, tmp_path):
+    strategy = {"kind": "fedbuff", **CLIENTS, "buffer_size": 2, "max_staleness": 0}
+    run = psgdsim.run(
+        SCENARIO | UNEQUAL | {"strategy": strategy, "max_steps": 20, "trace": trace}, out=tmp_path / "run"
+    )
+    assert (run.steps["dropped"] > 10).any()
+    assert run.summary["samples"] == 20 * 2 * SCENARIO["batch_size"]
 
 
 def test_a_number_of_updates_must_be_a_function():
