@@ -135,6 +135,9 @@ local_sgd_8nodes:
   "": MB=41 s=10.4 accuracy=0.93
   "strategy={kind: all_reduce}": MB=324 s=40.5 accuracy=0.93
   "data.partition={kind: label_shards}": accuracy=0.89
+matrix_code_3nodes:
+  "": ms=20
+  "strategy=ssgd": ms=110
 models_8nodes_sweep:
   "max_steps=2": speedup=1.8
   "row 6; max_steps=2": speedup=4.2
