@@ -56,7 +56,7 @@ class Steps:
         turns: lets a few steps tell the time of a long period; None if its exchanges take no turns.
         num_updates: `(world_size)` -> the number of updates that the model gets from `world_size` gradients: 1 for
             their mean, `world_size` if each is applied alone. `compare` warns if it differs between strategies that
-            are ranked at one learning rate.
+            are ranked at one learning rate. None if each step is one update, from a varying number of workers.
         mean_weight: `({staleness: share of the gradients})` -> the mean factor on a gradient, if stale ones count less.
         has_own_optimizer: whether it scales its steps itself, as with outer momentum, so that their size is unknown.
     """
@@ -71,34 +71,36 @@ class Steps:
     redundancy: int | Callable[[Task, int], float] | None = None
     between_steps: str | None = "acts on single steps"
     turns: Turns | None = None
-    num_updates: Callable[[int], float] = lambda _world_size: 1
+    num_updates: Callable[[int], float] | None = lambda _world_size: 1
     mean_weight: Callable[[Mapping[float, float]], float] | None = None
     has_own_optimizer: bool = False
 
     def __post_init__(self) -> None:
         if not (isinstance(self.period, int) and self.period >= 1):
             raise ValueError(f"period: expected a whole number of at least 1; got {self.period!r}")
-        if not callable(self.num_updates):
+        if not (self.num_updates is None or callable(self.num_updates)):
             raise ValueError(f"num_updates: expected a function of world_size; got {self.num_updates!r}")
         is_count = isinstance(self.redundancy, int) and self.redundancy >= 1
         if not (is_count or self.redundancy is None or callable(self.redundancy)):
             raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")
 
-    def num_full_updates(self, world_size: int, staleness: Mapping[float, int]) -> float | None:
+    def num_full_updates(self, world_size: int, num_steps: int, staleness: Mapping[float, int]) -> float | None:
         """Return `num_updates` times their mean weight, or None if the size of the steps is unknown.
 
         Args:
             world_size: the number of workers.
-            staleness: the number of a run's gradients for each staleness.
+            num_steps: the number of a run's steps.
+            staleness: the number of its gradients for each staleness.
         """
         if self.has_own_optimizer:
             return None
-        num_updates = float(self.num_updates(world_size))
-        if self.mean_weight is None:
-            return num_updates
         total = sum(staleness.values())
-        shares = {tau: count / total for tau, count in sorted(staleness.items()) if count}
-        return num_updates * self.mean_weight(shares) if shares else None
+        if not total and (self.num_updates is None or self.mean_weight is not None):
+            return None
+        num_updates = world_size * num_steps / total if self.num_updates is None else self.num_updates(world_size)
+        if self.mean_weight is not None:
+            num_updates *= self.mean_weight({tau: count / total for tau, count in sorted(staleness.items())})
+        return float(num_updates)
 
     def batches(self, task: Task, world_size: int) -> Sequence[Sequence[int]]:
         """Return for each block of samples the sizes that its batches can have."""

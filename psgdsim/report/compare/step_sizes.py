@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -23,19 +24,20 @@ _ALIKE: Final = 1.5
 
 
 class _Setting(NamedTuple):
-    """A row of a ranking; `rate` and `num_updates` are None where they are unknown."""
+    """A row of a ranking; `rate` is None if the scenario has no learning rate."""
 
     name: str
     scenario: Mapping[str, Any]
     rate: float | None
-    num_updates: float | None
+    num_updates: float
 
     @classmethod
-    def of(cls, group: Group) -> _Setting:
+    def of(cls, group: Group) -> _Setting | None:
+        """Return the setting of some runs, or None if the size of their steps is unknown."""
         scenario = scenario_data(group.runs[0].folder)
         known = [num for run in group.runs if (num := updates_per_step(run.summary, scenario))]
-        num_updates = fmean(known) if known else None
-        return cls(group.name, scenario, (scenario.get("optimizer") or {}).get("learning_rate"), num_updates)
+        rate = (scenario.get("optimizer") or {}).get("learning_rate")
+        return cls(group.name, scenario, rate, fmean(known)) if known else None
 
     @property
     def method(self) -> str:
@@ -47,7 +49,20 @@ class _Setting(NamedTuple):
         """The settings that make a comparison of strategies look fair if they are equal."""
         strategy = self.scenario.get("strategy") or {}
         common = [self.scenario.get(key) for key in ("optimizer", SIZE, "batch_size", "global_batch_size")]
-        return repr([*common, strategy.get("full_batch", False), strategy.get("server_optimizer")])
+        return repr([*common, strategy.get("full_batch", False), self.server_optimizer])
+
+    @property
+    def server_optimizer(self) -> Mapping[str, Any] | None:
+        """The server's optimizer, or None if it just adds the mean update."""
+        optimizer = (self.scenario.get("strategy") or {}).get("server_optimizer") or {}
+        used = {key: value for key, value in optimizer.items() if value}
+        return None if used in ({}, {"kind": "sgd", "learning_rate": 1}) else used
+
+    @property
+    def is_plain_sgd(self) -> bool:
+        """Whether it has no momentum or adaptive steps, with which a scaled learning rate does not even runs out."""
+        optimizers = self.scenario["optimizer"], self.server_optimizer
+        return all(optimizer["kind"] == "sgd" for optimizer in optimizers if optimizer)
 
 
 def updates_per_step(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> float | None:
@@ -63,7 +78,7 @@ def updates_per_step(summary: Mapping[str, Any], scenario: Mapping[str, Any]) ->
     if part is not None and part.is_built_in:
         with suppress(PsgdsimError, ValueError):
             steps: Steps = read_spec(FAMILIES["strategies"], spec).build().steps
-            return steps.num_full_updates(scenario[SIZE], staleness)
+            return steps.num_full_updates(scenario[SIZE], summary.get("steps", 0), staleness)
     return 1.0
 
 
@@ -71,26 +86,33 @@ def step_size_warnings(ranking: Ranking, parts: Sequence[Sequence[Group]]) -> It
     """Yield a warning if a part of a ranking has strategies that move by different amounts at one learning rate."""
     if ranking.metric is None or ranking.reading.plan is not None:  # a plan tunes each method
         return
-    settings = {group.runs[0].folder: _Setting.of(group) for group in ranking.ranked}
+    settings = {group.runs[0].folder: setting for group in ranking.ranked if (setting := _Setting.of(group))}
     rates = defaultdict[str, set[float | None]](set)
     for setting in settings.values():
         rates[setting.method].add(setting.rate)
-    advice = [
-        f"{setting.rate / factor:.3g} for {setting.name} ({factor:.3g} times as many)"
-        for part in parts
-        for setting, factor in _factors([settings[group.runs[0].folder] for group in part])
-        if factor > _ALIKE and setting.rate and len(rates[setting.method]) == 1
-    ]
+    advice = []
+    for part in parts:
+        rows = [setting for group in part if (setting := settings.get(group.runs[0].folder))]
+        untuned = [setting for setting in rows if len(rates[setting.method]) == 1]
+        untuned.sort(key=_distance_from_synchronous, reverse=True)
+        advice += [text for setting in untuned if (text := _advice(setting, rows))]
     if advice:
         yield (
             "at one learning rate, strategies with more updates per sample move further; "
-            f"tune {RATE} for each, or set it to {some_settings(advice)}"
+            f"tune {RATE} for {some_settings(advice)}"
         )
 
 
-def _factors(settings: Sequence[_Setting]) -> list[tuple[_Setting, float]]:
-    """Return each setting with its number of updates, relative to the fewest under the same conditions."""
-    known = [(setting, setting.num_updates) for setting in settings if setting.num_updates]
-    descending = sorted(known, key=lambda pair: -pair[1])
-    fewest = {setting.conditions: num for setting, num in descending}
-    return [(setting, num / fewest[setting.conditions]) for setting, num in descending]
+def _distance_from_synchronous(setting: _Setting) -> float:
+    return abs(math.log(setting.num_updates))
+
+
+def _advice(setting: _Setting, rows: Sequence[_Setting]) -> str | None:
+    """Say how a setting differs from the comparable row that is most like synchronous SGD; None if they are alike."""
+    comparable = [row for row in rows if row.conditions == setting.conditions]
+    reference = min(comparable, key=_distance_from_synchronous)
+    factor = setting.num_updates / reference.num_updates
+    if not setting.rate or max(factor, 1 / factor) <= _ALIKE:
+        return None
+    even_rate = f", so try {setting.rate / factor:.3g}" if setting.is_plain_sgd else ""
+    return f"{setting.name} ({factor:.3g} times as many as {reference.name}{even_rate})"

@@ -43,7 +43,7 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
 def _without_dropped(experiment: Experiment, counted: int, steps: int) -> int:
     """Limit the counted samples to those of a server's updates, the last of which may reach beyond its step."""
     declared = experiment.strategy.steps
-    if declared.has_epochs:
+    if declared.has_epochs or declared.num_updates is None:
         return counted
     per_step = declared.num_updates(experiment.world_size)
     num_updates = math.ceil(round(steps * per_step, 6))

@@ -36,18 +36,21 @@ MAX_LINKS: Final = 20
 """The number of links, the busiest first, that the summary lists."""
 
 
-def facts(experiment: Experiment, mode: str, staleness: Mapping[float, int] | None = None) -> dict[str, Any]:
+def facts(
+    experiment: Experiment, mode: str, steps: int = 0, staleness: Mapping[float, int] | None = None
+) -> dict[str, Any]:
     """Return the summary entries that are known before a run starts.
 
     Args:
         experiment: the experiment.
         mode: `sim` or `real`.
-        staleness: the number of gradients for each staleness, once the run has ended.
+        steps: the number of steps, once the run has ended.
+        staleness: likewise, the number of gradients for each staleness.
     """
     scenario, num_servers = experiment.scenario, experiment.strategy.num_servers
     measures = experiment.task.measures
     num_models = len(experiment.strategy.models.seed_offsets(scenario.world_size))
-    num_updates = experiment.strategy.steps.num_full_updates(scenario.world_size, staleness or {})
+    num_updates = experiment.strategy.steps.num_full_updates(scenario.world_size, steps, staleness or {})
     goals, positives = measures.goals, measures.positive_classes
     return {
         "mode": mode,
@@ -102,7 +105,7 @@ def summarize(
         staleness.update(report.staleness if report.rank < scenario.world_size else {})
     summary: dict[str, Any] = {
         "status": _status(outcome.error),
-        **facts(experiment, mode, staleness),
+        **facts(experiment, mode, steps, staleness),
         **_engine(outcome),
         "data": describe(experiment.task.dataset),
         "steps": steps,

@@ -94,6 +94,7 @@ class _Client:
             await job.wait()
         else:
             job.cancel()
+            self._node.drop_samples()
 
     def _end_open_step(self, staleness: int | None) -> None:
         """End the step of the last update, if the server has used it."""

@@ -207,7 +207,7 @@ def _steps(clients: Clients, *, depends_on_time: bool = True, has_controls: bool
         has_epochs=True,
         batch_sizes=clients.batch_sizes,
         between_steps=correction and f"corrects each gradient ({correction})",
-        num_updates=lambda world_size: world_size / clients.num_active(world_size),
+        num_updates=None if clients.may_be_late else lambda size: size / clients.num_active(size),
     )
 
 

@@ -31,7 +31,7 @@ def warnings(*runs, **options):
 
 def test_the_warning_has_the_factor_and_the_learning_rate(runs):
     [warning] = warnings(runs["ssgd"], runs["asgd"])
-    assert warning.endswith("set it to 0.025 for asgd (4 times as many)")
+    assert warning.endswith("for asgd (4 times as many as ssgd, so try 0.025)")
 
 
 def test_scaled_tuned_and_separately_ranked_strategies_get_no_warning(runs):
@@ -76,10 +76,26 @@ def test_no_factor_is_given_against_another_optimizer_or_batch(strategy, runs, t
     assert not warnings(other, runs["asgd"])
 
 
-def test_fewer_clients_make_more_updates_per_sample(runs, tmp_path):
-    strategy = {"kind": "fedavg", **CLIENTS, "client_fraction": 0.5}
+def test_with_adam_no_learning_rate_is_advised(tmp_path):
+    scenario = SCENARIO | {"optimizer": {"kind": "adam", "learning_rate": 0.01}}
+    [warning] = warnings(
+        *(psgdsim.run(scenario | {"strategy": kind}, out=tmp_path / kind) for kind in ("ssgd", "asgd"))
+    )
+    assert warning.endswith("for asgd (4 times as many as ssgd)")
+
+
+@pytest.mark.parametrize(
+    ("settings", "rate"),
+    [
+        ({"kind": "fedavg", "client_fraction": 0.5}, 0.05),
+        ({"kind": "fedavg", "client_fraction": 0.5, "server_optimizer": {"kind": "sgd", "learning_rate": 1}}, 0.05),
+        ({"kind": "fedbuff", "buffer_size": 8, "staleness_decay": 0}, 0.2),
+    ],
+)
+def test_the_advice_leads_to_the_steps_of_synchronous_sgd(settings, rate, runs, tmp_path):
+    strategy = CLIENTS | settings
     [warning] = warnings(runs["ssgd"], psgdsim.run(SCENARIO | {"strategy": strategy}, out=tmp_path / "run"))
-    assert "set it to 0.05 for fedavg" in warning
+    assert f"as many as ssgd, so try {rate})" in warning
 
 
 def progress_per_sample(scenario, folder):
@@ -112,6 +128,13 @@ def progress_of_ssgd(tmp_path_factory):
 )
 def test_the_declared_number_is_the_measured_progress(strategy, speeds, progress_of_ssgd, tmp_path):
     summary, progress = progress_per_sample(SCENARIO | speeds | {"strategy": strategy}, tmp_path / "run")
+    assert summary["updates_per_step"] == pytest.approx(progress / progress_of_ssgd, rel=0.1)
+
+
+def test_with_a_timeout_only_the_clients_that_finish_count(progress_of_ssgd, tmp_path):
+    strategy = {"kind": "fedavg", **CLIENTS, "local_steps": 3, "timeout": "20 ms", "quorum": 0.25}
+    summary, progress = progress_per_sample(SCENARIO | UNEQUAL | {"strategy": strategy}, tmp_path / "run")
+    assert summary["updates_per_step"] > 2
     assert summary["updates_per_step"] == pytest.approx(progress / progress_of_ssgd, rel=0.1)
 
 
