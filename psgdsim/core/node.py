@@ -379,6 +379,12 @@ class Node(FastPaths, ABC):
         """Return the current moment, to pass to an `end_step` that is deferred until more is known about the step."""
         return None
 
+    def count_work(self, worker: int, *, received: int = 0, used: int = 0) -> None:
+        """On a server, count a worker's work in any unit; the throughput has the used share of its samples.
+
+        A worker that learns which of its updates were dropped calls `drop_samples` instead.
+        """
+
     def drop_samples(self) -> None:
         """Leave the samples since the last step out of the throughput, because their update was not used."""
 

@@ -157,6 +157,7 @@ class RankLog:
     has_several_blocks: bool = False
     num_awaited: int = 0
     has_skipped_workers: bool = False
+    work: dict[int, tuple[int, int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self._senders: set[int] = set()  # the awaited workers whose messages the current step has received
@@ -269,6 +270,11 @@ class RankLog:
         if self._share_left < _NO_SHARE:
             self._count_open_samples()
 
+    def count_work(self, worker: int, received: int, used: int) -> None:
+        """Add to the work that this server has received from a worker, and to the part that it has used."""
+        received_before, used_before = self.work.get(worker, (0, 0))
+        self.work[worker] = received_before + received, used_before + used
+
     def drop_samples(self) -> None:
         """Forget the samples that no row has yet."""
         self.samples = self._samples_in_rows
@@ -349,6 +355,7 @@ class RankLog:
             "rows": plain_rows(self.rows, read),
             "staleness": dict(self.staleness),
             "seconds": self._seconds[:],
+            **({"work": dict(self.work)} if self.work else {}),
             **{name: getattr(self, name) for name in _COUNTS},
         }
 
@@ -356,6 +363,7 @@ class RankLog:
         """Resume from the state of another process's log."""
         self.step, self.rows = snapshot["step"], snapshot["rows"]
         self.staleness = Counter(snapshot["staleness"])
+        self.work = dict(snapshot.get("work", {}))
         self._seconds, self._at_step_start = snapshot["seconds"][:], snapshot["seconds"][:]
         for name in _COUNTS:
             setattr(self, name, snapshot.get(name, 0))  # checkpoints of release bba5c55 have no samples
@@ -391,6 +399,7 @@ class RankLog:
             samples=self._samples_in_rows,
             has_several_blocks=self.has_several_blocks,
             has_skipped_workers=self.has_skipped_workers,
+            work=dict(self.work),
         )
 
 
@@ -419,6 +428,7 @@ class RankReport:
         samples: the number of samples that it computed gradients on in its finished steps.
         has_several_blocks: whether it computed several blocks at once, as ranks do that share blocks with others.
         has_skipped_workers: whether it is a server in lock step that ended a step with messages of only some workers.
+        work: for each worker, the work that this server has received and used; see `Node.count_work`.
     """
 
     rank: int
@@ -438,6 +448,7 @@ class RankReport:
     samples: int = 0
     has_several_blocks: bool = False
     has_skipped_workers: bool = False
+    work: dict[int, tuple[int, int]] = field(default_factory=dict)
 
     def seconds_until(self, end: float) -> dict[str, float]:
         """Return `seconds` up to `end` [s]; a rank that worked for longer counts at its mean shares."""

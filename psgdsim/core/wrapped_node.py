@@ -98,6 +98,9 @@ class WrappedNode(Node):
     def moment(self) -> Any:
         return self._node.moment()
 
+    def count_work(self, worker: int, *, received: int = 0, used: int = 0) -> None:
+        self._node.count_work(worker, received=received, used=used)
+
     def drop_samples(self) -> None:
         self._node.drop_samples()
 

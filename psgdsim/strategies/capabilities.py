@@ -84,7 +84,7 @@ class Steps:
         if not (is_count or self.redundancy is None or callable(self.redundancy)):
             raise ValueError(f"redundancy: expected a whole number of at least 1; got {self.redundancy!r}")
 
-    def num_full_updates(self, world_size: int, num_steps: int, staleness: Mapping[float, int]) -> float | None:
+    def num_full_updates(self, world_size: int, num_steps: int, staleness: Mapping[float, float]) -> float | None:
         """Return `num_updates` times their mean weight, or None if the size of the steps is unknown.
 
         Args:

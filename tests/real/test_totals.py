@@ -50,6 +50,15 @@ def test_an_extended_run_has_the_totals_of_one_that_was_not(tmp_path: Path, chan
     assert output.read_text().startswith("printed earlier\n")
 
 
+def test_a_resumed_server_knows_the_work_that_it_dropped(tmp_path: Path) -> None:
+    strategy = {"kind": "fedavg", "client_fraction": 1.0, "local_steps": 3, "stragglers": 0.5, "drop_stragglers": True}
+    psgdsim.run({**SAVED, "strategy": strategy}, mode="real", out=tmp_path / "run")
+    again = psgdsim.resume(tmp_path / "run", overrides="max_steps=9")
+    num_used = again.steps["clients"][again.steps["rank"] == 2].sum()
+    assert 0 < num_used < 9 * 2
+    assert again.summary["samples"] == num_used * 3 * SMALL["batch_size"]
+
+
 def test_restarts_outlast_a_resume_and_seconds_add_up_to_the_time(tmp_path: Path) -> None:
     crash = {"kind": "crash", "rank": 1, "at": "320 ms", "restart_after": "5 s"}
     given = {**SAVED, **EMULATED, **TIMED, "strategy": {"kind": "all_reduce"}, "faults": [crash], "max_steps": 12}

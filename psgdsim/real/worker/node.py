@@ -439,6 +439,10 @@ class RealNode(Node):
         """Return the values that a step's row would have if the step ended now."""
         return self.log.moment()
 
+    def count_work(self, worker: int, *, received: int = 0, used: int = 0) -> None:
+        """Count the work that this server has received from a worker, or used."""
+        self.log.count_work(worker, received, used)
+
     def drop_samples(self) -> None:
         """Leave out the samples since the last step."""
         self.log.drop_samples()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -28,8 +29,7 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
     A sample counts once for each model that uses it, however many workers compute it. Only the last row of each rank is
     read, so the result is the same at every level of `trace`.
     """
-    counted = round(sum(_until(report, outcome.time) for report in outcome.reports))
-    counted += outcome.lost_samples + sum(row.get("samples", 0) for row in outcome.lost_rows)
+    counted = _reported_samples(outcome)
     saved = experiment.resumed
     if saved is not None and not outcome.engine and not _has_counts(saved.ranks, outcome, experiment.world_size):
         counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
@@ -38,6 +38,33 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
     if any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports):
         return _without_dropped(experiment, counted, steps)
     return round(counted / experiment.redundancy)
+
+
+def _reported_samples(outcome: Outcome) -> int:
+    """Return the samples of all ranks, lost ones included, without those that a server is known to have dropped."""
+    shares = _used_shares(outcome)
+    total = float(outcome.lost_samples)
+    total += sum(row.get("samples", 0) * shares.get(row["rank"], 1) for row in outcome.lost_rows)
+    for report in outcome.reports:
+        total += report.samples * shares[report.rank] if report.rank in shares else _until(report, outcome.time)
+    return round(total)
+
+
+def used_gradients(outcome: Outcome, world_size: int) -> dict[float, float]:
+    """Return the number of the workers' gradients or updates that the model got, for each staleness."""
+    shares = _used_shares(outcome)
+    counts = defaultdict[float, float](float)
+    for report in outcome.reports:
+        if report.rank < world_size:
+            for staleness, count in report.staleness.items():
+                counts[staleness] += count * shares.get(report.rank, 1)
+    return counts
+
+
+def _used_shares(outcome: Outcome) -> dict[int, float]:
+    """Return the share of each worker's work that a server has used, if one has counted that."""
+    work = {worker: counts for report in outcome.reports for worker, counts in report.work.items()}
+    return {worker: used / received for worker, (received, used) in work.items() if received}
 
 
 def _without_dropped(experiment: Experiment, counted: int, steps: int) -> int:

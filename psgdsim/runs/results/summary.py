@@ -17,7 +17,7 @@ from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
 from psgdsim.runs.results.mean_step import mean_step
-from psgdsim.runs.results.progress import count_samples
+from psgdsim.runs.results.progress import count_samples, used_gradients
 from psgdsim.scenario.building.device_memory import device_memory
 from psgdsim.scenario.experiment import Experiment, limit_key
 
@@ -37,7 +37,7 @@ MAX_LINKS: Final = 20
 
 
 def facts(
-    experiment: Experiment, mode: str, steps: int = 0, staleness: Mapping[float, int] | None = None
+    experiment: Experiment, mode: str, steps: int = 0, staleness: Mapping[float, float] | None = None
 ) -> dict[str, Any]:
     """Return the summary entries that are known before a run starts.
 
@@ -105,7 +105,7 @@ def summarize(
         staleness.update(report.staleness if report.rank < scenario.world_size else {})
     summary: dict[str, Any] = {
         "status": _status(outcome.error),
-        **facts(experiment, mode, steps, staleness),
+        **facts(experiment, mode, steps, used_gradients(outcome, scenario.world_size)),
         **_engine(outcome),
         "data": describe(experiment.task.dataset),
         "steps": steps,

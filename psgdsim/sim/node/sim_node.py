@@ -237,6 +237,10 @@ class SimNode(Process):
         """Return what the row of a step that ends now would say."""
         return self.log.moment()
 
+    def count_work(self, worker: int, *, received: int = 0, used: int = 0) -> None:
+        """Count the work that this server has received from a worker, or used."""
+        self.log.count_work(worker, received, used)
+
     def drop_samples(self) -> None:
         """Leave out the samples since the last step."""
         self.log.drop_samples()

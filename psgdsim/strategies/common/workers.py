@@ -121,7 +121,12 @@ class Workers:
             return None
 
     async def drain(
-        self, stop: Callable[[int], object] = lambda _: None, *, hello: Any = None, leave: Any = LEAVE
+        self,
+        stop: Callable[[int], object] = lambda _: None,
+        *,
+        hello: Any = None,
+        leave: Any = LEAVE,
+        on_late: Callable[[Message], object] = lambda _: None,
     ) -> None:
         """Discard late messages until every worker has left or is lost.
 
@@ -129,6 +134,7 @@ class Workers:
             stop: tells a worker to stop that restarts meanwhile.
             hello: the payload with which a worker announces itself.
             leave: the payload of its last message.
+            on_late: is called with every other message.
         """
         left = set(self.present)
         while left:
@@ -142,3 +148,5 @@ class Workers:
                 stop(message.src)
             elif message.payload == leave:
                 left.discard(message.src)
+            else:
+                on_late(message)

@@ -183,7 +183,9 @@ def fedavg(
         models=Models(averages_state=not (proximal or control_variates), is_personal=bool(local_parameters)),
         needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _idle_keys(clients, privacy)),
         updates=Updates(is_attackable=True, sends_state=control_variates, privacy=budget),
-        steps=_steps(clients, depends_on_time=depends_on_time, has_controls=control_variates),
+        steps=_steps(
+            clients, depends_on_time=depends_on_time, has_controls=control_variates, drops_stragglers=drop_stragglers
+        ),
     )
 
 
@@ -200,14 +202,22 @@ def federated(clients: Clients, server: Program) -> Strategy:
     )
 
 
-def _steps(clients: Clients, *, depends_on_time: bool = True, has_controls: bool = False) -> Steps:
+def _steps(
+    clients: Clients, *, depends_on_time: bool = True, has_controls: bool = False, drops_stragglers: bool = False
+) -> Steps:
+    def num_updates(world_size: int) -> float:
+        # If K clients are dropped with probability p each, a round makes 1 - p^K updates from K (1 - p) of them.
+        num_active = clients.num_active(world_size)
+        drop_rate = clients.stragglers if drops_stragglers else 0.0
+        return world_size / num_active * sum(drop_rate**power for power in range(num_active))
+
     correction = "control_variates" if has_controls else "proximal" if clients.proximal else None
     return Steps(
         depends_on_time=depends_on_time,
         has_epochs=True,
         batch_sizes=clients.batch_sizes,
         between_steps=correction and f"corrects each gradient ({correction})",
-        num_updates=None if clients.may_be_late else lambda size: size / clients.num_active(size),
+        num_updates=None if clients.may_be_late else num_updates,
     )
 
 

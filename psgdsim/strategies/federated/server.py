@@ -84,7 +84,12 @@ class FederatedServer(ABC):
         """Tell all clients to stop. If messages may arrive late, receive until every client has left."""
         await self._node.gather(*[self._call(client, None, number) for client in self._workers.present])
         if self._clients.sends_leave:
-            await self._workers.drain(lambda client: self._node.spawn(self._call(client, None, number)))
+            await self._workers.drain(
+                lambda client: self._node.spawn(self._call(client, None, number)), on_late=self._count_received
+            )
+
+    def _count_received(self, reply: Message) -> None:  # noqa: B027
+        """Count the work in a reply, if clients do not learn whether their updates were used."""
 
     def _present(self) -> list[int]:
         """Return the clients that have a batch and are not known to be lost; raise the last loss if there are none."""
@@ -158,6 +163,7 @@ class RoundServer(FederatedServer):
     ) -> None:
         super().__init__(node, task, clients, rounds.optimizer)
         self._rounds = rounds
+        self._may_drop = clients.may_be_late or clients.may_be_lost or rounds.drops_stragglers
         self._aggregator = Aggregator(node, task, rounds.aggregation, attackers)
         self._losses: dict[int, float] = {}
         blocks = task.blocks(node.world_size)
@@ -178,9 +184,20 @@ class RoundServer(FederatedServer):
             return 0
         used = [client for client in updates if not self._is_dropped(client, number)]
         self._dropped += len(updates) - len(used)
+        self._count_used(used, number)
         sent = await self._aggregator.attacked(used, [updates[client] for client in used], number)
         await self._apply(used, sent, number)
         return len(used)
+
+    def _count_received(self, reply: Message) -> None:
+        if self._may_drop:
+            work = self._clients.work_done(self._task.seed, reply.src, reply.payload[0])
+            self._node.count_work(reply.src, received=work)
+
+    def _count_used(self, used: Sequence[int], number: int) -> None:
+        if self._may_drop:
+            for client in used:
+                self._node.count_work(client, used=self._clients.work_done(self._task.seed, client, number))
 
     def _num_needed(self, num_drawn: int) -> int:
         """Return the number of updates that a round waits for beyond its timeout; with fewer it changes nothing."""
@@ -214,6 +231,7 @@ class RoundServer(FederatedServer):
             message = await self._receive(deadline - node.now if node.now < deadline < math.inf else None)
             if message is not None and message.payload is not None:
                 version, update = message.payload[0], await self._decode(message)
+                self._count_received(message)
                 if self._rounds.has_controls:
                     await self._hear_control(message.src, message.payload[2])
                 if self._clients.sends_loss:

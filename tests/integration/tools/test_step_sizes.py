@@ -13,6 +13,7 @@ from psgdsim.strategies.server.parameter_server import parameter_server
 SCENARIO = SMALL | {"world_size": 4, "max_steps": 2, "compute": {"kind": "constant", "time": "10 ms"}}
 UNEQUAL = {"compute": {"kind": "exponential", "mean": "10 ms"}}
 CLIENTS = {"client_fraction": 1.0, "local_steps": 1}
+DROPS_STRAGGLERS = {"local_steps": 3, "stragglers": 0.5, "drop_stragglers": True}
 
 
 @pytest.fixture(scope="module")
@@ -119,6 +120,7 @@ def progress_of_ssgd(tmp_path_factory):
         {"kind": "parameter_server", "sync": "staleness_aware"},
         {"kind": "easgd", "period": 1},
         {"kind": "fedavg", **CLIENTS, "client_fraction": 0.5},
+        {"kind": "fedavg", **CLIENTS, **DROPS_STRAGGLERS, "stragglers": 0.25},  # more would need a longer run
         {"kind": "fedbuff", **CLIENTS, "buffer_size": 1},
         {"kind": "fedbuff", **CLIENTS, "buffer_size": 1, "max_staleness": 1},
         {"kind": "fedbuff", **CLIENTS, "buffer_size": 8},
@@ -146,6 +148,19 @@ def test_the_samples_of_dropped_updates_do_not_count(trace, tmp_path):
     )
     assert (run.steps["dropped"] > 10).any()
     assert run.summary["samples"] == 20 * 2 * SCENARIO["batch_size"]
+
+
+@pytest.mark.parametrize("settings", [{"timeout": "20 ms", "quorum": 0.25}, DROPS_STRAGGLERS], ids=["late", "partial"])
+def test_fedavg_counts_the_samples_that_its_server_used(settings, tmp_path):
+    strategy = {"kind": "fedavg", **CLIENTS, **settings}
+    scenario = SCENARIO | UNEQUAL | {"strategy": strategy, "max_steps": 20}
+    scenario["topology"] = {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "5 ms"}
+    run, untraced = (psgdsim.run(scenario | {"trace": trace}, out=tmp_path / trace) for trace in ("full", "off"))
+    assert (run.steps["dropped"] > 10).any()
+    num_used = run.steps["clients"][run.steps["rank"] == 4].sum()
+    expected = num_used * strategy["local_steps"] * SCENARIO["batch_size"]
+    assert run.summary["samples"] == untraced.summary["samples"] == expected
+    assert run.summary["updates_per_step"] == pytest.approx(4 * 20 / num_used, rel=0.2)
 
 
 def test_a_number_of_updates_must_be_a_function():
