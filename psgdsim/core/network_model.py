@@ -5,7 +5,7 @@ This module does not depend on the simulator. The settings form the `network` se
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, Final, Literal
 
 from pydantic import BeforeValidator, Field, model_validator
@@ -198,6 +198,9 @@ class NetworkModel(Section):
         model: one of the models above.
         tcp: corrections for TCP: a name in `TCP_PRESETS`, or the settings of a `TcpModel`; needs `fluid`.
         message_overhead: the fixed overhead of each message.
+        burst: what a host sends of one message in a row, so that its simultaneous messages end this far apart; needs
+            `fluid`.
+        send_buffer: the largest message that a sender leaves to its socket, instead of waiting for its arrival.
     """
 
     model: Literal["fluid", "fifo", "ideal"] = Field(
@@ -214,6 +217,18 @@ class NetworkModel(Section):
     message_overhead: MessageOverhead = Field(
         default=MessageOverhead(), description="the fixed overhead of each message"
     )
+    burst: Annotated[Size, Field(gt=0)] | None = Field(
+        default=None,
+        description="what a host sends of one message in a row, so that simultaneous ones end in turn; null: together",
+    )
+    send_buffer: Annotated[Size, Field(gt=0)] | None = Field(
+        default=None, description="the largest message whose sender does not wait for its arrival; null for none"
+    )
+
+    @property
+    def has_queues(self) -> bool:
+        """Whether messages wait for each other, on a link, in a socket or for a CPU, so that their order matters."""
+        return self.model == "fifo" or bool(self.message_overhead.cpu or self.burst or self.send_buffer)
 
     @property
     def tcp_model(self) -> TcpModel | None:
@@ -229,7 +244,19 @@ class NetworkModel(Section):
     def _fits_together(self) -> NetworkModel:
         if self.model != "fluid" and self.tcp_model is not None:
             raise ValueError(f"tcp: expected none with model {self.model}, because it only applies to the fluid model")
+        if self.model != "fluid" and self.burst is not None:
+            raise ValueError(f"burst: expected null with model {self.model}; it only applies to the fluid model")
         return self
+
+
+def staggered(src: int, dsts: Iterable[int]) -> list[int]:
+    """Return the receivers of a multicast from the sender's next rank on, so that not all senders begin with rank 0.
+
+    Example:
+        >>> staggered(2, [0, 1, 3])
+        [3, 0, 1]
+    """
+    return sorted(dsts, key=lambda dst: (dst < src, dst))
 
 
 def tcp_model(tcp: str | Mapping[str, Any] | TcpModel | None) -> TcpModel | None:

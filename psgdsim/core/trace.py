@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from psgdsim.core.node import Kernel
     from psgdsim.core.views.history import History
 
-_COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "num_replaced", "samples")
+_COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
 
 _NO_SHARE = 1e-9
 """What rounding may leave of a computation whose kernels have all finished."""
@@ -151,6 +151,7 @@ class RankLog:
     sent_nbytes: int = 0
     payload_nbytes: int = 0
     relay_nbytes: int = 0
+    remote_nbytes: int = 0
     num_replaced: int = 0
     nbytes_before: int = 0  # bytes sent before the checkpoint that this run resumed from
     samples: int = 0  # samples that gradients were computed on
@@ -392,6 +393,7 @@ class RankLog:
             sent_nbytes=self.sent_nbytes,
             payload_nbytes=self.payload_nbytes,
             relay_nbytes=self.relay_nbytes,
+            remote_nbytes=self.remote_nbytes,
             digest=digest,
             unread=unread,
             staleness=dict(self.staleness),
@@ -424,6 +426,7 @@ class RankReport:
         staleness: the number of steps with each staleness, including steps whose rows are not kept.
         num_replaced: the number of non-finite updates that were replaced by zeros before encoding.
         control_nbytes: control traffic: heartbeats, barriers, results [byte].
+        remote_nbytes: in real mode, its messages and their copies that went from one machine to another [byte].
         host: the name of its machine, if there are several.
         samples: the number of samples that it computed gradients on in its finished steps.
         has_several_blocks: whether it computed several blocks at once, as ranks do that share blocks with others.
@@ -444,6 +447,7 @@ class RankReport:
     staleness: dict[int | float, int] = field(default_factory=dict)
     num_replaced: int = 0
     control_nbytes: int = 0
+    remote_nbytes: int = 0
     host: str = ""
     samples: int = 0
     has_several_blocks: bool = False
@@ -524,6 +528,7 @@ class Outcome:
         restarts: those of a simulation that could restart from checkpoints; otherwise None.
         calm: the same steps without faults or the time for checkpoints, if they were simulated.
         lost_control_nbytes: the control traffic of a real run's earlier attempts [byte].
+        relay: the machine of a real run's relay; None without one.
     """
 
     time: float
@@ -550,6 +555,7 @@ class Outcome:
     drift: float = 0.0
     lost_samples: int = 0
     lost_control_nbytes: int = 0
+    relay: str | None = None
 
     @property
     def rows(self) -> list[dict[str, Any]]:

@@ -89,6 +89,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         **_privacy(summary.get("privacy")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _nbytes(sent.get("total")),
+        "on hosts' links": _on_links(summary),
         "trade-off": _trade_off(summary, scenario),
     }
     return {name: value for name, value in rows.items() if value is not None}
@@ -124,7 +125,9 @@ def _network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own
     if not scenario.get("topology"):
         return None
     if not has_own_clock:
-        return network_name(scenario["topology"])
+        kinds = (scenario.get("hosts") or {}).get("kinds", ())
+        has_own_links = any(kind.get("uplink") or kind.get("downlink") for kind in kinds)
+        return network_name(scenario["topology"]) + ", and the links of hosts.kinds" * has_own_links
     is_local = len({machine.partition(", process ")[0] for machine in summary.get("machines", ())}) == 1
     return f"{'loopback on one machine' if is_local else 'that of the machines'}, not the scenario's topology"
 
@@ -160,6 +163,17 @@ def _nbytes(nbytes: int | None) -> str | None:
     return f"{nbytes:,d}" if nbytes < 1000 else f"{nbytes:,d} ({bytes_text(nbytes)})"
 
 
+def _on_links(summary: Mapping[str, Any]) -> str | None:
+    sent = summary.get("bytes") or {}
+    text = _nbytes(sent.get("link_total"))
+    if text is None or not sent["relay_total"]:
+        return text
+    if "relay" in summary:
+        return f"{text}, with the copies of the relay on {summary['relay']}"
+    maker = "their senders" if summary["mode"] == "real" else "the relay"
+    return f"{text}, with the copies of multicasts that {maker} made"
+
+
 def _trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str | None:
     """Return the bytes and the computation of a run with redundancy, relative to a ring all-reduce."""
     ratios = summary.get("versus_ring") or {}
@@ -168,6 +182,8 @@ def _trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str |
     rings = f"{summary['num_models']} rings" if "num_models" in summary else "a ring"
     if (scenario.get("codec") or {}).get("kind", "identity") != "identity":
         rings += " without a codec"
+    if "link_total" in summary["bytes"] and summary["bytes"]["relay_total"]:
+        rings += ", not counting those copies"
     factor = number_text(max(bytes_ratio, 1 / bytes_ratio), 2)
     computation = f"{number_text(ratios['computation_ratio'])} times the computation"
     if factor == "1":

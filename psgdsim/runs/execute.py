@@ -26,13 +26,15 @@ from psgdsim.runs.restarts import Attempts
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.live import Live
-from psgdsim.runs.results.provenance import MODELLED_BYTES
+from psgdsim.runs.results.provenance import MODELLED_BYTES, is_before
 from psgdsim.runs.results.summary import summarize
+from psgdsim.runs.results.traffic import COUNTS_LINKS_SINCE
 from psgdsim.runs.without_accelerator import without_accelerator
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import has_noise_for_length
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.relay import relay_remarks
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.own_parts import with_all_plugins
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
@@ -162,6 +164,8 @@ def execute_prepared(
             summary = summarize(experiment, mode, outcome, wall, compiling)
             summary |= live.best.summary() | _origin(start, outcome)
             summary |= attempts.summary()
+            if is_before(identity.version, COUNTS_LINKS_SINCE):
+                summary["bytes"].pop("link_total", None)
             live.enter("saving")
         write_results(live, summary, outcome)
         if outcome.error is None and (keeping := experiment.scenario.checkpoint) is not None:
@@ -278,4 +282,6 @@ def _run_in(
     make_group = group_factory(experiment, has_hosts=machines is not None)
     output = live.run_folder / "output"
     run = partial(run_real, progress=progress, journal=live, hosts=machines, output=output, inputs=digests)
-    return attempts.run(lambda resumed, restarts: run(resumed, text, make_group=make_group, restarts=restarts))
+    outcome = attempts.run(lambda resumed, restarts: run(resumed, text, make_group=make_group, restarts=restarts))
+    outcome.warnings += relay_remarks(experiment.scenario, machines, outcome)
+    return outcome

@@ -146,7 +146,7 @@ class Attempts:
         worker_totals.carry_over(self._folder, self._experiment, outcome)
         outcome.lost_control_nbytes = self._control_nbytes
         self._control_nbytes += sum(report.control_nbytes for report in outcome.reports)
-        if saved is not None and outcome.error is None:
+        if saved is not None and outcome.error is None and outcome.relay is not None:
             _add_relayed(outcome, saved)
         if saved is not None and outcome.membership is not None:
             self._add_former_workers(outcome, saved)

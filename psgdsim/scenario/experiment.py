@@ -184,7 +184,15 @@ class Experiment:
         parts = [*data_lines(task.dataset), *of_model, *task.measures.lines(), *privacy_lines(task)]
         if note := self.strategy.describe(task, self.world_size):
             parts.append(note)
-        return [*parts, *of_faults, *self._trace_lines()]
+        return [*parts, *of_faults, *self._host_lines(), *self._trace_lines()]
+
+    def _host_lines(self) -> list[str]:
+        hosts = self.scenario.hosts
+        num_listed = sum(kind.count or 0 for kind in hosts.kinds)
+        num_used = num_listed and len(
+            hosts.layout(self.num_ranks, self.strategy.num_servers, self.topology.multicast).kinds
+        )
+        return [f"hosts.kinds: the run needs only {num_used} of the {num_listed} hosts"] * (num_used < num_listed)
 
     def _trace_lines(self) -> list[str]:
         if self.scenario.trace is None and self.is_too_long_to_trace:

@@ -267,6 +267,10 @@ class RealMode(Section):
     servers: Literal["local"] | None = Field(
         default=None, description="local: start the servers here, even with processes: manual; null: like the workers"
     )
+    relay: Literal["local"] | None = Field(
+        default=None,
+        description="local: a relay here copies multicasts, even between machines; null: there, their senders do",
+    )
     host: Annotated[str, Field(min_length=1, max_length=253)] = Field(
         default="127.0.0.1",
         description="the address that the coordinator listens on (0.0.0.0 for all), or an interface such as eth0",

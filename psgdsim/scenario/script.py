@@ -178,9 +178,9 @@ def _misfits_of_section(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     if scenario.world_size % (script.nproc_per_node or 1):
         expected = f"expected a divisor of world_size ({scenario.world_size})"
         yield ("script", "nproc_per_node"), f"{expected}; got {script.nproc_per_node}"
-    is_fluid = scenario.network.model != "fifo" and not scenario.network.message_overhead.cpu
-    if script.chunk is not None and not (is_fluid and backend_of(scenario) == "nccl"):
-        yield ("script", "chunk"), "expected none with the back end gloo, network.model: fifo or CPU time per message"
+    if script.chunk is not None and (scenario.network.has_queues or backend_of(scenario) != "nccl"):
+        queues = "network.model: fifo, burst, send_buffer or CPU time per message"
+        yield ("script", "chunk"), f"expected none with the back end gloo, {queues}"
     if script.values:
         return
     for key in ("target", "target_accuracy"):

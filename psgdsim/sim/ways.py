@@ -59,7 +59,7 @@ COMMON: Final = frozenset({
 })  # fmt: skip
 """The keys that both engines support; any key that an engine does not list must have its default."""
 
-OF_VECTORIZED: Final = COMMON | {"network"}
+OF_VECTORIZED: Final = COMMON | {"network.model", "network.tcp", "network.message_overhead"}
 OF_VECTORIZED_WITHOUT_SERVERS: Final = OF_VECTORIZED | {"codec_rate", "server_rate", "max_time"}
 OF_ARRIVALS_FIRST: Final = COMMON | {"max_time", "network.message_overhead.nbytes"}
 
@@ -113,8 +113,7 @@ def has_steady_links(experiment: Experiment) -> bool:
 
 def has_fluid_messages(experiment: Experiment) -> bool:
     """Return whether messages are flows, without queues or time on a CPU."""
-    network = experiment.scenario.network
-    return network.model != "fifo" and not network.message_overhead.cpu
+    return not experiment.scenario.network.has_queues
 
 
 def _has_no_delays(experiment: Experiment) -> bool:
@@ -178,6 +177,9 @@ _NO_QUEUES: Final = Condition(
 _NO_CPU: Final = Condition(
     "no CPU time per message", lambda run: not run.scenario.network.message_overhead.cpu, "network.message_overhead.cpu"
 )
+_NO_BUFFERS: Final = Condition(
+    "no `network.send_buffer`", lambda run: run.scenario.network.send_buffer is None, "network.send_buffer"
+)
 _PAYS_OFF: Final = Condition("enough ranks, gradients or parameters to repay the compilation")
 
 NO_VALUES: Final = Way(
@@ -198,7 +200,8 @@ VECTORIZED: Final = Way(
         _MAY_ROUND,
         Condition("no rounds in the model's own PyTorch code", lambda run: run.task.model.own_round is None),
         Condition(
-            "`execution: batched`; no `faults`, `changes` or `checkpoint.write_rate`; "
+            "`execution: batched`; no `faults`, `changes`, `network.burst`, `network.send_buffer` or "
+            "`checkpoint.write_rate`; "
             "with a server no `codec_rate`, `server_rate` or "
             "`max_time`",
             _has_vectorized_keys,
@@ -232,6 +235,8 @@ SHORTCUTS: Final = Way(
         Condition("unless `vectorized`, the step has no timeline", _has_no_timeline, "trace: full"),
         _NO_QUEUES,
         _NO_CPU,
+        _NO_BUFFERS,
+        Condition("no `network.burst`", lambda run: run.scenario.network.burst is None, "network.burst"),
         Condition("no `jitter` or `loss`", _has_no_delays, "changes"),
         Condition("three or more members, whose messages share no link with each other or with other traffic"),
     ),
@@ -241,10 +246,11 @@ GROUP_CLOCK: Final = Way(
     "runs the first worker's program for all, with their clocks as arrays, and prices each collective once",
     (
         SIZED,
+        _NO_BUFFERS,
         Condition("a `Symmetric` program in lock step", is_symmetric, "strategy"),
         Condition("`trace: full` is not written", _has_no_timeline, "trace: full"),
         Condition("no link is down for `real.heartbeat_timeout`"),
-        Condition("with `fifo` or CPU time per message, a collective's messages meet in no queue"),
+        Condition("with `fifo`, `burst` or CPU time per message, a collective's messages meet in no queue"),
         Condition(
             "with `execution: exact`, no `faults` or `changes`, and nothing to estimate",
             lambda run: run.scenario.execution != "exact" or _is_calm(run),
@@ -260,6 +266,7 @@ SKIPPING: Final = Way(
         Condition("`Steps.repeats_from`, in lock step", _repeats),
         Condition("the steps have no timeline", _has_no_timeline),
         _STEADY_LINKS,
+        _NO_BUFFERS,
         Condition("for whole rounds, compute times without chance"),
     ),
 )

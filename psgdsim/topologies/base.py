@@ -16,7 +16,7 @@ Multicast = Literal["native", "relay", "unicast"]
 """How one payload reaches several ranks.
 
 - `native`: the network copies it in transit, so each link of the tree carries it once.
-- `relay`: it is uploaded once, whole, and a relay in the network sends the copies.
+- `relay`: it is uploaded once, whole, and a relay sends the copies: in the network, or on a host of `hosts.kinds`.
 - `unicast`: the sender sends a copy to each receiver, all at the same time.
 """
 
@@ -62,6 +62,7 @@ class Topology:
         between_hosts: if ranks have links of their own, the network without these. Routes then differ between the
             ranks of a host, so `hosts` repeats the host's name for each of them, and `host_of` gives that index.
         twins: pairs of a switch and a name that it shares with those among which a hash chooses a route.
+        relay_host: the host that runs the relay, by index; None if the relay is in the network.
     """
 
     hosts: tuple[str, ...]
@@ -75,6 +76,7 @@ class Topology:
     speeds: tuple[float, ...] = ()
     between_hosts: Topology | None = None
     twins: tuple[tuple[str, str], ...] = ()
+    relay_host: int | None = None
 
     @property
     def by_host(self) -> Topology:
@@ -134,7 +136,7 @@ class TopologyPart:
 
     Args:
         build: number of hosts -> the network.
-        multicast: as in `Topology`; real mode starts a relay for `native` and `relay`.
+        multicast: as in `Topology`.
         max_hosts: the maximum number of hosts, or None for any number.
         limit: if `max_hosts` is None, the largest number of hosts that may be built; None if the topology's size grows
             only linearly with the hosts.

@@ -10,11 +10,10 @@ from typing import Annotated, Literal
 from pydantic import Field, Strict
 
 from psgdsim.base.names import also_called
-from psgdsim.base.settings import Positive, Section
+from psgdsim.base.settings import Section
 from psgdsim.base.units import Bandwidth, Duration
-from psgdsim.topologies.base import Link, Topology, TopologyPart
-
-_Count = Annotated[int, Field(ge=1, le=100_000)]
+from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart
+from psgdsim.topologies.host_kinds import HostCount, HostKind, HostLayout, check_kinds, lay_out, with_kinds
 
 
 class Loopback(Section):
@@ -30,13 +29,6 @@ class Loopback(Section):
     )
 
 
-class HostKind(Section):
-    """A group of identical hosts."""
-
-    count: _Count = Field(description="the number of such hosts")
-    speed: Positive = Field(default=1.0, description="compute times are divided by it; 0.5 takes twice as long")
-
-
 @also_called(keys={"nproc_per_node gpus_per_node gpus_per_host workers_per_host": "ranks_per_host"})
 class Hosts(Section):
     """The machines: which ranks run on each, and how fast they are.
@@ -44,41 +36,65 @@ class Hosts(Section):
     Worker i runs on host `i // ranks_per_host`. Each worker has its own CPU, so the ranks of one host compute
     concurrently at full speed, but they share the host's links to the network. A message between two of them crosses
     only the loopback. A strategy's servers run either on their own hosts, one each after the workers' hosts, or
-    `beside` the workers: server j on host j, wrapping around to host 0 if there are more servers than hosts.
+    `beside` the workers: server j on host j, wrapping around to host 0 if there are more servers than hosts. Hosts that
+    `kinds` reserves for servers take the last servers.
     """
 
-    ranks_per_host: _Count = Field(default=1, description="workers on each host; the last of these may have fewer")
+    ranks_per_host: HostCount = Field(default=1, description="workers on each host; the last of these may have fewer")
     servers: Literal["own", "beside"] = Field(
         default="own", description="where servers run: on their own hosts, or beside workers starting at host 0"
     )
     loopback: Loopback = Field(default=Loopback(), description="the link between the ranks of one host")
     kinds: Annotated[tuple[HostKind, ...], Strict(strict=False)] = Field(
-        default=(), description="groups of identical hosts, in order; the remaining hosts have speed 1"
+        default=(), description="groups of identical hosts, in order; a run takes the first that it needs"
     )
+
+    def layout(self, num_ranks: int, num_servers: int = 0, multicast: Multicast = "unicast") -> HostLayout:
+        """Return the hosts of some ranks; the last `num_servers` of them are servers."""
+        return lay_out(
+            self.kinds,
+            num_ranks - num_servers,
+            num_servers,
+            ranks_per_host=self.ranks_per_host,
+            are_servers_beside=self.servers == "beside",
+            has_relay=multicast == "relay",
+        )
 
     def num_hosts(self, num_ranks: int, num_servers: int = 0) -> int:
         """Return how many hosts the ranks need; the last `num_servers` of them are servers."""
-        return self._num_worker_hosts(num_ranks - num_servers) + (num_servers if self.servers == "own" else 0)
+        return len(self.layout(num_ranks, num_servers).kinds)
 
-    def _num_worker_hosts(self, num_workers: int) -> int:
-        return -(-num_workers // self.ranks_per_host)
+    @property
+    def has_own_links(self) -> bool:
+        """Whether some hosts replace bandwidths of the topology."""
+        return any(kind.uplink or kind.downlink for kind in self.kinds)
 
     def check(self, part: TopologyPart, num_ranks: int, num_servers: int = 0) -> None:
         """Raise `ValueError` if the ranks do not fit; the message begins with the offending key."""
-        needed = self.num_hosts(num_ranks, num_servers)
-        beside = " beside them" if self.servers == "beside" else ""
-        servers = f" and {num_servers} server{'s' if num_servers > 1 else ''}{beside}" if num_servers else ""
-        need = f"{needed} hosts ({num_ranks - num_servers} ranks, {self.ranks_per_host} per host{servers})"
+        if self.has_own_links:
+            self._build(part, num_servers, num_ranks)
+        else:
+            self._checked_layout(part, num_ranks, num_servers)
+
+    def _checked_layout(self, part: TopologyPart, num_ranks: int, num_servers: int) -> HostLayout:
+        check_kinds(self.kinds)
+        layout = self.layout(num_ranks, num_servers, part.multicast)
         room = part.limit if part.max_hosts is None else part.max_hosts
-        if room is not None and needed > room:
-            has_room_for_workers = self._num_worker_hosts(num_ranks - num_servers) <= room
-            advice = "; hosts.servers: beside puts servers on the workers' hosts" if has_room_for_workers else ""
-            raise ValueError(f"topology: expected room for {need}; there is room for {room}{advice}")
+        if room is not None and len(layout.kinds) > room:
+            raise ValueError(self._lack_of_room(layout, num_servers, room))
         if self.loopback.per_rank and self.loopback.bandwidth is None:
             raise ValueError("hosts.loopback.per_rank: expected a bandwidth beside it, such as 450 GB/s")
-        listed = sum(kind.count for kind in self.kinds)
-        if listed > needed:
-            raise ValueError(f"hosts.kinds: expected at most {need}; got {listed}")
+        return layout
+
+    def _lack_of_room(self, layout: HostLayout, num_servers: int, room: int) -> str:
+        num_workers = len(layout.homes) - num_servers
+        beside = " beside them" if self.servers == "beside" else ""
+        others = f" and {num_servers} server{'s' if num_servers > 1 else ''}{beside}" if num_servers else ""
+        others += "" if layout.relay is None else " and the relay"
+        need = f"{len(layout.kinds)} hosts ({num_workers} ranks, {self.ranks_per_host} per host{others})"
+        would_fit = num_servers and self.num_hosts(num_workers) <= room
+        advice = "; hosts.servers: beside puts servers on the workers' hosts" if would_fit else ""
+        return f"topology: expected room for {need}; there is room for {room}{advice}"
 
     def place(self, part: TopologyPart, num_servers: int = 0) -> TopologyPart:
         """Return a part whose `build` takes the number of ranks instead of that of hosts.
@@ -91,26 +107,19 @@ class Hosts(Section):
         return replace(part, build=build, max_hosts=None, build_with_servers=None)
 
     def _build(self, part: TopologyPart, num_servers: int, num_ranks: int) -> Topology:
-        self.check(part, num_ranks, num_servers)
-        num_hosts = self.num_hosts(num_ranks, num_servers)
-        if part.build_with_servers is not None and self.servers == "own":
-            bare = part.build_with_servers(num_hosts, num_servers)
+        layout = self._checked_layout(part, num_ranks, num_servers)
+        num_hosts = len(layout.kinds)
+        num_without_workers = num_hosts - 1 - layout.homes[num_ranks - num_servers - 1]
+        if part.build_with_servers is not None and (self.servers == "own" or num_without_workers):
+            bare = part.build_with_servers(num_hosts, num_without_workers)
         else:
             bare = part.build(num_hosts)
         if self.kinds:
-            speeds = [kind.speed for kind in self.kinds for _ in range(kind.count)]
-            bare = replace(bare, speeds=(*speeds, *[1.0] * (len(bare.hosts) - len(speeds))))
-        if self.ranks_per_host > 1 or (num_servers and self.servers == "beside"):
-            num_workers = num_ranks - num_servers
-            first = self._num_worker_hosts(num_workers) if self.servers == "own" else 0
-
-            def host_of(rank: int) -> int:
-                is_server = rank >= num_workers
-                return first + (rank - num_workers) % (num_hosts - first) if is_server else rank // self.ranks_per_host
-
-            bare = replace(bare, host_of=host_of)
-            return self._with_rank_links(bare, num_ranks) if self.loopback.per_rank else self._with_loopbacks(bare)
-        return bare
+            bare = with_kinds(bare, layout)
+        if self.ranks_per_host == 1 and layout.homes[-1] == num_ranks - 1:
+            return bare
+        bare = replace(bare, host_of=layout.homes.__getitem__)
+        return self._with_rank_links(bare, num_ranks) if self.loopback.per_rank else self._with_loopbacks(bare)
 
     def _with_rank_links(self, bare: Topology, num_ranks: int) -> Topology:
         """Join the ranks of each host by a switch that never blocks; messages between hosts do not cross it."""

@@ -42,7 +42,12 @@ SECTIONS: list[tuple[float, dict[str, list[Any]]]] = [
             "hosts.loopback.bandwidth": ["10 MB/s", "1 GB/s"],
             "hosts.loopback.latency": ["10 us"],
             "hosts.loopback.per_rank": [True],
-            "hosts.kinds": [[{"count": 1, "speed": 0.5}]],
+            "hosts.kinds": [
+                [{"count": 1, "speed": 0.5}],
+                [{"count": 1, "uplink": "1 Mbit/s"}, {"count": None, "downlink": "5 Mbit/s", "ranks": 2}],
+                [{"count": 1, "role": ["server", "relay"]}],
+                [{"count": 1, "role": ["worker", "relay"]}],
+            ],
         },
     ),
     (
@@ -52,6 +57,8 @@ SECTIONS: list[tuple[float, dict[str, list[Any]]]] = [
             "network.model": ["fifo", "ideal"],
             "network.message_overhead.nbytes": ["66 B"],
             "network.message_overhead.cpu": ["50 us"],
+            "network.burst": ["1 kB"],
+            "network.send_buffer": ["64 kB"],
         },
     ),
     (

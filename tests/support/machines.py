@@ -180,6 +180,11 @@ class Machines:
                 lines.append(Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode())
         return [line for line in lines if line and "sshd" not in line]
 
+    def sent_nbytes(self) -> int:
+        """Return what all machines have sent so far, by the counters of their network cards."""
+        counter = ["cat", "/sys/class/net/eth0/statistics/tx_bytes"]
+        return sum(int(subprocess.check_output([*self._within(i + 1), *counter])) for i in range(self._number))
+
     def translate(self, i: int, other: int) -> None:
         """Let another machine answer at a machine's address, except to ssh."""
         forwarding = "echo 1 > /proc/sys/net/ipv4/ip_forward"

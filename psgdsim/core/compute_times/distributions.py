@@ -94,12 +94,13 @@ def pareto(scale: Duration, shape: Positive) -> ComputeTime:
 @also_called(
     keys={"mean mu time": Differs("it takes the median, which is the mean times exp(-sigma^2 / 2)", "median: 10 ms")}
 )
-def lognormal(median: Duration, sigma: Positive) -> ComputeTime:
+def lognormal(median: Duration, sigma: Positive, overhead: Duration | None = None) -> ComputeTime:
     """Draw from a log-normal distribution, median * exp(sigma * Z) with Z standard normal.
 
     Args:
         median: median time.
         sigma: standard deviation of the logarithm.
+        overhead: additional time of each computation, whatever its samples; null for none.
     """
 
     def sample(rng: np.random.Generator) -> float:
@@ -108,4 +109,7 @@ def lognormal(median: Duration, sigma: Positive) -> ComputeTime:
     def sample_many(rng: np.random.Generator, num: int) -> np.ndarray:
         return float(median) * rng.lognormal(0.0, sigma, num)
 
-    return replace(proportional(sample, median * math.exp(sigma**2 / 2)), sample_many=sample_many)
+    mean = median * math.exp(sigma**2 / 2)
+    if overhead:
+        return ComputeTime(lambda _rank, rng: lambda _now, load: overhead + sample(rng) * load, overhead + mean)
+    return replace(proportional(sample, mean), sample_many=sample_many)

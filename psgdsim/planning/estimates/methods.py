@@ -168,9 +168,7 @@ class Shortlist:
         """Return the keys of a sum among groups of this size: within the sites first, or else NCCL's ring."""
         if group < self._site < self._workers and self._site % group == 0:
             return {"algorithm": "hierarchical", "group_size": self._site // group}
-        network = self._experiment.scenario.network
-        needs_messages = network.model == "fifo" or network.message_overhead.cpu
-        return {} if needs_messages else dict(_NCCL)
+        return {} if self._experiment.scenario.network.has_queues else dict(_NCCL)
 
     @property
     def _without_islands(self) -> str | None:

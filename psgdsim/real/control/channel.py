@@ -41,6 +41,11 @@ class Channel:
         return self._connection.remote
 
     @property
+    def is_local(self) -> bool:
+        """Whether both ends of its connection are on this machine."""
+        return self._connection.is_local
+
+    @property
     def sent_nbytes(self) -> int:
         """The total sent over this channel [byte]."""
         return self._connection.sent["control"]

@@ -82,6 +82,7 @@ class Welcome(Message):
         inputs: the plugins and the data whose digests the rank must report.
         store_port: where the coordinator's machine has the store of `real.collectives`; 0 if there is none.
         steps_per_epoch: the length of an epoch, which must be the same for all ranks even if their data is not.
+        relay_neighbours: the ranks on the relay's machine.
     """
 
     rank: int
@@ -100,6 +101,7 @@ class Welcome(Message):
     inputs: list[str] = []
     store_port: int = 0
     steps_per_epoch: int = 1
+    relay_neighbours: list[int] = []
 
 
 class Inputs(Message):

@@ -56,7 +56,7 @@ class ProcessManager:
         self._events = events
         self._token = token
         self._output = output
-        self._places = {place.name: place for place in layout.placement}
+        self._places = {place.name: place for place in (layout.relay_place, *layout.placement) if place is not None}
         self._local_places: set[str] = set()
         self._machines: list[Machine] = []
         self._launcher = Launcher(token, self._write_output, self._report_exit)
@@ -86,7 +86,10 @@ class ProcessManager:
         self._host = host
         self._port = port
         for place in self._places.values():
-            self._start_at(place, self._ranks_at(place))
+            if ranks := self._ranks_at(place):
+                self._start_at(place, ranks)
+        if self._layout.relay_place is not None:
+            self._start_at(self._layout.relay_place, [self._layout.num_ranks])
         self._launching = asyncio.create_task(self._start_all_here())
 
     async def wait_until_started(self) -> None:
@@ -143,7 +146,7 @@ class ProcessManager:
                 await self._start_here(rank, worker, devices)
             for rank in layout.own_servers:  # even if empty, the variable tells a rank that there are other machines
                 await self._start_here(rank, worker, {launch.PORTS_VARIABLE: os.environ.get(launch.PORTS_VARIABLE, "")})
-            if layout.has_relay:
+            if layout.has_relay and layout.relay_place is None:
                 await self._start_here(layout.num_ranks, relay, {})
         finally:
             self._events.put_nowait(Launched())
@@ -160,11 +163,13 @@ class ProcessManager:
         self.children.append(await self._launcher.start(number, self._layout.name(number), command, variables))
 
     def _start_at(self, place: Host, ranks: Sequence[int]) -> None:
+        is_relay = self._layout.num_ranks in ranks
+        worker, relay = self._commands
         machine = Machine(
             place,
             ranks,
-            self._ranks_at(place),
-            self._commands[0][1:],
+            ranks if is_relay else self._ranks_at(place),
+            (relay if is_relay else worker)[1:],
             is_here=place.name in self._local_places,
             token=self._token,
             ports=self._layout.settings.ports,

@@ -46,6 +46,7 @@ class Member:
         is_server: whether it is a server.
         has_models: whether it holds the run's final models.
         has_launcher: whether mpirun, srun or torchrun has started it.
+        is_here: whether it runs on the coordinator's machine.
 
     Attributes:
         stage: its current stage, for messages.
@@ -74,6 +75,7 @@ class Member:
     is_server: bool = False
     has_models: bool = False
     has_launcher: bool = False
+    is_here: bool = False
     stage: str = "start-up"
     device: str = ""
     progress: messages.Heartbeat = field(default_factory=messages.Heartbeat)

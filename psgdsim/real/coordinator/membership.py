@@ -27,6 +27,7 @@ class Layout:
         num_servers: the number of servers.
         model_rank: the rank whose models are the result of the run.
         has_relay: whether there is a relay; its number is `num_ranks`.
+        relay_place: the machine of the relay, if the hosts file names one.
         placement: the machine of each rank, if there is a hosts file.
         min_workers: the workers that an elastic run needs to start; None if the run is not elastic.
         first_ranks: the ranks that workers get first, because the checkpoint has their states.
@@ -40,6 +41,7 @@ class Layout:
     num_servers: int = 0
     model_rank: int = 0
     has_relay: bool = False
+    relay_place: Host | None = None
     placement: Sequence[Host] = ()
     min_workers: int | None = None
     first_ranks: Collection[int] = ()
@@ -127,6 +129,13 @@ class Membership:
     def members(self) -> list[Member]:
         """The present ranks and the relay."""
         return [*self.present, *([] if self.relay is None else [self.relay])]
+
+    @property
+    def relay_neighbours(self) -> list[int]:
+        """The ranks on the relay's machine."""
+        if (place := self.layout.relay_place) is not None:
+            return [rank for rank, other in enumerate(self.layout.placement) if other.name == place.name]
+        return [rank for rank, member in self.workers.items() if member.is_here]
 
     @property
     def is_by_hand(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import Callable
 from typing import Final
 
@@ -186,6 +187,7 @@ class Rendezvous:
         member = Member(Role.WORKER, rank, channel, address, _place(hello, address, host), host)
         member.is_server, member.has_models = rank >= layout.world_size, rank == layout.model_rank
         member.has_launcher = hello.has_launcher
+        member.is_here = channel.is_local and hello.machine == socket.gethostname()  # a tunnel seems local, too
         if rank in membership.workers:
             member.follow(membership.workers[rank])
         membership.workers[rank] = member

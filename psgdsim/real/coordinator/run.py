@@ -10,6 +10,7 @@ import secrets
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -37,8 +38,9 @@ from psgdsim.real.net import tls
 from psgdsim.real.net.interfaces import address_of
 from psgdsim.real.net.tcp import is_loopback
 from psgdsim.real.record_format import RecordFile
-from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.cluster.placement import place
+from psgdsim.scenario.cluster.relay import relay_machine
 from psgdsim.scenario.experiment import Experiment
 
 PAUSED: Final = "paused"
@@ -83,14 +85,15 @@ def run_real(
     """
     launch.check_system()
     default = module_command("psgdsim", "worker", "--connect"), module_command("psgdsim", "relay", "--connect")
-    placement = () if hosts is None else tuple(map(tls.with_certificates, place(experiment.scenario, hosts)))
-    token = _choose_token(experiment, is_launched=bool(placement))
+    if hosts is not None:
+        hosts = replace(hosts, hosts=tuple(map(tls.with_certificates, hosts.hosts)))
+    token = _choose_token(experiment, is_launched=hosts is not None)
 
     coordinator = Coordinator(
         experiment,
         scenario_text,
         token=token,
-        placement=placement,
+        hosts=hosts,
         output=output,
         progress=progress,
         journal=journal,
@@ -119,9 +122,11 @@ def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
     return token
 
 
-def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None) -> Layout:
+def _layout(experiment: Experiment, hosts: Hosts | None, port: int | None) -> Layout:
     """Return the processes that a run needs; `port` is that of an earlier attempt."""
     settings, recovery = experiment.scenario.real, experiment.strategy.recovery
+    placement = () if hosts is None else place(experiment.scenario, hosts)
+    has_relay = relay_machine(experiment.scenario, hosts) is not None
     is_manual, elasticity = settings.processes == "manual" and not placement, recovery.elasticity
     address = {"host": address_of(settings.host), **({"port": port} if is_manual and port else {})}
     is_replaced = experiment.is_server_driven and (recovery.survives_loss or recovery.awaits_lost)
@@ -131,7 +136,8 @@ def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None)
         settings if address == {"host": settings.host} else settings.model_copy(update=address),
         num_servers=experiment.num_ranks - experiment.world_size,
         model_rank=experiment.counting_ranks[0],
-        has_relay=experiment.topology.multicast != "unicast",
+        has_relay=has_relay,
+        relay_place=hosts.relay if hosts is not None and has_relay else None,
         placement=placement,
         min_workers=needed,
         first_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
@@ -168,7 +174,7 @@ class Coordinator:
     Args:
         text: the scenario, as the workers get it.
         token: the shared secret that authenticates every process.
-        placement: the machine of each rank, if there are several on which to start them.
+        hosts: the machines on which to start the ranks, if not this one.
         output: a folder for each rank's output file.
         progress: called with the progress of the first counting rank.
         journal: records the run's stages, and periodically writes partial results.
@@ -183,7 +189,7 @@ class Coordinator:
         text: str,
         *,
         token: str,
-        placement: Sequence[Host] = (),
+        hosts: Hosts | None = None,
         output: Path | None = None,
         progress: Progress | None,
         journal: Journal | None = None,
@@ -198,7 +204,8 @@ class Coordinator:
         self._schedule = experiment.task.schedule
         self._restarts, self._is_again = restarts, restarts is not None and restarts.loss is not None
         self._signum, self._stage = 0, ""
-        layout = _layout(experiment, placement, None if restarts is None else restarts.port)
+        self._relay_machine = relay_machine(experiment.scenario, hosts)
+        layout = _layout(experiment, hosts, None if restarts is None else restarts.port)
         self._group = make_group(layout, token=token, output=output, on_heartbeat=self._note_heartbeat)
         self._membership = self._group.membership
         self._stall = StallDetector()
@@ -366,6 +373,7 @@ class Coordinator:
                 if other.is_lost or (member.incarnation > 1 and other.stage == "start-up")
             ],
             neighbours=[rank for rank, other in sorted(membership.workers.items()) if other.host == member.host],
+            relay_neighbours=membership.relay_neighbours,
             folder=None if self._journal is None else bytes(self._journal.run_folder.absolute()),
             inputs=list(self._inputs),
             store_port=self._group.store_port,
@@ -396,6 +404,7 @@ class Coordinator:
             devices=[member.device or "unknown" for member in workers]
             if any(member.device for member in workers)
             else [],
+            relay=self._relay_machine,
             is_exact=self._training.is_exact,
             lost_rows=[row for member in workers for row in member.lost_rows],
             lost_nbytes={member.rank: member.lost_nbytes for member in workers},

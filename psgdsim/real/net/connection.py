@@ -15,8 +15,8 @@ from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, Seal
 Parts = Iterable[Buffer] | asyncio.Future[list[Buffer]]
 """The data to write, or a future of it."""
 
-Account = Literal["data", "warm-up", "control"]
-"""The account for sent bytes: a program's messages, those of its warm-up, or anything else."""
+Account = Literal["data", "copies", "warm-up", "control"]
+"""The account for sent bytes: a program's messages, further copies of its multicasts, its warm-up, or anything else."""
 
 _COALESCE_NBYTES = 2**16
 _MAX_PARTS = 64
@@ -88,6 +88,7 @@ class Connection:
     Attributes:
         sent: bytes given to the socket, by account; what a seal adds to them is `control`.
         seal: protects all that is written and read once it is set.
+        is_local: whether both ends are on this machine.
     """
 
     def __init__(self, sock: socket.socket) -> None:
@@ -102,8 +103,11 @@ class Connection:
         self._lock = asyncio.Lock()
         self._writes: set[asyncio.Task[None]] = set()
         self._is_closed = False
+        self.is_local = True
         if sock.family in (socket.AF_INET, socket.AF_INET6):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with contextlib.suppress(OSError):  # it has ended already, which the first read says
+                self.is_local = self.remote[0] == self.local_host or self.local_host.startswith("127.")
 
     @property
     def local_host(self) -> str:

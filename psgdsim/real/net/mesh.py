@@ -77,13 +77,22 @@ class Mesh:
         max_frame: the largest frame to accept [byte].
         timeout: how long another process may be silent [s].
         absent: the ranks that are not there yet.
+        relay_neighbours: the ranks on the relay's machine.
 
     Attributes:
         lost: the ranks that are gone, and why.
         max_frame: as given.
     """
 
-    def __init__(self, rank: int, num_ranks: int, max_frame: int, timeout: float, absent: Iterable[int] = ()) -> None:
+    def __init__(
+        self,
+        rank: int,
+        num_ranks: int,
+        max_frame: int,
+        timeout: float,
+        absent: Iterable[int] = (),
+        relay_neighbours: Iterable[int] = (),
+    ) -> None:
         self.rank, self.num_ranks = rank, num_ranks
         self.lost: dict[int, str] = dict.fromkeys(absent, "it is not back yet")
         self.max_frame = max_frame
@@ -91,6 +100,7 @@ class Mesh:
         self._former: list[Connection] = []
         self._readers: dict[int, list[asyncio.Task[None]]] = {}
         self._relay: Connection | None = None
+        self._relay_neighbours = frozenset(relay_neighbours)
         self._groups: dict[tuple[int, ...], int] = {}
         self._receivers: dict[int, Receiver] = {}
         self._is_reading = asyncio.Event()
@@ -150,6 +160,24 @@ class Mesh:
             ConnectionEnded: that rank is gone.
         """
         return self._to_peer(dst).start_write(frame, ACCOUNTS[phase])
+
+    def send_copies(self, dsts: Sequence[int], frame: Parts, phase: int) -> list[Write]:
+        """Like `send`, for several ranks; the frame counts once as the program's."""
+        first, *others = dsts
+        return [self.send(first, frame, phase), *(self._to_peer(dst).start_write(frame, "copies") for dst in others)]
+
+    @property
+    def has_relay(self) -> bool:
+        """Whether a relay copies the multicasts."""
+        return self._relay is not None
+
+    def is_remote(self, dst: int) -> bool:
+        """Whether a frame to a rank leaves this machine."""
+        return not self._peers[dst].is_local
+
+    def num_remote_copies(self, dsts: Sequence[int]) -> int:
+        """Return how often a multicast goes from one machine to another, on its way to the relay and from there."""
+        return len({self.rank, *dsts} - self._relay_neighbours - self.lost.keys())
 
     def send_control(self, dst: int, frame: Parts) -> None:
         """Like `send`, for a frame whose bytes are not the program's."""

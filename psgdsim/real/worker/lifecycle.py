@@ -227,7 +227,14 @@ class Participant:
         self._incarnation = welcome.incarnation
         self._stage = "start-up"
         self._present = [rank for rank in range(welcome.num_ranks) if rank not in welcome.absent]
-        self._mesh = Mesh(welcome.rank, welcome.num_ranks, welcome.max_frame, welcome.heartbeat_timeout, welcome.absent)
+        self._mesh = Mesh(
+            welcome.rank,
+            welcome.num_ranks,
+            welcome.max_frame,
+            welcome.heartbeat_timeout,
+            welcome.absent,
+            welcome.relay_neighbours,
+        )
         self._links = Links(
             welcome,
             coordinator=self._channel.remote,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Literal
 
@@ -17,6 +17,7 @@ from psgdsim.base.xla.blocks import BLOCKS
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.mailbox import Loss, Mailbox, Waiter
+from psgdsim.core.network_model import staggered
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Moment, RankLog
@@ -40,7 +41,7 @@ class RealNode(Node):
     Args:
         mesh: its connections.
         executor: one thread, which runs the kernels.
-        multicast: how the topology copies payloads; anything but `unicast` goes through the relay.
+        multicast: how the topology copies payloads; anything but `unicast` goes through the relay if there is one.
         schedule: when the run ends.
         num_servers: how many of the ranks, the last, are servers.
         ends: decides whether to continue after a step; if None, only the schedule's last step ends the run, as in a
@@ -212,11 +213,36 @@ class RealNode(Node):
         if self._multicast == "unicast":
             frame = self._pack(payload, tag)
             # All frames are queued before the first await, so no later message can overtake them.
-            sendings = [self._begin(dst, frame) for dst in dsts]
+            sendings = [self._begin(dst, frame) for dst in self._in_order(dsts)]
             await self.gather(*(self._finish(sending) for sending in sendings))
-        else:
+        elif self._mesh.has_relay:
             frame = self._pack(payload, tag, self._mesh.group(dsts))
-            await self._finish(self._begin(dsts[0], frame, copies=len(dsts)))
+            sending = self._begin(dsts[0], frame, copies=len(dsts))
+            self.log.remote_nbytes += frame.nbytes * self._mesh.num_remote_copies(dsts)
+            await self._finish(sending)
+        else:
+            present = [dst for dst in self._in_order(dsts) if dst not in self._mesh.lost]
+            await self._copy_to(present, self._pack(payload, tag))
+
+    def _in_order(self, dsts: Sequence[int]) -> Sequence[int]:
+        """Return the receivers of a multicast in the order in which this rank sends their copies."""
+        return staggered(self.rank, dsts)
+
+    async def _copy_to(self, dsts: Sequence[int], frame: Frame) -> None:
+        """Do the work of a relay: the frame counts as sent once, and a lost receiver is no error."""
+
+        async def finish(sending: Sending) -> None:
+            with suppress(PeerLost):
+                await self._finish(sending)
+
+        if not dsts:
+            return
+        writes = self._mesh.send_copies(dsts, frame.parts, self.phase)
+        self.log.count_sent(frame.nbytes, frame.payload_nbytes, copies=len(dsts))
+        self.log.remote_nbytes += frame.nbytes * sum(map(self._mesh.is_remote, dsts))
+        self.messages_sent += len(dsts)
+        sendings = [Sending(write, frame, dst, 0, self._clock()) for write, dst in zip(writes, dsts, strict=True)]
+        await self.gather(*map(finish, sendings))
 
     def _pack(self, payload: Payload, tag: str, group: int = 0) -> Frame:
         frame = pack(payload, tag, src=self.rank, group=group, phase=self.phase)
@@ -232,6 +258,7 @@ class RealNode(Node):
                 write = self._mesh.send_group(frame.parts, self.phase)
             else:
                 write = self._mesh.send(dst, frame.parts, self.phase)
+                self.log.remote_nbytes += frame.nbytes * self._mesh.is_remote(dst)
         except ConnectionEnded as error:
             raise PeerLost(self.rank, dst, str(error)) from None
         self.log.count_sent(frame.nbytes, frame.payload_nbytes, copies=copies)

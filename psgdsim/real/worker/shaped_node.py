@@ -11,8 +11,10 @@ from psgdsim.base.errors import PeerLost
 from psgdsim.base.types import Payload
 from psgdsim.core import wire
 from psgdsim.real.control import emulation
+from psgdsim.real.control.channel import Channel
 from psgdsim.real.net.frames import Frame, Sending
 from psgdsim.real.worker.paced_node import Answer, PacedNode
+from psgdsim.scenario.experiment import Experiment
 
 MAX_MADE_UP: Final = 5e-3
 """A frame's send time is backdated by its sender's wake-up delay, up to this limit [s]."""
@@ -31,19 +33,23 @@ class ShapedNode(PacedNode):
     A frame crosses the socket at once. The receiver holds it back, and the sender waits, until it would have arrived.
     """
 
-    def __init__(self, *arguments: Any, **settings: Any) -> None:
+    def __init__(self, channel: Channel, experiment: Experiment, *arguments: Any, **settings: Any) -> None:
+        self._has_bursts = experiment.scenario.network.burst is not None
         self._held: dict[Lane, deque[tuple[wire.Header, Payload]]] = defaultdict(deque)
         self._due: dict[Lane, deque[float]] = defaultdict(deque)  # the emulated arrivals, by the monotonic clock [s]
         self._in_flight: dict[object, Answer] = {}  # by write
         self._group: tuple[int, ...] = ()  # the receivers of the latest multicast
         self._packed_at = 0.0
         self._overslept = 0.0
-        super().__init__(*arguments, **settings)
+        super().__init__(channel, experiment, *arguments, **settings)
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send one payload to several ranks, at the cost that the topology says."""
         self._group = tuple(map(int, dsts))
         await super().multicast(dsts, payload, tag=tag)
+
+    def _in_order(self, dsts: Sequence[int]) -> Sequence[int]:
+        return super()._in_order(dsts) if self._has_bursts else dsts  # as in a simulation
 
     def _pack(self, payload: Payload, tag: str, group: int = 0) -> Frame:
         # A late notice is an artifact of the emulation, and the delay would accumulate over the hops of a ring.

@@ -11,6 +11,7 @@ from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     COMPUTE_LESS,
     RECOVER_SOONER,
+    RELIEVE_RELAY,
     SEND_LESS,
     SEND_LESS_OFTEN,
     SKIP_STRAGGLERS,
@@ -140,6 +141,7 @@ def _limited(several: str, goal: str) -> _Kind:
 _KINDS: Final = (
     _Kind(_diverged, "Training diverged"),
     _limited("Bandwidth limits the speed", SEND_LESS),
+    _limited("The relay limits the speed", RELIEVE_RELAY),
     _limited("Latency limits the speed", SEND_LESS_OFTEN),
     _limited("Slow ranks limit the speed", SKIP_STRAGGLERS),
     _limited("Coding limits the speed", CODE_CHEAPLY),

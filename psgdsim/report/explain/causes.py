@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
@@ -17,11 +18,13 @@ CODING: Final = "coding"
 LINK: Final = "link"
 LATENCY: Final = "latency"
 MESSAGES: Final = "messages"
+COPIES: Final = "copies of the relay"
 NOTHING: Final = "nothing"
 RECOVERY: Final = "recovery"
 
 # The goals of advice; each is the beginning of its sentence.
 SEND_LESS: Final = "To spend less time on transfers"
+RELIEVE_RELAY: Final = "To wait less for the relay"
 SEND_LESS_OFTEN: Final = "To wait less for latency"
 SKIP_STRAGGLERS: Final = "To wait less for slow ranks"
 RECOVER_SOONER: Final = "To recover sooner"
@@ -32,6 +35,7 @@ COMPUTE_LESS: Final = "To spend less time on redundant computation"
 
 _ALWAYS: Final = {
     SEND_LESS: "faster links",
+    RELIEVE_RELAY: "a relay on a host with a faster link, or copies by the senders (topology.multicast=unicast)",
     SEND_LESS_OFTEN: "links with less latency",
     SKIP_STRAGGLERS: "machines of equal speed",
     RECOVER_SOONER: "machines that return sooner",
@@ -53,7 +57,7 @@ class Cause(NamedTuple):
 
     Args:
         kind: one of those above, or the name of a kernel.
-        owner: the rank, as `rank 3`, or the link; empty if it does not matter which.
+        owner: the rank, as `rank 3`, the link, or the relay's host; empty if it does not matter which.
     """
 
     kind: str
@@ -82,7 +86,27 @@ class Network:
 
     def parts(self, piece: Piece) -> Iterator[Part]:
         """Yield the latency of a message, then the busiest link of its route."""
-        route = self._route(piece.rank, piece.dst)
+        topology = self._topology
+        if topology.relay_host is None or piece.event is None or (piece.dst >= 0 and not piece.copying):
+            yield from self._along(self._route(piece.rank, piece.dst), piece)
+            return
+        at_relay = min(piece.end, max(piece.start, nanoseconds(piece.event.start))) if piece.copying else piece.end
+        legs = [(piece.rank, True, piece._replace(end=at_relay)), (piece.dst, False, piece._replace(start=at_relay))]
+        for rank, is_upload, leg in legs[: 2 if piece.copying else 1]:
+            route = topology.relay_route(topology.host_of(rank), is_upload)
+            for part in self._along(route, leg):
+                relay = self.relay_links.get(part.cause.owner)
+                yield part if relay is None else part._replace(cause=Cause(COPIES, relay))
+
+    @cached_property
+    def relay_links(self) -> dict[str, str]:
+        """The name of the relay's host, by the name of each of its links; empty if the relay is in the network."""
+        if self._topology.relay_host is None:
+            return {}
+        host = self._topology.hosts[self._topology.relay_host]
+        return {link.name: host for link in self._topology.links if host in (link.src, link.dst)}
+
+    def _along(self, route: tuple[int, ...], piece: Piece) -> Iterator[Part]:
         latency = nanoseconds(self._topology.latency(route))
         entry = min(piece.end, piece.start + latency)
         if entry > piece.start:
@@ -120,9 +144,9 @@ class Network:
         return next(name for name, part in zip(names, busy, strict=True) if part >= ALIKE * max(busy))
 
 
-def parts(piece: Piece, network: Network | None) -> Iterator[Part]:
-    """Split a piece of a critical path by cause; the network is unknown in real mode."""
-    start, end, rank, event, _ = piece
+def parts(piece: Piece, network: Network | None, relay: str | None = None) -> Iterator[Part]:
+    """Split a piece of a critical path by cause; real mode has no known network, but may have a relay's machine."""
+    start, end, rank, event, *_ = piece
     owner = f"rank {rank}"
     if event is None:
         yield Part(start, end, Cause(NOTHING, owner))
@@ -131,7 +155,11 @@ def parts(piece: Piece, network: Network | None) -> Iterator[Part]:
     elif not piece.is_message:
         yield Part(start, end, Cause(kind_of(event.kind, event.name), owner))
     elif network is None:
-        yield Part(start, end, Cause(MESSAGES, owner))
+        middle = end if relay is None else max(start, end - piece.copying)
+        if start < middle:
+            yield Part(start, middle, Cause(MESSAGES, owner))
+        if relay is not None and middle < end:
+            yield Part(middle, end, Cause(COPIES, relay))
     else:
         yield from network.parts(piece)
 

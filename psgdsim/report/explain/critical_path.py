@@ -35,6 +35,7 @@ class Piece(NamedTuple):
         rank: the rank that computed, sent or idled.
         event: the event; None if the timeline has none for this interval.
         dst: the receiver of a message; -1 for a multicast or if this is not a message.
+        copying: for a multicast, how long its receiver was taking copies meanwhile, this one and others [ns].
     """
 
     start: int
@@ -42,6 +43,7 @@ class Piece(NamedTuple):
     rank: int
     event: Event | None = None
     dst: int = -1
+    copying: int = 0
 
     @property
     def is_message(self) -> bool:
@@ -78,6 +80,12 @@ class _Rank:
         while start and self.ends[start - 1] >= self.ends[stop - 1] - TICK:
             start -= 1
         return self._slots[start:stop]
+
+    def receiving(self, start: int, end: int) -> int:
+        """Return for how much of an interval the messages were arriving that ended within it [ns]."""
+        slots = self._slots[bisect_right(self.ends, start) : bisect_right(self.ends, end)]
+        total = sum(slot.end - max(slot.start, start) for slot in slots if slot.event.kind == "receive")
+        return min(total, end - start)
 
     def begin(self, work: _Slot) -> int:
         """Return when the CPU started a computation that may have been queued behind others."""
@@ -161,7 +169,7 @@ class CriticalPath:
         if event.kind == "receive" and event.peer < 0:
             return self._of_collective(rank, slot)
         if event.kind == "receive":
-            return Piece(self._when_sent(rank, slot), end, event.peer, event, rank)
+            return self._of_message(rank, slot)
         return Piece(self._ranks[rank].begin(slot), end, rank, event)
 
     def _of_collective(self, rank: int, slot: _Slot) -> Piece:
@@ -172,13 +180,16 @@ class CriticalPath:
             return slowest
         return Piece(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=HOPS))
 
-    def _when_sent(self, rank: int, slot: _Slot) -> int:
-        """Return when a message was sent; for a copy of a multicast, that is before it left the relay."""
+    def _of_message(self, rank: int, slot: _Slot) -> Piece:
+        """Return a message from when it was sent; for a copy of a multicast, that is before it left the relay."""
+        piece = Piece(slot.start, slot.end, slot.event.peer, slot.event, rank)
         for dst in (rank, -1):
             starts = self._sent.get((slot.event.peer, dst, slot.event.name), [])
             if place := bisect_right(starts, slot.start + TICK):
-                return starts[place - 1]
-        return slot.start
+                sent = starts[place - 1]
+                copying = self._ranks[rank].receiving(sent, slot.end) if dst < 0 else 0
+                return piece._replace(start=sent, copying=copying)
+        return piece
 
     @cached_property
     def _ended(self) -> Mapping[int, Sequence[int]]:

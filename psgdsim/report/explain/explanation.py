@@ -24,6 +24,7 @@ from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     CODING,
     COMPUTE_LESS,
+    COPIES,
     GRADIENTS,
     LATENCY,
     LINK,
@@ -32,6 +33,7 @@ from psgdsim.report.explain.causes import (
     RECOVER_SOONER,
     RECOVERY,
     REDUNDANCY,
+    RELIEVE_RELAY,
     SAVE_LESS_OFTEN,
     SEND_LESS,
     SEND_LESS_OFTEN,
@@ -78,6 +80,7 @@ _GOALS: Final = {
     REDUNDANCY: COMPUTE_LESS,
     LINK: SEND_LESS,
     MESSAGES: SEND_LESS,
+    COPIES: RELIEVE_RELAY,
     LATENCY: SEND_LESS_OFTEN,
     CODING: CODE_CHEAPLY,
     RECOVERY: RECOVER_SOONER,
@@ -120,6 +123,7 @@ class Record:
         num_steps: the run's number of steps; 0 to count them in `steps`.
         is_full: whether the run recorded as many events as it can, so that `trace: full` would add none.
         redundancy: the mean number of workers that compute each sample.
+        relay: the machine of the relay, in a real run between machines.
     """
 
     events: Mapping[int, Sequence[Event]]
@@ -134,6 +138,7 @@ class Record:
     num_steps: int = 0
     is_full: bool = False
     redundancy: float = 1.0
+    relay: str | None = None
 
 
 class Bound(NamedTuple):
@@ -291,7 +296,7 @@ def _parts_of(record: Record, path: Iterable[Piece]) -> Iterator[Part]:
     times = _gradient_times(record) if record.redundancy > 1 else {}
     usual = {kernel: nanoseconds(median(chain(*of_ranks.values()))) for kernel, of_ranks in times.items()}
     for piece in path:
-        for part in parts(piece, record.network):
+        for part in parts(piece, record.network, record.relay):
             if part.cause.kind == GRADIENTS and piece.event is not None and piece.event.name in usual:
                 yield from with_redundancy(part, usual[piece.event.name], record.redundancy)
             else:
@@ -390,7 +395,7 @@ def _slow_ranks(record: Record, path: Iterable[Piece]) -> dict[str, _Slow]:
         return median([time for other, time in means[name].items() if other != rank] or [usual[name]])
 
     found = defaultdict[str, list[_Slow]](list)
-    for start, end, rank, waited_for, _ in path:
+    for start, end, rank, waited_for, *_ in path:
         if waited_for is not None and waited_for.kind == "compute" and (name := waited_for.name) in usual:
             found[f"rank {rank}"].append(_Slow((end - start) / 1e9, usual[name], of_others(name, rank)))
     totals = {owner: _Slow.total(each) for owner, each in found.items()}
@@ -422,6 +427,8 @@ def _name(kind: str, owners: Sequence[str]) -> str:
     what = _NAMES.get(kind, kind)
     if not any(owners):
         return what
+    if kind == COPIES:
+        return f"{what} on {owners[0]}"
     if kind == LINK:
         names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
         return f"{what}{'s' * (len(names) > 1)} {_listed(names)}"

@@ -11,14 +11,16 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     COMPUTE_LESS,
+    COPIES,
     REDUNDANCY,
+    RELIEVE_RELAY,
     SEND_LESS,
     SEND_LESS_OFTEN,
     SKIP_STRAGGLERS,
     advice_text,
 )
 from psgdsim.report.explain.explanation import Bound, explain
-from psgdsim.report.explain.records import advisor_of, record_of
+from psgdsim.report.explain.records import advisor_of, record_of, stored_network
 from psgdsim.report.explain.timeline import FILE
 from psgdsim.report.metrics import worker_seconds
 from psgdsim.runs.results import RunResult, load_run
@@ -47,6 +49,13 @@ def _on_critical_path(folder: Path, _changed: int) -> Bound | None:
     return explain(record_of(load_run(folder))).limit
 
 
+def _of_link(run: RunResult, name: str, part: float) -> Bound:
+    network = stored_network(run, {}) if "link_total" in run.summary["bytes"] else None
+    if network is not None and name in network.relay_links:
+        return Bound(f"{COPIES} on {network.relay_links[name]}", part, 0, RELIEVE_RELAY)
+    return Bound(f"link {name}", part, 0, SEND_LESS)
+
+
 def _estimates(run: RunResult) -> list[Bound]:
     """Divide the time in which workers compute nothing new: the busiest link takes its share first.
 
@@ -64,7 +73,7 @@ def _estimates(run: RunResult) -> list[Bound]:
     sending = min(in_turn * link["utilisation"], transfer + wait)
     return [
         *found,
-        Bound(f"link {name}", sending, 0, SEND_LESS),
+        _of_link(run, name, sending),
         Bound("latency of messages", transfer - sending, 0, SEND_LESS_OFTEN),
         Bound("slower ranks", min(wait, transfer + wait - sending), 0, SKIP_STRAGGLERS),
     ]

@@ -96,9 +96,10 @@ def record_of(run: RunResult) -> Record:
             advisor.advice,
             is_full=True,
             redundancy=redundancy,
+            relay=run.summary.get("relay"),
         )
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
-    stored = _stored_network(run, links)
+    stored = stored_network(run, links)
     advisor = _advisor(run, stored)
     num_steps, is_full = run.summary["steps"], _is_full(run)
     return Record(
@@ -118,7 +119,7 @@ def advisor_of(run: RunResult) -> Advisor:
         views = run.summary.get("membership", {}).get("views", ())
         return _advisor(run, None, max((view["detect_s"] for view in views), default=0.0))
     utilisation = {name: link["utilisation"] for name, link in run.summary["links"].items()}
-    return _advisor(run, _stored_network(run, utilisation))
+    return _advisor(run, stored_network(run, utilisation))
 
 
 def _advisor(run: RunResult, links: Network | None, detect_seconds: float = 0.0) -> Advisor:
@@ -202,7 +203,7 @@ def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:
     return data
 
 
-def _stored_network(run: RunResult, utilisation: Mapping[str, float]) -> Network | None:
+def stored_network(run: RunResult, utilisation: Mapping[str, float]) -> Network | None:
     """Build the network of a run and no other part of it; None if that needs a plugin or a file that is missing."""
     data, num_servers = scenario_data(run.folder), run.summary.get("num_servers", 0)
     with suppress(PsgdsimError, ValueError):

@@ -197,7 +197,7 @@ def _send_less(setup: _Setup) -> Iterator[Remedy]:
         yield from way(setup)
     is_coded_multicast = "code" in setup.parameters and not setup.strategy.num_servers
     if is_coded_multicast and setup.scenario.topology.build().multicast == "unicast":
-        yield from setup.accepted("a network that copies multicasts", "topology.multicast=relay")
+        yield from setup.accepted("a relay with a much faster link than the workers'", "topology.multicast=relay")
     has_hot_spot = setup.strategy.num_servers > 0 or setup.parameters.get("algorithm") == "broadcast"
     if has_hot_spot and setup.scenario.world_size > 2 and setup.site_size is None:
         yield from _variant(setup, "a ring", "all_reduce", algorithm="ring")

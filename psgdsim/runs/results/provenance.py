@@ -31,7 +31,12 @@ def versions_of(run: RunResult) -> list[str]:
 
 def is_outdated(run: RunResult) -> bool:
     """Whether any part of a run was computed before the last correction of results."""
-    return any(_numbers(version) < _numbers(LAST_CORRECTION) for version in versions_of(run))
+    return any(is_before(version, LAST_CORRECTION) for version in versions_of(run))
+
+
+def is_before(version: str, other: str) -> bool:
+    """Whether a version of psgdsim is earlier than another."""
+    return _numbers(version) < _numbers(other)
 
 
 def _numbers(version: str) -> list[int]:

@@ -18,6 +18,7 @@ from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
 from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.progress import count_samples, used_gradients
+from psgdsim.runs.results.traffic import traffic
 from psgdsim.scenario.building.device_memory import device_memory
 from psgdsim.scenario.experiment import Experiment, limit_key
 
@@ -115,7 +116,7 @@ def summarize(
         **mean_step(experiment, outcome, steps),
         "wall_s": wall,
         "compile_s": compiling,
-        "bytes": _bytes(outcome),
+        **traffic(experiment, mode, outcome),
         "links": _links(outcome),
         "final": final_metrics(outcome.evals),
         **({"scored_rank": scored_rank(experiment, outcome)} if outcome.evals else {}),
@@ -274,18 +275,6 @@ def finite(value: Any) -> Any:
     return None if isinstance(value, float) and not math.isfinite(value) else value
 
 
-def _bytes(outcome: Outcome) -> dict[str, Any]:
-    told, lost = {report.rank: report.sent_nbytes for report in outcome.reports}, outcome.lost_nbytes
-    sent = [told.get(rank, 0) + lost.get(rank, 0) for rank in sorted(told | lost)]
-    return {
-        "sent": sent,
-        "total": sum(sent),
-        "payload_total": sum(report.payload_nbytes for report in outcome.reports) + _lost_payload(outcome),
-        "control_total": outcome.lost_control_nbytes + sum(report.control_nbytes for report in outcome.reports),
-        "relay_total": sum(report.relay_nbytes for report in outcome.reports),
-    }
-
-
 def _versus_ring(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's computation and tensor bytes, relative to one uncompressed ring all-reduce per model and step."""
     redundancy = float(experiment.redundancy)
@@ -307,13 +296,6 @@ def _versus_ring(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str
 def redundancy_of(summary: Mapping[str, Any]) -> float:
     """Return the mean number of workers that computed each sample of a run; 1 if its summary does not say."""
     return float(summary.get("versus_ring", {}).get("computation_ratio", 1))
-
-
-def _lost_payload(outcome: Outcome) -> int:
-    """Estimate the tensor bytes of lost processes by their share in the rank's report, or else in the first one."""
-    shares = {each.rank: each.payload_nbytes / each.sent_nbytes for each in outcome.reports if each.sent_nbytes}
-    usual = next(iter(shares.values()), 0.0)
-    return round(sum(nbytes * shares.get(rank, usual) for rank, nbytes in outcome.lost_nbytes.items()))
 
 
 def _links(outcome: Outcome) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from psgdsim.scenario.experiment import Experiment
 
 FILE: Final = Path(run_checkpoints.FOLDER, "workers.json")
 
-_COUNTS: Final = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "num_replaced", "samples")
+_COUNTS: Final = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
 
 
 class _Tally(msgspec.Struct):

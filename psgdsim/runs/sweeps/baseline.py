@@ -11,12 +11,12 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress, logger
-from psgdsim.runs.sweeps.plan import Job, Source, job_with, named
+from psgdsim.runs.sweeps.plan import Job, named
 from psgdsim.runs.sweeps.result import SweepResult
 from psgdsim.runs.sweeps.table import BASELINE, read_record
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import STAND_INS
-from psgdsim.scenario.sweep import is_label
+from psgdsim.scenario.sweep import Setting, is_label
 
 _ALONE: Final = {
     "world_size": "1",
@@ -49,13 +49,16 @@ def is_missing(jobs: Sequence[Job]) -> bool:
 
 
 def add(
-    source: Source, jobs: Sequence[Job], mode: str, sweep: SweepResult, run: Callable[[Sequence[Job], Path], list[Job]]
+    make_job: Callable[[Setting], Job],
+    jobs: Sequence[Job],
+    sweep: SweepResult,
+    run: Callable[[Sequence[Job], Path], list[Job]],
 ) -> None:
     """Run the baselines of the completed jobs of a sweep, unless they are there already."""
     folder = sweep.folder
     steps = {each.folder.name: each.summary["steps"] for each in sweep.runs}
     completed = [job for job in jobs if job.name in steps]
-    planned = _plan(source, completed, mode, max(steps.values(), default=0))
+    planned = _plan(make_job, completed, max(steps.values(), default=0))
     if not planned:
         return
     log_progress(f"running one worker alone, for speed-ups: {folder / BASELINE}")
@@ -69,7 +72,7 @@ def add(
             record._replace(baseline=names[baseline.key]).write()
 
 
-def _plan(source: Source, jobs: Sequence[Job], mode: str, steps: int) -> dict[str, Job]:
+def _plan(make_job: Callable[[Setting], Job], jobs: Sequence[Job], steps: int) -> dict[str, Job]:
     """Return the baseline of each job, by the job's name; a job whose scenario needs several workers has none."""
     found, problem = {}, None
     known: dict[tuple[tuple[str, str], ...], Job] = {}
@@ -77,7 +80,7 @@ def _plan(source: Source, jobs: Sequence[Job], mode: str, steps: int) -> dict[st
         setting = _alone(job) | {"max_steps": str(steps)}
         try:
             if (key := tuple(setting.items())) not in known:
-                known[key] = job_with(source, setting, mode)
+                known[key] = make_job(setting)
             found[job.name] = known[key]
         except ScenarioError as error:
             problem = problem or str(error).partition("\n")[0]

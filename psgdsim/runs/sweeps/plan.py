@@ -142,6 +142,12 @@ def validate(source: Source, axes: Mapping[str, Sequence[str]], most: int) -> tu
     return valid, refused, len(settings)
 
 
+def is_sweep(source: Source, axes: Mapping[str, Sequence[str]]) -> bool:
+    """Return whether a scenario has a `sweep` section, or some axis several values."""
+    section, settings = _combinations(source, axes)
+    return len(settings) > 1 or section != Sweep()
+
+
 def _combinations(source: Source, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
     of_section = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
     section = _section(source, {**axes, **of_section})
@@ -210,10 +216,13 @@ def job_of(source: Source, setting: Setting, shown: Setting, seed: int) -> Job:
     return next(_jobs(found, written, shown, [seed], "sim"))
 
 
-def job_with(source: Source, setting: Setting, mode: str) -> Job:
-    """Return the job that has the settings of a run of a sweep, with their labels and their seed."""
+def job_with(source: Source, setting: Setting, mode: str, unlisted: Sequence[str] = ()) -> Job:
+    """Return the job that has the settings of a run of a sweep, with their labels and their seed.
+
+    The `unlisted` overrides apply too, but are not in the sweep's table.
+    """
     changes = {key: value for key, value in setting.items() if not is_label(key)}
-    found, written = scenario.read_as_written(source, [*as_assignments(changes), "sweep=null"])
+    found, written = scenario.read_as_written(source, [*as_assignments(changes), *unlisted, "sweep=null"])
     return next(_jobs(found, written, setting, [0], mode))
 
 

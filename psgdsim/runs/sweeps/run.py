@@ -33,7 +33,7 @@ from psgdsim.runs.sweeps.additions import earlier_jobs
 from psgdsim.runs.sweeps.executors import Executor, fitting, use_executor
 from psgdsim.runs.sweeps.fixed_seeds import fixed_seed_notes
 from psgdsim.runs.sweeps.groups import next_job, num_at_once
-from psgdsim.runs.sweeps.plan import Job, Source, Variant, mode_in_key, named, plan
+from psgdsim.runs.sweeps.plan import Job, Source, Variant, job_with, mode_in_key, named, plan
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import SweepResult
 from psgdsim.runs.sweeps.reuse import find
@@ -117,7 +117,7 @@ def sweep(
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
     with console(quiet=quiet, announce=announce, progress=progress) as shown, use_executor(executor) as place:
         whole = WithObjects(source, held_objects(source) | given_objects(model, data))
-        axes = _axes(settings, overrides)
+        axes = axes_of(settings, overrides)
         planned, refused = plan(whole, axes, seeds, mode, machines)
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
         for setting, why in refused:
@@ -135,7 +135,7 @@ def sweep(
             result = SweepResult(folder, tuple(refused), whole.objects)
             write_left_out(folder, [*left_out, *outcome.refused_names(result.settings.values(), refused)])
             if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
-                baselines.add(whole, ended, how, result, run)
+                baselines.add(partial(job_with, whole, mode=how), ended, result, run)
         for line in (*outcome.warnings(result), *replaced):
             logger.warning(line)
         for line in (*outcome.skipped(result), *outcome.failures(result)):
@@ -143,7 +143,7 @@ def sweep(
     return result
 
 
-def _axes(settings: Settings | None, overrides: Overrides) -> dict[str, list[str]]:
+def axes_of(settings: Settings | None, overrides: Overrides) -> dict[str, list[str]]:
     """Return the values of each key as YAML; an override is an axis with one value."""
     if isinstance(settings, list | tuple) and all(isinstance(each, Mapping) for each in settings):
         settings = {"sweep.settings": [settings]} if settings else {}
@@ -197,7 +197,7 @@ def session(
         found = _reuse(below or folder, mode, planned, is_here=is_here, is_quiet=is_silent, recompute_old=recompute_old)
         return _run_missing(mode, below or folder, workers, hosts, found, is_quiet=is_silent, on_done=on_done)
 
-    with _alone(folder) as lock, signals_to(_end):
+    with locked(folder) as lock, signals_to(_end):
         workers = [place.worker(lock) for _ in range(num)]
         try:
             yield run
@@ -216,7 +216,7 @@ def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> Hosts
 
 
 @contextmanager
-def _alone(folder: Path) -> Iterator[TextIO]:
+def locked(folder: Path) -> Iterator[TextIO]:
     """Lock a folder against other sweeps until the block and every process that holds the lock file have ended."""
     try:
         folder.mkdir(parents=True, exist_ok=True)

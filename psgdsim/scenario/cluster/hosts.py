@@ -20,6 +20,7 @@ from psgdsim.scenario.reading.diagnostics import Problem, problems_of, scenario_
 from psgdsim.scenario.spec import custom
 from psgdsim.scenario.yaml.document import Document, Mark
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, parse
+from psgdsim.topologies.roles import RELAY, WORKER, Roles
 
 SSH_PORT: Final = 22
 
@@ -32,8 +33,10 @@ _NAME: Final = rf"(?:\w[\w.-]*@)?(?:\w(?:[\w.%-]|{_RANGES})*|\[[\w:.%]+\]|[0-9A-
 
 _NAMES: Final = rf"{_NAME}(?:,\s*{_NAME})*"
 
+_VALUE: Final = r"[^\s=,]+(?:,\s*[^\s=,]+)*"
+
 _LINE: Final = re.compile(
-    rf"(?P<name>{_NAMES})(?:\s*:\s*(?P<number>\d{{1,9}}))?(?P<words>(?:\s+[\w-]+\s*=\s*[^\s=]+)*)\s*"
+    rf"(?P<name>{_NAMES})(?:\s*:\s*(?P<number>\d{{1,9}}))?(?P<words>(?:\s+[\w-]+\s*=\s*{_VALUE})*)\s*"
 )
 """A line as in the host files of MPI and pssh: `node1`, `node1:4`, `node1 slots=4 max_slots=8`, `me@node1:2222`."""
 
@@ -42,6 +45,7 @@ _WORDS: Final = {
     **dict.fromkeys(("max_slots", "max-slots"), "max_slots"),
     **dict.fromkeys(("user", "username"), "user"),
     "port": "port",
+    **dict.fromkeys(("role", "roles"), "role"),
 }
 """The words of a line, in Open MPI's spellings, and what they set."""
 
@@ -104,7 +108,7 @@ def _is_port(name: str, number: int) -> bool:
 def _read_line(line: re.Match[str]) -> dict[str, Any]:
     """Return the keys of the host in a line; raise `ValueError` for a word that is unknown, repeated or invalid."""
     name, host = line["name"], dict[str, Any]()
-    words = re.findall(r"([\w-]+)\s*=\s*(\S+)", line["words"])
+    words = re.findall(rf"([\w-]+)\s*=\s*({_VALUE})", line["words"])
     if line["number"]:  # a line that gives its slots as a word has its port after the colon
         is_port = _is_port(name, int(line["number"])) and not any(word == "port" for word, _ in words)
         is_port |= line["number"] == str(SSH_PORT) and any(_WORDS.get(word) == "ranks" for word, _ in words)
@@ -115,9 +119,10 @@ def _read_line(line: re.Match[str]) -> dict[str, Any]:
             raise ValueError(f"expected a known word, not {word!r} ({nearest(word, _WORDS)})")
         if key in host or (key == "user" and "@" in name):
             raise ValueError(f"expected the {key} of a host once")
-        if key != "user" and not re.fullmatch(r"0*[1-9][0-9]{0,8}", value):
+        is_text = key in ("user", "role")
+        if not is_text and not re.fullmatch(r"0*[1-9][0-9]{0,8}", value):
             raise ValueError(f"expected a positive whole number after {word}=")
-        host[key] = value if key == "user" else int(value)
+        host[key] = value if is_text else int(value)
     most = host.pop("max_slots", None)
     if most is not None and host.setdefault("ranks", most) > most:
         raise ValueError(f"expected at most max_slots={most} slots")
@@ -186,6 +191,9 @@ class Host(Settings):
     ranks: Annotated[int | tuple[int, ...], BeforeValidator(_read_ranks)] = Field(
         default=1, description="how many ranks live here, servers included, or a list of them"
     )
+    role: Roles = Field(
+        default=(WORKER,), description="what it runs: worker, server, relay, or a list such as [server, relay]"
+    )
     stands_for: Annotated[tuple[str, ...], BeforeValidator(_read_names)] = Field(
         default=(), description="instead of ranks: the hosts of the scenario's network whose ranks live here"
     )
@@ -219,6 +227,12 @@ class Host(Settings):
             raise custom("expected", "expected either ranks or stands_for")
         return _with_port(value)
 
+    @model_validator(mode="after")
+    def _has_one_rule_for_ranks(self) -> Host:
+        if WORKER not in self.role and (self.stands_for or isinstance(self.ranks, tuple)):
+            raise custom("expected", "expected the role worker beside stands_for or a list of ranks")
+        return self
+
     @property
     def room(self) -> int:
         """The number of ranks that fit on this host."""
@@ -250,6 +264,20 @@ class Hosts:
         """Whether the file pins specific ranks to hosts, rather than only giving counts."""
         return any(host.stands_for or isinstance(host.ranks, tuple) for host in self.hosts)
 
+    @property
+    def has_roles(self) -> bool:
+        """Whether the file names a machine for servers or for the relay."""
+        return any(host.role != (WORKER,) for host in self.hosts)
+
+    @property
+    def relay(self) -> Host | None:
+        """The machine that is named as the relay, if any."""
+        return next(iter(self.with_role(RELAY)), None)
+
+    def with_role(self, role: str) -> tuple[Host, ...]:
+        """Return the machines that have a role."""
+        return tuple(host for host in self.hosts if role in host.role)
+
     def document(self) -> dict[str, Any]:
         """Return them as plain data, for another process."""
         return {"source": self.source, "hosts": [host.model_dump(exclude_defaults=True) for host in self.hosts]}
@@ -259,13 +287,14 @@ class Hosts:
         """Return the machines that `document` has written."""
         return cls(document["source"], tuple(map(Host.model_validate, document["hosts"])))
 
-    def place(self, num_ranks: int) -> tuple[Host, ...]:
+    def place(self, num_ranks: int, what: str = "servers included") -> tuple[Host, ...]:
         """Return the host of each rank.
 
         Unpinned ranks are assigned in order, so that neighbours stay together.
 
         Args:
             num_ranks: the number of workers and servers; the servers are the last.
+            what: how the error describes that number.
 
         Raises:
             ScenarioError: the hosts have too few slots, or a list names a rank that does not exist.
@@ -283,7 +312,7 @@ class Hosts:
         if missing:
             first = self.hosts[0]
             raise ScenarioError(
-                f"{self.source}: expected room for {num_ranks} ranks, servers included; there is room for "
+                f"{self.source}: expected room for {num_ranks} ranks, {what}; there is room for "
                 f"{len(places)}: add hosts, or give one more ranks, such as `{first.name}:{first.room + missing}`"
             )
         return tuple(places[rank] for rank in range(num_ranks))
@@ -356,7 +385,7 @@ def _validate(document: Document, *, adds_up: bool) -> tuple[Host, ...]:
         for name, address in zip(names, addresses, strict=False):
             hosts.append((index, entry.model_copy(update={"name": name, "address": address})))
     hosts = _added_up(_told_apart(hosts)) if adds_up else _told_apart(hosts)
-    problems += _repetitions(hosts)
+    problems += [*_repetitions(hosts), *_role_problems(hosts)]
     if problems:
         raise scenario_error(problems, document)
     return tuple(host for _, host in hosts)
@@ -376,9 +405,9 @@ def _told_apart(hosts: list[tuple[int, Host]]) -> list[tuple[int, Host]]:
 
 
 def _added_up(hosts: list[tuple[int, Host]]) -> list[tuple[int, Host]]:
-    found: dict[tuple[str, str], tuple[int, Host]] = {}
+    found: dict[tuple[str, ...], tuple[int, Host]] = {}
     for index, host in hosts:
-        key = host.name, host.address
+        key = host.name, host.address, *host.role
         if key in found:
             first, before = found[key]
             found[key] = first, before.model_copy(update={"ranks": before.room + host.room})
@@ -393,6 +422,14 @@ def _problems(details: Iterable[ErrorDetails], data: Any) -> list[Problem]:
     valid = {True: Host.model_fields, False: _Content.model_fields}
     hints = ((path, nearest(path[-1], valid[len(path) > 1])) for path in unknown)
     return [Problem(path, f"unknown key; {hint}", is_key=True) for path, hint in hints] + problems_of(others, data)
+
+
+def _role_problems(hosts: list[tuple[int, Host]]) -> Iterator[Problem]:
+    relays = [(index, host.name) for index, host in hosts if RELAY in host.role]
+    for index, name in relays[1:2]:
+        yield Problem(("hosts", index), f"expected one relay; got {relays[0][1]!r} and {name!r}")
+    if hosts and not any(WORKER in host.role for _, host in hosts):
+        yield Problem(("hosts", hosts[0][0]), "expected a host for workers; got only servers and the relay")
 
 
 def _repetitions(hosts: Iterable[tuple[int, Host]]) -> Iterator[Problem]:

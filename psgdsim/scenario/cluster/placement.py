@@ -9,6 +9,7 @@ from psgdsim.base.errors import ScenarioError, nearest
 from psgdsim.scenario.cluster.hosts import Host, Hosts
 from psgdsim.scenario.schema import Scenario
 from psgdsim.topologies import Topology
+from psgdsim.topologies.roles import SERVER, WORKER
 
 
 def place(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...]:
@@ -17,10 +18,26 @@ def place(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...]:
     Raises:
         ScenarioError: the ranks do not fit, or a machine stands for a host that the scenario has not.
     """
+    if hosts.relay is not None and scenario.real.relay is not None:
+        raise ScenarioError(f"real.relay: expected null, as {hosts.source} names {hosts.relay.name}; got local")
     if any(host.stands_for for host in hosts.hosts):
         hosts = replace(hosts, hosts=tuple(_with_ranks(scenario, hosts)))
-    in_order = hosts.place(scenario.num_ranks)
-    return in_order if hosts.is_pinned else _in_groups(scenario, hosts) or in_order
+    reserved = [host for host in hosts.with_role(SERVER) for _ in range(host.room)][: scenario.num_servers]
+    general = replace(hosts, hosts=hosts.with_role(WORKER))
+    what = "on hosts with the role worker" if hosts.has_roles else "servers included"
+    places = general.place(scenario.num_ranks - len(reserved), what)
+    if not hosts.is_pinned:
+        places = _in_groups(scenario, general, scenario.num_servers - len(reserved)) or places
+    return (*places, *reserved)
+
+
+def fits(scenario: Scenario, hosts: Hosts) -> bool:
+    """Return whether some machines can take the ranks of a scenario."""
+    try:
+        place(scenario, hosts)
+    except ScenarioError:
+        return False
+    return True
 
 
 def differences(scenario: Scenario, hosts: Hosts) -> Iterator[str]:
@@ -64,12 +81,12 @@ def _group_size(scenario: Scenario) -> int:
     return size if isinstance(size, int) and size > 0 else 1
 
 
-def _in_groups(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...] | None:
+def _in_groups(scenario: Scenario, hosts: Hosts, num_servers: int) -> tuple[Host, ...] | None:
     """Return the machine of each rank if each group finds room on one; a server is a group of its own."""
     size, num = _group_size(scenario), scenario.world_size
     room = [host.room for host in hosts.hosts]
     places: list[Host] = []
-    for needed in [min(size, num - first) for first in range(0, num, size)] + [1] * scenario.num_servers:
+    for needed in [min(size, num - first) for first in range(0, num, size)] + [1] * num_servers:
         index = next((index for index, left in enumerate(room) if left >= needed), None)
         if index is None:
             return None

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import parameters_model
 from psgdsim.topologies.placement import Loopback
+from psgdsim.topologies.roles import RELAY
 
 
 def idle_keys(scenario: Scenario) -> Iterator[str]:
@@ -18,11 +19,29 @@ def idle_keys(scenario: Scenario) -> Iterator[str]:
             yield f"strategy.{name} has no effect {reason}"
     yield from _of_rings(scenario)
     if not has_servers:
-        given = {"server_rate": scenario.server_rate is not None, "hosts.servers": hosts.servers != "own"}
+        is_of_machines = bool(hosts.kinds)  # as in a calibration, which serves all strategies
+        given = {
+            "server_rate": scenario.server_rate is not None and not is_of_machines,
+            "hosts.servers": hosts.servers != "own",
+        }
         yield from (f"{key} has no effect with {strategy.kind}, which has no server" for key in given if given[key])
     shares_hosts = hosts.ranks_per_host > 1 or (has_servers and hosts.servers == "beside")
+    shares_hosts |= any((kind.ranks or 1) > 1 for kind in hosts.kinds)
     if hosts.loopback != Loopback() and not shares_hosts:
         yield "hosts.loopback has no effect with one rank per host: set hosts.ranks_per_host"
+    if hosts.kinds:
+        yield from _of_kinds(scenario)
+
+
+def _of_kinds(scenario: Scenario) -> Iterator[str]:
+    hosts, topology = scenario.hosts, scenario.topology
+    multicast = topology.build().multicast
+    if multicast != "relay" and any(RELAY in kind.role for kind in hosts.kinds):
+        yield f"hosts.kinds: the role relay has no effect with topology.multicast: {multicast}; set that to relay"
+    used = hosts.layout(scenario.num_ranks, scenario.num_servers, multicast).kinds
+    has_bandwidth = topology.kind == "star" and topology.parameters["bandwidth"] is not None
+    if has_bandwidth and len(used) > 1 and all(kind.uplink and kind.downlink for kind in used):
+        yield "topology.bandwidth has no effect, because hosts.kinds has the uplink and the downlink of each host"
 
 
 def _of_rings(scenario: Scenario) -> Iterator[str]:

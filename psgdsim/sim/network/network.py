@@ -10,6 +10,7 @@ import simpy
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.clock import Clock
 from psgdsim.sim.network.batches import Aggregate, Batch, OnArrivals, Part
+from psgdsim.sim.network.bursts import Bursts
 from psgdsim.sim.network.carriers import Carrier, FluidCarrier, IdealCarrier
 from psgdsim.sim.network.claims import Claims
 from psgdsim.sim.network.flow_table import Flow
@@ -33,13 +34,15 @@ _CARRIERS: dict[str, type[Carrier]] = {"fluid": FluidCarrier, "fifo": StoreAndFo
 class Delivery(simpy.Event):
     """The event of a message in flight; it fires when the whole message has arrived at `receivers` (host indices).
 
-    `receivers` is empty if no host is charged CPU time for the message.
+    `receivers` is empty if no host is charged CPU time for the message. `has_burst_left` says that `flow` lacks the
+    last burst.
     """
 
     def __init__(self, env: simpy.Environment, receivers: Sequence[int] = ()) -> None:
         super().__init__(env)
         self.receivers = receivers
         self.flow: Flow | None = None
+        self.has_burst_left = False
         self.is_cancelled = False
 
 
@@ -79,6 +82,7 @@ class Network:
             self._carrier = kind(env, self._bandwidth, self._latency, self._arrive, occupancy)
         self._header = 8.0 * self.model.message_overhead.nbytes
         self._cpu = float(self.model.message_overhead.cpu)
+        self._bursts = None if self.model.burst is None else Bursts(self.model.burst, self._bandwidth)
         self._has_aggregates = isinstance(self._carrier, FluidCarrier) and not self._cpu
         self._cpu_is_free: dict[int, float] = {}  # by host: when its CPU has handled all queued messages [s]
 
@@ -208,8 +212,15 @@ class Network:
         nbits = 8.0 * nbytes + self._header
         if self.slow_start is not None:
             path = path._replace(delay=path.delay + self.slow_start.wait(path, nbits, self._env.now))
+        until = self._cpu_until(src) if self._cpu and src is not None else None
+        if self._bursts is not None and path.route and type(delivery) is Delivery:
+            delivery.has_burst_left = nbits > self._bursts.nbits
+            if delivery.has_burst_left:
+                nbits -= self._bursts.nbits
+            else:
+                path = path._replace(delay=path.delay + self._bursts.wait(path, nbits, until or self._env.now))
         message = self._flow(delivery, path, nbits)
-        if not self._cpu or src is None:
+        if until is None:
             self._carrier.start(message)
             return
 
@@ -217,8 +228,14 @@ class Network:
             if not delivery.is_cancelled:
                 self._carrier.start(message)
 
-        until = self._cpu_until(src)
         self._env.timeout(until - self._env.now).callbacks.append(leave)
+
+    def _send_last_burst(self, delivery: Delivery, path: Path) -> None:
+        assert self._bursts is not None
+        delivery.has_burst_left = False
+        # Bits enter the links after the latency, so they have left their sender that much earlier.
+        wait = self._bursts.wait(path, self._bursts.nbits, self._env.now - path.delay)
+        self._carrier.start(self._flow(delivery, path._replace(delay=wait), self._bursts.nbits))
 
     def _cpu_until(self, host: int) -> float:
         """Queue one message's overhead on a host's CPU, and return the time at which it is done."""
@@ -231,6 +248,9 @@ class Network:
         delivery.flow = None  # break the reference cycle, so that neither waits for the garbage collector
         if type(delivery) is Delivery:
             self.claims.remove_message(message.path.links)
+            if delivery.has_burst_left:
+                self._send_last_burst(delivery, message.path)
+                return
         if not (self._cpu and delivery.receivers):
             delivery.succeed()
             return

@@ -141,7 +141,7 @@ class ServerLinks:
         num_workers = experiment.world_size
         if experiment.strategy.engines.arrivals_first is None or experiment.faults or experiment.changes:
             return None
-        if model.model != "fluid" or model.tcp_model is not None or model.message_overhead.cpu:
+        if model.model != "fluid" or model.tcp_model is not None or model.has_queues:
             return None
         server = topology.host_of(num_workers)  # its rank follows those of the workers
         hosts = [topology.host_of(worker) for worker in range(num_workers)]

@@ -87,7 +87,7 @@ class _Builder:
         return len(self._bare.links) + len(self._links) - 1
 
     def add_sides(self, fault: Fault) -> tuple[int, ...]:
-        """Add an outgoing and an incoming link for each host on one side of a partition; the relay is on the other."""
+        """Add an outgoing and an incoming link for each host on one side of a partition."""
         inside = dict.fromkeys(self._bare.host_of(rank) for rank in fault.ranks or ())
         out_of = {host: self._add(f"{self._bare.hosts[host]}.cut.out") for host in inside}
         into = {host: self._add(f"{self._bare.hosts[host]}.cut.in") for host in inside}
@@ -128,7 +128,8 @@ class _Builder:
             return tuple(link for rule in rules for link in rule(src, dst))
 
         def relay_route(host: int, is_upload: bool) -> tuple[int, ...]:  # noqa: FBT001 - the topology's signature
-            ends = (host, RELAY) if is_upload else (RELAY, host)
+            relay = RELAY if bare.relay_host is None else bare.relay_host  # one in the network is outside each cut
+            ends = (host, relay) if is_upload else (relay, host)
             return (*bare.relay_route(host, is_upload), *between(*ends))
 
         return replace(

@@ -10,10 +10,12 @@ from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
 from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.network_model import staggered
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.trace import Moment
 from psgdsim.core.views.protocol import Request
 from psgdsim.sim import ways
+from psgdsim.sim.network.send_buffers import SendBuffers
 from psgdsim.sim.node.calls import call
 from psgdsim.sim.node.services import Services
 from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
@@ -35,6 +37,8 @@ class SimNode(Process):
         self._run = run
         self._transport = run.cluster.transport
         self._values = run.values_of(self)
+        nbytes = run.experiment.scenario.network.send_buffer
+        self._buffers = None if nbytes is None else SendBuffers(nbytes)
 
     # --- values -----------------------------------------------------------------------------------------------
 
@@ -86,8 +90,15 @@ class SimNode(Process):
         start = self.now
         nbytes = self._count(payload, tag, sizes)
         message = Message(self.rank, tag, snapshot(payload))
+        if self._buffers is not None and (earlier := self._buffers.occupant(dst)) is not None:
+            with self.log.during("transfer"):
+                await wait(earlier)
+            start = self.now
         arrived = self._transport.send(self.rank, dst, message, nbytes)
         self._run.nodes[dst].mailbox.expect(message, "send")
+        if self._buffers is not None and self._buffers.take(dst, nbytes, arrived):
+            self.log.add_event("send", tag, start, peer=dst, nbytes=nbytes)
+            return
         self.log.enter("transfer")
         try:
             await wait(arrived)
@@ -104,7 +115,8 @@ class SimNode(Process):
         if not dsts:
             return
         if self._run.cluster.topology.multicast == "unicast":
-            await self.gather(*(self.send(dst, payload, tag=tag) for dst in dsts))
+            order = dsts if self._run.cluster.network.model.burst is None else staggered(self.rank, dsts)
+            await self.gather(*(self.send(dst, payload, tag=tag) for dst in order))
             return
         start = self.now
         nbytes = self._count(payload, tag, copies=len(dsts))

@@ -473,3 +473,22 @@ def test_a_checkpoint_closes_the_row_and_goes_on_until_the_last_step():
     node = cluster.nodes[0]
     assert [(row["step"], row.get("loss")) for row in node.log.rows] == [(1, 0.5), (2, None)]
     assert node.models == ["m2"]
+
+
+def test_without_a_relay_a_multicast_counts_once_and_skips_a_lost_receiver():
+    payload = np.arange(100, dtype=np.float32)
+
+    async def main():
+        async with Cluster(4) as cluster:
+            cluster.multicast = "native"
+            sender, mesh = cluster.node(2), cluster.meshes[2]
+            mesh.drop(1, "it has crashed")
+            await sender.multicast([0, 1, 3], payload, tag="a")
+            for rank in (0, 3):
+                np.testing.assert_array_equal((await cluster.nodes[rank].recv(2, tag="a")).payload, payload)
+            return sender.log, mesh
+
+    log, mesh = asyncio.run(main())
+    nbytes = wire.nbytes(payload)
+    assert (log.sent_nbytes, log.relay_nbytes, log.remote_nbytes) == (nbytes, 2 * nbytes, 0)
+    assert mesh.sent("data") == mesh.sent("copies") == nbytes

@@ -346,7 +346,6 @@ def test_hosts_beyond_all_kinds_have_speed_1():
             {"world_size": 2001, "topology": {"kind": "full_mesh", "bandwidth": "1 Gbit/s", "latency": "1 us"}},
             "topology: expected room for 2001 hosts (2001 ranks, 1 per host); there is room for 2000",
         ),
-        ({"hosts": {"kinds": [{"count": 4}]}}, "hosts.kinds: expected at most 3 hosts (3 ranks, 1 per host); got 4"),
         ({"hosts": {"ranks_per_host": 0}}, "hosts.ranks_per_host: expected at least 1; got 0"),
         ({"hosts": {"loopback": {"bandwidth": "0 bit/s"}}}, "hosts.loopback.bandwidth: expected more than 0"),
         (

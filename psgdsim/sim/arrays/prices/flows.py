@@ -56,12 +56,15 @@ class Flows:
         self._coefficient = _joined(path.coefficients for path in paths)
         self.cost = self.cost_in(state)
         self._is_fifo = network.model.model == "fifo"
+        self._has_bursts = network.model.burst is not None
         self._refuse_queues()
 
     def _refuse_queues(self) -> None:
         """Raise `Parted` if whole messages would queue, because their order then decides their times."""
         if self._is_fifo and not self.are_apart:
             raise Parted("network.model")
+        if self._has_bursts and not self.are_apart:
+            raise Parted("network.burst")
         if self.cpu and max(np.bincount(hosts).max() for hosts in (self._src_host, self._dst_host)) > 1:
             raise Parted("network.message_overhead.cpu")
 

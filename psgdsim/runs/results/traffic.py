@@ -1,0 +1,59 @@
+"""The bytes of a run: what its programs have sent, and what has crossed the links of its hosts."""
+
+from __future__ import annotations
+
+from typing import Any, Final, Literal
+
+from psgdsim.core.trace import Outcome
+from psgdsim.scenario.experiment import Experiment
+
+COUNTS_LINKS_SINCE: Final = "0.19.0"
+"""A real run that began with an earlier version has no `link_total`, because its checkpoints lack that count."""
+
+
+def traffic(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
+    """Return the summary's `bytes`, and the machine of a relay that has copied between machines."""
+    counts = _counts(experiment, mode, outcome)
+    has_copied = outcome.relay is not None and counts["relay_total"] and "link_total" in counts
+    return {"bytes": counts, **({"relay": outcome.relay} if has_copied else {})}
+
+
+def _counts(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
+    told, lost = {report.rank: report.sent_nbytes for report in outcome.reports}, outcome.lost_nbytes
+    sent = [told.get(rank, 0) + lost.get(rank, 0) for rank in sorted(told | lost)]
+    on_links = _on_real_links(experiment, outcome) if mode == "real" else _on_simulated_links(experiment, outcome)
+    return {
+        "sent": sent,
+        "total": sum(sent),
+        "payload_total": _total(outcome, "payload_nbytes"),
+        "control_total": outcome.lost_control_nbytes + sum(report.control_nbytes for report in outcome.reports),
+        "relay_total": sum(report.relay_nbytes for report in outcome.reports),
+        **({"link_total": on_links} if on_links else {}),
+    }
+
+
+def _total(outcome: Outcome, count: Literal["payload_nbytes", "remote_nbytes"]) -> int:
+    """Add up a count. That of a lost process is estimated from the rank's report, or else from the first one."""
+    reported: int = sum(getattr(report, count) for report in outcome.reports)
+    shares = {each.rank: getattr(each, count) / each.sent_nbytes for each in outcome.reports if each.sent_nbytes}
+    usual = next(iter(shares.values()), 0.0)
+    lost: float = sum(nbytes * shares.get(rank, usual) for rank, nbytes in outcome.lost_nbytes.items())
+    return reported + round(lost)
+
+
+def _on_real_links(experiment: Experiment, outcome: Outcome) -> int | None:
+    """Return what the machines have sent to each other; None if psgdsim's sockets do not tell."""
+    real = experiment.scenario.real
+    return _total(outcome, "remote_nbytes") if real.collectives == "tcp" and real.emulate == "none" else None
+
+
+def _on_simulated_links(experiment: Experiment, outcome: Outcome) -> int | None:
+    """Return what has left the hosts, if one of them is a relay; otherwise they send only what the programs do."""
+    if not (experiment.scenario.hosts.kinds and any(report.relay_nbytes for report in outcome.reports)):
+        return None
+    topology = experiment.topology.build(experiment.num_ranks)
+    if topology.relay_host is None:
+        return None
+    hosts = set(topology.hosts)
+    outgoing = {link.name for link in topology.links if link.src in hosts and link.dst != link.src}
+    return sum(link.nbytes for link in outcome.links if link.name in outgoing)

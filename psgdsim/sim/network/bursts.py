@@ -1,0 +1,29 @@
+"""Bursts: a sender's simultaneous messages end one after the other, and not together.
+
+A host hands its link tens of kilobytes of one connection at a time. Over a long message that evens out, so only the
+last burst of each is modelled: it waits until the earlier ones on the same link have had their time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from psgdsim.sim.network.paths import Path
+
+
+class Bursts:
+    """The turns of the last bursts on the senders' links, given the links' current bandwidths [bit/s]."""
+
+    def __init__(self, nbytes: float, bandwidth: Sequence[float]) -> None:
+        self.nbits = 8.0 * nbytes
+        self._bandwidth = bandwidth
+        self._is_free: dict[int, float] = {}  # by link: when its last turn ends [s]
+
+    def wait(self, path: Path, nbits: float, ready: float) -> float:
+        """Take a turn for a burst that is ready at some time, and return how long it waits [s]."""
+        link = path.route[0]
+        rate = self._bandwidth[link] * path.goodput
+        start = max(ready, self._is_free.get(link, 0.0))
+        # A turn ends by the clock, so that a slow receiver holds up no other. A link that is down stalls the flow.
+        self._is_free[link] = start + (nbits / rate if rate else 0.0)
+        return start - ready

@@ -1,0 +1,25 @@
+"""Send buffers: a rank goes on once its socket has taken a message, which is before that has arrived."""
+
+from __future__ import annotations
+
+import simpy
+
+
+class SendBuffers:
+    """The message that a rank has left in its buffer for each peer; a buffer holds one of up to `nbytes`."""
+
+    def __init__(self, nbytes: float) -> None:
+        self._nbytes = nbytes
+        self._arrivals: dict[int, simpy.Event] = {}
+
+    def occupant(self, dst: int) -> simpy.Event | None:
+        """Return the arrival that the next message to a peer must wait for, if any."""
+        arrival = self._arrivals.get(dst)
+        return None if arrival is None or arrival.processed else arrival
+
+    def take(self, dst: int, nbytes: int, arrival: simpy.Event) -> bool:
+        """Keep a message until its arrival, and return whether there was room for it."""
+        has_room = nbytes <= self._nbytes and self.occupant(dst) is None
+        if has_room:
+            self._arrivals[dst] = arrival
+        return has_room

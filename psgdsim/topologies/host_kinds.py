@@ -1,0 +1,150 @@
+"""Hosts that differ from each other: their speeds, their own links, and which of them runs what."""
+
+from __future__ import annotations
+
+import itertools
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Annotated, Final, NamedTuple
+
+from pydantic import Field
+
+from psgdsim.base.names import also_called
+from psgdsim.base.settings import Positive, Section
+from psgdsim.base.units import Bandwidth
+from psgdsim.topologies.base import Link, Topology
+from psgdsim.topologies.roles import RELAY, SERVER, WORKER, Roles
+
+HostCount = Annotated[int, Field(ge=1, le=100_000)]
+_Rate = Annotated[Bandwidth, Field(gt=0)]
+
+
+@also_called(keys={"upload": "uplink", "download": "downlink", "roles": "role", "slots": "ranks"})
+class HostKind(Section):
+    """A group of identical hosts."""
+
+    count: HostCount | None = Field(description="the number of such hosts; null for all further ones")
+    speed: Positive = Field(default=1.0, description="compute times are divided by it; 0.5 takes twice as long")
+    uplink: _Rate | None = Field(default=None, description="bandwidth to the host's switch; null for the topology's")
+    downlink: _Rate | None = Field(
+        default=None, description="bandwidth from the host's switch; null for the topology's"
+    )
+    ranks: HostCount | None = Field(
+        default=None, description="ranks on each, servers included; null for ranks_per_host workers, or one server"
+    )
+    role: Roles = Field(
+        default=(WORKER,), description="what these hosts run: worker, server, relay, or a list such as [server, relay]"
+    )
+
+
+_UNLISTED: Final = HostKind(count=None)
+
+
+class HostLayout(NamedTuple):
+    """The hosts that a run uses: those of the workers, then those of the servers, then that of the relay.
+
+    Attributes:
+        kinds: the kind of each host.
+        homes: the host of each rank.
+        relay: the host of the relay; None if no host has one.
+    """
+
+    kinds: list[HostKind]
+    homes: list[int]
+    relay: int | None
+
+
+def check_kinds(kinds: Sequence[HostKind]) -> None:
+    """Raise `ValueError` if some kinds contradict each other."""
+    counts = [kind.count for kind in kinds if RELAY in kind.role]
+    if counts not in ([], [1]):
+        raise ValueError("hosts.kinds: expected the role relay on one host, with count: 1; got it on several")
+    for role in (WORKER, SERVER):
+        if None in [kind.count for kind in kinds if role in kind.role][:-1]:
+            raise ValueError(f"hosts.kinds: expected count: null only in the last kind of {role}s; got more after it")
+
+
+def lay_out(
+    kinds: Sequence[HostKind],
+    num_workers: int,
+    num_servers: int,
+    *,
+    ranks_per_host: int,
+    are_servers_beside: bool,
+    has_relay: bool,
+) -> HostLayout:
+    """Place ranks on the first hosts that take them, as a real run does with a hosts file."""
+    used: list[HostKind] = []
+    homes: list[int] = []
+
+    def fill(hosts: Iterator[HostKind], num_ranks: int, usual_room: int) -> None:
+        while len(homes) < num_ranks:
+            used.append(next(hosts))
+            room = used[-1].ranks or usual_room
+            homes.extend([len(used) - 1] * min(room, num_ranks - len(homes)))
+
+    general = _hosts([*kinds, _UNLISTED], WORKER)
+    fill(general, num_workers, ranks_per_host)
+
+    reserved = list(itertools.islice(_hosts(kinds, SERVER), num_servers))
+    num_unreserved = max(0, num_servers - sum(kind.ranks or 1 for kind in reserved))
+    if are_servers_beside:
+        homes += [server % len(used) for server in range(num_unreserved)]
+    elif used[-1].ranks is not None:
+        homes += [homes[-1]] * min(num_unreserved, used[-1].ranks - homes.count(homes[-1]))
+    fill(general, num_workers + num_unreserved, 1)
+    fill(iter(reserved), num_workers + num_servers, 1)
+
+    relay = next(_hosts(kinds, RELAY), None)
+    if relay is None or not has_relay:
+        return HostLayout(used, homes, None)
+    if relay not in used:
+        used.append(relay)
+    return HostLayout(used, homes, used.index(relay))
+
+
+def _hosts(kinds: Sequence[HostKind], role: str) -> Iterator[HostKind]:
+    """Yield the kind of each host that has a role."""
+    for kind in kinds:
+        if role in kind.role:
+            yield from itertools.repeat(kind) if kind.count is None else [kind] * kind.count
+
+
+def with_kinds(bare: Topology, layout: HostLayout) -> Topology:
+    """Return a network with the speeds and the links of its hosts, and with the relay on its host.
+
+    Raises:
+        ValueError: a host has an `uplink` or a `downlink`, but not exactly one cable to a switch.
+    """
+    speeds = [kind.speed for kind in layout.kinds] + [1.0] * (len(bare.hosts) - len(layout.kinds))
+    found = replace(bare, speeds=tuple(speeds), links=_links(bare, layout.kinds))
+    relay = layout.relay
+    if relay is None:
+        return found
+    return replace(
+        found,
+        relay_host=relay,
+        relay_route=lambda host, is_upload: bare.route(host, relay) if is_upload else bare.route(relay, host),
+    )
+
+
+def _links(bare: Topology, kinds: Sequence[HostKind]) -> tuple[Link, ...]:
+    indices = defaultdict[tuple[str, str], list[int]](list)
+    for index, link in enumerate(bare.links):
+        indices[link.src, "uplink"].append(index)
+        indices[link.dst, "downlink"].append(index)
+    links = list(bare.links)
+    switches = set(bare.switches)
+    for host, kind in zip(bare.hosts, kinds, strict=False):
+        if kind.uplink is None and kind.downlink is None:
+            continue
+        ups, downs = indices[host, "uplink"], indices[host, "downlink"]
+        if len(ups) != 1 or len(downs) != 1 or links[ups[0]].dst not in switches:
+            raise ValueError(
+                f"hosts.kinds: expected uplink and downlink only for hosts with one full-duplex cable to a switch, as "
+                f"in a star; got them for {host}, which has none or several: set its bandwidths in topology"
+            )
+        for index, rate in ((ups[0], kind.uplink), (downs[0], kind.downlink)):
+            links[index] = replace(links[index], bandwidth=rate or links[index].bandwidth)
+    return tuple(links)
