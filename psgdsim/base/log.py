@@ -89,6 +89,16 @@ def printed_messages() -> AbstractContextManager[None]:
 
 
 @contextmanager
+def muted() -> Iterator[None]:
+    """Keep the messages of a block from the listeners so far, as for a run that the user has not asked for."""
+    token = _listeners.set(())
+    try:
+        yield
+    finally:
+        _listeners.reset(token)
+
+
+@contextmanager
 def messages_to(
     listener: Listener | None, level: int = logging.INFO, *, on_progress: Listener | None = None
 ) -> Iterator[None]:

@@ -13,7 +13,7 @@ import typer
 
 from psgdsim.base.display import Table
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.cli.output import GrowingTable, print_json, print_message, show
+from psgdsim.cli.output import GrowingTable, page, print_json, print_message, show
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
 
 if TYPE_CHECKING:
@@ -35,7 +35,9 @@ def fidelity(
     published: Annotated[
         bool, typer.Option("--published", help="What others have measured; takes about two minutes.")
     ] = False,
-    repeat: Annotated[int | None, typer.Option(min=1, help="Number of real runs (default: 3; in the suite 1).")] = None,
+    repeat: Annotated[
+        int | None, typer.Option(min=1, help="Number of real runs (default: 3; in the suite 1); in a sweep, of seeds.")
+    ] = None,
     emulate: Annotated[
         Literal["user", "kernel", "none"] | None,
         typer.Option(help="How real runs obey the scenario (default: user); none for a calibrated scenario."),
@@ -48,6 +50,7 @@ def fidelity(
     """Compare simulated times with measured ones.
 
     Runs one scenario or a suite of scenarios in both modes, or compares simulations with published measurements.
+    For a sweep with --hosts, it calibrates the machines, and draws the simulated speed-ups with the measured ones.
     """
     chosen = [name for name, value in (("FILE", file), ("--suite", suite), ("--published", published)) if value]
     if len(chosen) != 1:
@@ -61,6 +64,8 @@ def fidelity(
         _published(as_json=as_json)
     elif file is None:
         _suite(emulate, repeat or 1, out, as_json=as_json)
+    elif hosts is not None and emulate in (None, "none") and _is_sweep(file, overrides or []):
+        _curves(file, hosts, overrides or [], repeat, out, as_json=as_json)
     else:
         from psgdsim.report.fidelity.pairs import compare
 
@@ -77,6 +82,32 @@ def fidelity(
             print_json(_plain_comparison(found))
         else:
             _print_comparison(found)
+
+
+# --- a sweep on machines --------------------------------------------------------------------------------------
+
+
+def _is_sweep(file: Path, overrides: Sequence[str]) -> bool:
+    from psgdsim.runs.sweeps.plan import is_sweep
+    from psgdsim.runs.sweeps.run import axes_of
+    from psgdsim.scenario.sweep import read_assignments
+
+    return is_sweep(file, axes_of(read_assignments(overrides), ()))
+
+
+def _curves(
+    file: Path, hosts: Path, overrides: Sequence[str], seeds: int | None, out: Path | None, *, as_json: bool
+) -> None:
+    from psgdsim.report.fidelity.curves import compare_curves
+    from psgdsim.scenario.sweep import read_assignments
+
+    found = compare_curves(file, read_assignments(overrides), hosts=hosts, seeds=seeds, out=out, announce=print_message)
+    if as_json:
+        print_json(found.document())
+    else:
+        typer.echo(found.text(page()))
+    if found.failures:
+        raise PsgdsimError(f"{found.folder}: some runs have failed; the same command repeats only those")
 
 
 # --- one scenario ---------------------------------------------------------------------------------------------

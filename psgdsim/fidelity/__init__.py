@@ -4,5 +4,18 @@ The public import path; the code is in `psgdsim.report.fidelity`.
 """
 
 from psgdsim.report.fidelity import FittedRow, Measurement, Outcome, StepFit, fit_steps, published, simulate
+from psgdsim.report.fidelity.curve_errors import CurveComparison, CurvePoint
+from psgdsim.report.fidelity.curves import compare_curves
 
-__all__ = ["FittedRow", "Measurement", "Outcome", "StepFit", "fit_steps", "published", "simulate"]
+__all__ = [
+    "CurveComparison",
+    "CurvePoint",
+    "FittedRow",
+    "Measurement",
+    "Outcome",
+    "StepFit",
+    "compare_curves",
+    "fit_steps",
+    "published",
+    "simulate",
+]

@@ -103,6 +103,11 @@ def real(results):
     assert measured == {"perceptron": ["psgdsim", "pytorch"], "1 MiB": ["psgdsim", "pytorch"]}
 
 
+def cluster_fidelity(results):
+    errors = results["slow_uplinks"]["errors"]
+    assert {method: list(sizes) for method, sizes in errors.items()} == {"SSGD": ["2"], "linear code": ["2"]}
+
+
 def two_hosts(results):
     assert results["sums"].keys() == {"ddp", "tcp"}
     assert results["sums"]["tcp"]["cpu_seconds_per_gb"] > 0
@@ -177,6 +182,10 @@ TINY = {
     "real/notices.py": ("--workers 2", notices),
     # Nor does it install mpi4py.
     "real/run.py": ("--ranks 2 --turns 1 --rows perceptron,sums --mebibytes 1 --steps 3 --peers pytorch", real),
+    "real/cluster_fidelity.py": (
+        "--clusters slow_uplinks --workers 2 --set world_size=2,3 --set 'method=SSGD,linear code' --set max_steps=1",
+        cluster_fidelity,
+    ),
     "real/storm.py": ("--workers 2 --steps 20 --step-time 0.01", storm),
     "real/two_hosts.py": ("--millions 0.1 --turns 1 --rows sums --programs ddp,tcp", two_hosts),
     "recording.py": ("--hidden 4 --workers 1 --steps 3 --turns 1", recording),
@@ -225,7 +234,8 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
         environment = runpy.run_path(str(FOLDER / "peers" / "environment.py"))
         if not all(map(environment["is_installed"], environment["TORCH"])):
             pytest.skip(f"needs {environment['TORCH'][0]}, which the benchmark would download")
-    if script in ("script_fidelity.py", "real/two_hosts.py") and (missing := namespaces.missing()):
+    needs_namespaces = script in ("script_fidelity.py", "real/two_hosts.py", "real/cluster_fidelity.py")
+    if needs_namespaces and (missing := namespaces.missing()):
         pytest.skip(f"needs {missing}")
     if script == "chat_data.py":
         try:

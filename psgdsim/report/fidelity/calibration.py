@@ -6,8 +6,10 @@ import math
 import os
 import platform
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from pathlib import Path
 from typing import Final
 
 import numpy as np
@@ -15,20 +17,24 @@ import numpy as np
 from psgdsim import scenario
 from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.log import messages_to
+from psgdsim.base.log import log_progress, messages_to, muted
 from psgdsim.base.units import BANDWIDTH, SIZE, THROUGHPUT, TIME, Dimension
 from psgdsim.core.trace import Outcome
 from psgdsim.real.launchers.launch import some_template
+from psgdsim.real.launchers.ray_cluster import find_hosts
+from psgdsim.report.fidelity.cluster import Cluster, measure_cluster, rounded
 from psgdsim.report.fidelity.job.timing import UNDISTURBED
 from psgdsim.report.fidelity.pairs import Source, folder_for
-from psgdsim.report.fidelity.probe import BURST, Spread, Timings, measure
-from psgdsim.runs.preflight import read_hosts
+from psgdsim.report.fidelity.probe import BURST, Spread, Timings, measure, measure_machines
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.placement import fits, place
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.script import refuse_script
+from psgdsim.scenario.yaml.writer import write_flow
 from psgdsim.sim.run import run_clock
 
 SECONDS: Final = 2.0
@@ -81,8 +87,9 @@ class Calibration:
         timings: of single messages and gradients.
         batch: a worker's compute time per batch, including updates and sums [s].
         codec_rate: of encoding and decoding [byte/s]; None if nothing was coded.
-        speeds: each worker's speed relative to `batch`; empty if all are on one machine.
+        speeds: each worker's speed relative to `batch`; only for a hosts file with one machine.
         server_rate: of the sums and updates of servers [byte/s]; None without any.
+        cluster: the links and speeds of the machines, if there are several.
     """
 
     scenario: Scenario
@@ -92,6 +99,7 @@ class Calibration:
     codec_rate: Spread | None
     speeds: Sequence[float] = ()
     server_rate: Spread | None = None
+    cluster: Cluster | None = None
 
     def __str__(self) -> str:
         found = self.scenario
@@ -106,39 +114,53 @@ class Calibration:
     def _machines(self) -> Iterator[str]:
         batch, rows = self.batch, _rows(self.scenario)
         alone, together = self.timings.gradient_alone, self.timings.gradient_together
-        yield f"# A gradient alone: {_spread(TIME, alone)}, {_rounded(TIME, alone.median / rows)} per row."
+        yield f"# A gradient alone: {_spread(TIME, alone)}, {rounded(TIME, alone.median / rows)} per row."
         yield f"# While all compute: {_spread(TIME, together)}, {together.median / alone.median:.2f} times as long."
         yield f"# In the scenario, with sums and updates: {_spread(TIME, batch)}."
         sigma = max(0.001, math.log(batch.high / batch.low) / NORMAL_QUARTILES)
-        yield f"compute: {{kind: lognormal, median: {_rounded(TIME, batch.median)}, sigma: {sigma:.3f}, rows: {rows}}}"
+        yield f"compute: {{kind: lognormal, {self._batch_time(rows)}, sigma: {sigma:.3f}, rows: {rows}}}"
         if self.codec_rate is not None:
             yield f"# Encoding and decoding: {_spread(THROUGHPUT, self.codec_rate)}."
-        yield f"codec_rate: {'null' if self.codec_rate is None else _rounded(THROUGHPUT, self.codec_rate.median)}"
+        yield f"codec_rate: {'null' if self.codec_rate is None else rounded(THROUGHPUT, self.codec_rate.median)}"
         if self.server_rate is not None:
             yield f"# Sums and updates of a server: {_spread(THROUGHPUT, self.server_rate)}."
-            yield f"server_rate: {_rounded(THROUGHPUT, self.server_rate.median)}"
+            yield f"server_rate: {rounded(THROUGHPUT, self.server_rate.median)}"
+        if self.cluster is not None:
+            yield from self.cluster.host_lines()
+            return
         yield "# Each rank counts as a host: what those of one machine cost each other is in these numbers."
         yield "hosts:\n  kinds:" if self.speeds else "hosts: {ranks_per_host: 1}"
         yield from (f"    - {{count: 1, speed: {speed:.3g}}}  # rank {rank}" for rank, speed in enumerate(self.speeds))
 
+    def _batch_time(self, rows: int) -> str:
+        """Return the keys for the time of a batch: what grows with its samples, and the rest."""
+        whole = self.batch.median
+        if self.cluster is None or self.cluster.sample_time is None:
+            return f"median: {rounded(TIME, whole)}"
+        growing = float(np.clip(rows * self.cluster.sample_time, whole / 100, whole))
+        return f"median: {rounded(TIME, growing)}, overhead: {rounded(TIME, whole - growing)}"
+
     def _network(self) -> Iterator[str]:
         wire = Wire.of(self.timings)
         multicast = "unicast" if self.scenario.topology.build().multicast == "unicast" else "relay"
-        yield f"# Round trip of a small message: {_spread(TIME, self.timings.round_trip)}."
-        yield f"# Messages of {_rounded(SIZE, self.timings.nbytes)}, one alone: {_spread(BANDWIDTH, wire.alone)}."
-        yield f"# While all send and receive: {_spread(BANDWIDTH, wire.together)}."
-        link = f"bandwidth: {_rounded(BANDWIDTH, wire.together.median)}, latency: {_rounded(TIME, wire.latency)}"
+        if self.cluster is None:
+            yield f"# Round trip of a small message: {_spread(TIME, self.timings.round_trip)}."
+            yield f"# Messages of {rounded(SIZE, self.timings.nbytes)}, one alone: {_spread(BANDWIDTH, wire.alone)}."
+            yield f"# While all send and receive: {_spread(BANDWIDTH, wire.together)}."
+            bandwidth, latency = wire.together.median, wire.latency
+        else:
+            yield "# The median downlink; it holds wherever a host has no uplink or downlink of its own."
+            bandwidth, latency = self.cluster.usual("downlink"), max(0.0, self.cluster.round_trip / 2 - 2 * wire.cpu)
+        link = f"bandwidth: {rounded(BANDWIDTH, bandwidth)}, latency: {rounded(TIME, latency)}"
         yield f"topology: {{kind: star, {link}, multicast: {multicast}}}"
         yield f"# CPU time to send and receive a message, after a gradient: {_spread(TIME, self.timings.handling)}."
-        yield f"network: {{message_overhead: {{cpu: {_rounded(TIME, wire.cpu)}}}}}"
-
-
-def _rounded(dimension: Dimension, value: float) -> str:
-    return dimension.format(float(f"{value:.3g}"))
+        of_sockets = {} if self.cluster is None else self.cluster.socket_keys()
+        network = {"message_overhead": {"cpu": rounded(TIME, wire.cpu)}, **of_sockets}
+        yield f"network: {write_flow(network)}"
 
 
 def _spread(dimension: Dimension, spread: Spread) -> str:
-    low, median, high = (_rounded(dimension, value) for value in spread)
+    low, median, high = (rounded(dimension, value) for value in spread)
     return f"{median} ({low} to {high})"
 
 
@@ -153,7 +175,7 @@ def calibrate(
     hosts: str | os.PathLike[str] | None = None,
     announce: Callable[[str], None] = lambda _: None,
 ) -> Calibration:
-    """Measure machines with the model, strategy, codec and number of ranks of a scenario.
+    """Measure machines with the model and the codec of a scenario.
 
     Args:
         source: as for `psgdsim.run`.
@@ -164,21 +186,76 @@ def calibrate(
     Raises:
         PsgdsimError: the scenario is not valid, or cannot be run for real.
     """
+    resolved = _undisturbed(scenario.read(source, overrides))
+    machines = None if hosts is None else find_hosts(hosts)
+    with messages_to(announce):
+        return calibrate_on(resolved, machines, None if machines is None else measure_cluster(resolved, machines))
+
+
+def calibrate_on(given: Scenario, hosts: Hosts | None, cluster: Cluster | None) -> Calibration:
+    """Time the work of a scenario on this machine or on some others; `cluster` has their links if there are several."""
+    resolved = _undisturbed(given)
+    if hosts is not None and resolved.real.emulate == "none":
+        resolved = _fitting(scenario.read(resolved, [*_IDEAL, *_on_machines(hosts)]), hosts)
+    machines = this_machine() if hosts is None else f"the machines of {hosts.source}"
+    emulated = "" if resolved.real.emulate == "none" else f", emulated ({resolved.real.emulate})"
+    where = f"{today()} on {machines}{emulated}"
+    with some_template(), folder_for(None) as folder:
+        if hosts is not None and cluster is not None:
+            return _of_cluster(resolved, where, hosts, cluster, folder)
+        timings = measure(resolved, hosts)
+        short, real = _short_run(resolved, timings, Wire.of(timings).together.median, hosts, folder / "run")
+        batch, codec_rate, speeds = fit(short, real, are_alike=hosts is None)
+        return Calibration(resolved, where, timings, batch, codec_rate, speeds, fit_servers(short, real))
+
+
+def _of_cluster(resolved: Scenario, where: str, hosts: Hosts, cluster: Cluster, folder: Path) -> Calibration:
+    """Time all machines, and a server even if the scenario has none, so that the result serves other runs too."""
+    log_progress("timing gradients and updates")
+    timings, cluster = measure_machines(resolved, cluster)
+    short, real = _short_run(resolved, timings, cluster.slowest, hosts, folder / "run")
+    known = [cluster.speeds[host.name] for host in place(short, hosts)[: short.world_size]]
+    batch, codec_rate, _ = fit(short, real, are_alike=False, speeds=known)
+    if not short.num_servers and fits(served := scenario.read(resolved, _with_server(resolved)), hosts):
+        short, real = _short_run(served, timings, cluster.slowest, hosts, folder / "server")
+    server_rate = fit_servers(short, real, cluster.speeds[place(short, hosts)[-1].name])
+    return Calibration(resolved, where, timings, batch, codec_rate, (), server_rate, cluster)
+
+
+def _undisturbed(given: Scenario) -> Scenario:
     ignored = [f"{key}=null" for key in NULL_IN_REAL_MODE]
-    resolved = scenario.read(scenario.read(source, overrides), [*UNDISTURBED, *ignored, "real.processes=local"])
+    resolved = scenario.read(given, [*UNDISTURBED, *ignored, "real.processes=local"])
     refuse_script(resolved)
     if not resolved.model.build().has_values:
         raise ScenarioError(f"model: {resolved.model.kind!r} computes nothing that could be timed")
-    with some_template(), folder_for(None) as folder:
-        with messages_to(announce):
-            timings = measure(resolved, read_hosts(hosts, "real", resolved))
-        short = scenario.read(resolved, [f"max_steps={_num_steps(resolved, timings)}"])
-        real = run(short, mode="real", quiet=True, out=folder / "run", hosts=hosts)
-        batch, codec_rate, speeds = fit(short, real, are_alike=hosts is None)
-        server_rate = fit_servers(short, real)
-    machines = this_machine() if hosts is None else f"the machines of {hosts}"
-    emulated = "" if resolved.real.emulate == "none" else f", emulated ({resolved.real.emulate})"
-    return Calibration(resolved, f"{today()} on {machines}{emulated}", timings, batch, codec_rate, speeds, server_rate)
+    return resolved
+
+
+def _on_machines(hosts: Hosts) -> list[str]:
+    return ["compute={kind: constant, time: 0 s}", f"topology.multicast={'relay' if hosts.relay else 'unicast'}"]
+
+
+def _with_server(resolved: Scenario) -> list[str]:
+    plain = ["strategy={kind: parameter_server}", "codec={kind: identity}", "data.partition={kind: iid}"]
+    return ["world_size=1", f"batch_size={_rows(resolved)}", *plain]
+
+
+def _fitting(resolved: Scenario, hosts: Hosts) -> Scenario:
+    """Return a scenario with as many of its workers as the machines take."""
+    for size in range(min(resolved.world_size, sum(host.room for host in hosts.hosts)), 0, -1):
+        with suppress(ScenarioError):  # its strategy refuses this size
+            if not hosts.is_pinned and fits(smaller := scenario.read(resolved, [f"world_size={size}"]), hosts):
+                return smaller
+    place(resolved, hosts)  # raises the reason, if there is one
+    return resolved
+
+
+def _short_run(
+    resolved: Scenario, timings: Timings, bandwidth: float, hosts: Hosts | None, out: Path
+) -> tuple[Scenario, RunResult]:
+    short = scenario.read(resolved, [f"max_steps={_num_steps(resolved, timings, bandwidth)}"])
+    with muted():
+        return short, run(short, mode="real", quiet=True, out=out, hosts=hosts)
 
 
 def _simulated(resolved: Scenario, *changes: str) -> Outcome:
@@ -188,20 +265,22 @@ def _simulated(resolved: Scenario, *changes: str) -> Outcome:
     return outcome
 
 
-def _num_steps(resolved: Scenario, timings: Timings) -> int:
+def _num_steps(resolved: Scenario, timings: Timings, bandwidth: float) -> int:
     """Return the number of steps that fit the time budget; `max_time` would add a barrier after each step."""
     estimate = _simulated(
         resolved,
         f"max_steps={STEPS[0]}",
-        f"topology.bandwidth={_rounded(BANDWIDTH, Wire.of(timings).together.median)}",
-        f"topology.latency={_rounded(TIME, timings.round_trip.median / 2)}",
-        f"compute={{kind: constant, time: {_rounded(TIME, timings.gradient_together.median)}}}",
+        f"topology.bandwidth={rounded(BANDWIDTH, bandwidth)}",
+        f"topology.latency={rounded(TIME, timings.round_trip.median / 2)}",
+        f"compute={{kind: constant, time: {rounded(TIME, timings.gradient_together.median)}}}",
     )
     return int(np.clip(STEPS[0] * SECONDS / estimate.time, *STEPS))
 
 
-def fit(resolved: Scenario, real: RunResult, *, are_alike: bool) -> tuple[Spread, Spread | None, list[float]]:
-    """Return a run's batch time, codec rate and, unless `are_alike`, the speeds of its workers.
+def fit(
+    resolved: Scenario, real: RunResult, *, are_alike: bool, speeds: Sequence[float] = ()
+) -> tuple[Spread, Spread | None, list[float]]:
+    """Return a run's batch time, codec rate and, unless `are_alike`, the speeds of its workers if not given.
 
     The batches and bytes processed in each step come from a simulation in which each takes one second.
     """
@@ -213,7 +292,9 @@ def fit(resolved: Scenario, real: RunResult, *, are_alike: bool) -> tuple[Spread
             f"strategy: the workers of {resolved.strategy.kind!r} computed no gradient that could be timed"
         )
     usual = np.median(np.concatenate(per_batch))
-    speeds = [1.0 if are_alike or not len(each) else float(usual / np.median(each)) for each in per_batch]
+    speeds = list(speeds) or [
+        1.0 if are_alike or not len(each) else float(usual / np.median(each)) for each in per_batch
+    ]
     batches, coded = (
         np.concatenate([each * speed for each, speed in zip(times, speeds, strict=True)])
         for times in (per_batch, per_byte)
@@ -221,13 +302,13 @@ def fit(resolved: Scenario, real: RunResult, *, are_alike: bool) -> tuple[Spread
     return Spread.of(batches), Spread.of(1 / coded) if len(coded) else None, [] if are_alike else speeds
 
 
-def fit_servers(resolved: Scenario, real: RunResult) -> Spread | None:
-    """Return the rate of the sums and updates of a run's servers, as `fit` does for workers; None without any."""
+def fit_servers(resolved: Scenario, real: RunResult, speed: float = 1.0) -> Spread | None:
+    """Return the rate of a run's servers, as `fit` does for workers, given their host's speed; None without any."""
     if resolved.num_ranks == resolved.world_size:
         return None
     unit = _simulated(resolved, "compute={kind: constant, time: 1 s}", "server_rate=1 GB/s")
     slowness = np.concatenate(_ratios(real, unit, "compute_s", resolved.num_ranks)[resolved.world_size :])
-    return Spread.of(1e9 / slowness) if len(slowness) else None
+    return Spread.of(1e9 / (speed * slowness)) if len(slowness) else None
 
 
 def _ratios(real: RunResult, unit: Outcome, column: str, num_ranks: int) -> list[np.ndarray]:

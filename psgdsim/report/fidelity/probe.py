@@ -6,27 +6,27 @@ HOST:PORT`.
 
 from __future__ import annotations
 
+import math
+import statistics
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from psgdsim import scenario
-from psgdsim.base.processes import module_command
 from psgdsim.core import wire
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.real.coordinator.run import run_real
-from psgdsim.real.worker import main
-from psgdsim.runs.emulation import group_factory
-from psgdsim.runs.execute import on_own_devices
+from psgdsim.report.fidelity.cluster import Cluster
+from psgdsim.report.fidelity.probing import run_probe, serve_probe, with_workers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.strategies.base import Strategy
+from psgdsim.topologies.roles import RELAY
 
 SECONDS: Final = 0.4
 """The time spent on each measurement [s]."""
@@ -39,6 +39,12 @@ NBYTES: Final = (2**18, 2**21)
 
 BURST: Final = 16
 """The number of small messages in a burst."""
+
+FAN_OUTS: Final = 6
+"""How often the gap between simultaneous messages is timed."""
+
+IDLE: Final = 0.25
+"""The pause before each of those, after which TCP starts anew, as it does between two steps [s]."""
 
 
 class Spread(NamedTuple):
@@ -55,7 +61,7 @@ class Spread(NamedTuple):
 
 
 class Timings(NamedTuple):
-    """The times measured by rank 0 [s].
+    """The times measured by rank 0 [s]; NaN for large messages between machines, which `link_probe` times.
 
     Attributes:
         nbytes: the size of a large message [byte].
@@ -117,14 +123,36 @@ async def _shift(node: Node, payload: np.ndarray) -> None:
     await node.gather(node.send(after, payload, tag="shift"), node.recv(before, tag="shift"))
 
 
-async def _program(node: Node, task: Task) -> None:
+async def _fan_out(node: Node, src: int, dsts: Sequence[int], payload: np.ndarray) -> None:
+    """Send to several ranks at once, as a server does, and record the mean time from one arrival to the next."""
+
+    async def arrival(dst: int) -> float:
+        await node.send(dst, payload, tag="fan")
+        await node.recv(dst, tag="fanned")
+        return node.now
+
+    gaps = []
+    for _ in range(1 + FAN_OUTS):
+        if node.rank == src:
+            await node.sleep(IDLE)
+            gaps.append(np.ptp(await node.gather(*map(arrival, dsts))) / (len(dsts) - 1))
+        elif node.rank in dsts:
+            await node.recv(src, tag="fan")
+            await node.send(src, None, tag="fanned")
+    if node.rank == src:
+        node.record(gap=statistics.fmean(gaps[1:]))  # the first has opened the windows
+
+
+async def _program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
+    """Time everything. Between machines, `fan` has a sender and its receivers, and `link_probe` the bandwidths."""
     params = (await node.compute(task.init, 0, None)).params
     ids = np.arange(task.global_rows // node.world_size) % len(task.dataset.train_inputs)
+    few = ids[: max(2, len(ids) // 4)]  # batch normalisation needs two
     large = np.ones(np.clip(wire.tensor_nbytes(params), *NBYTES), np.uint8)
 
-    async def gradient(num_ranks: int) -> None:
+    async def gradient(num_ranks: int, samples: np.ndarray = ids) -> None:
         if node.rank < num_ranks:
-            await node.compute(task.gradients, [params], [ids])
+            await node.compute(task.gradients, [params], [samples])
 
     async def handling() -> float:
         await gradient(node.world_size)
@@ -138,42 +166,71 @@ async def _program(node: Node, task: Task) -> None:
     node.record(nbytes=large.nbytes)
     await _repeat(node, "round_trip", lambda: _echo(node, [large[:1]]))
     await _repeat(node, "burst", lambda: _echo(node, [large[:1]] * BURST))
-    await _repeat(node, "send_alone", lambda: _echo(node, [large]))
-    await _repeat(node, "send_together", lambda: _shift(node, large))
+    if not fan:
+        await _repeat(node, "send_alone", lambda: _echo(node, [large]))
+        await _repeat(node, "send_together", lambda: _shift(node, large))
     await _repeat(node, "gradient_alone", lambda: gradient(1))
     await _repeat(node, "gradient_together", lambda: gradient(node.world_size))
     await _repeat(node, "handling", handling)
+    if fan and len(few) < len(ids):
+        await gradient(1, few)  # it is compiled here
+        await _repeat(node, "few_alone", lambda: gradient(1, few))
+        node.record(fewer_samples=len(ids) - len(few))
+    if len(fan) > 2:
+        await _fan_out(node, fan[0], fan[1:], large[: min(wire.tensor_nbytes(params), NBYTES[0])])
     await node.checkpoint(2, [params])
 
 
-def _probing(experiment: Experiment) -> Experiment:
-    return replace(experiment, strategy=Strategy(_program))
-
-
 def measure(resolved: Scenario, hosts: Hosts | None) -> Timings:
-    """Time the machines of a scenario that ends after `max_steps` alone, with two ranks at least.
+    """Time the ranks of a scenario that ends after `max_steps` alone, two at least.
 
     Raises:
         PsgdsimError: the run failed.
     """
+    return _timings(run_probe(_program, [__name__], _plain(resolved, resolved.world_size), hosts)[0])
+
+
+def measure_machines(resolved: Scenario, cluster: Cluster) -> tuple[Timings, Cluster]:
+    """Time all ranks that some machines take; return the cluster with its speeds, burst and time per sample."""
+    used = [host for host in cluster.hosts.hosts if host.role != (RELAY,)]
+    used = [with_workers(host, host.room if len(used) > 1 else max(2, host.room)) for host in used]
+    names = [host.name for host in used for _ in range(host.room)]
+    fan = cluster.fan_out(names)
+    plain = _plain(scenario.read(resolved, ["data.partition={kind: iid}"]), len(names))
+    command = [__name__, *(str(names.index(name)) for name in fan)]
+    rows = run_probe(_program, command, plain, replace(cluster.hosts, hosts=tuple(used)))
+
+    times = defaultdict[str, list[float]](list)
+    for name, row in zip(names, rows, strict=True):
+        times[name].append(_timings(row).gradient_together.median)
+    usual = statistics.median_low(map(statistics.median, times.values()))
+    speeds = {name: usual / statistics.median(each) for name, each in times.items()}
+    gap = rows[names.index(fan[0])].get("gap", 0.0)
+    burst = gap * cluster.links[fan[0]].uplink / 8
+    sample_time = _sample_time(rows[0], speeds[names[0]])
+    return _timings(rows[0]), replace(cluster, speeds=speeds, burst=burst, sample_time=sample_time)
+
+
+def _sample_time(row: Mapping[str, float], speed: float) -> float | None:
+    """Return what one more sample adds to a gradient while all compute, from the row of a rank with some speed [s]."""
+    if "fewer_samples" not in row:
+        return None
+    share = 1 - row["few_alone median"] / row["gradient_alone median"]
+    return speed * row["gradient_together median"] * share / row["fewer_samples"]
+
+
+def _plain(resolved: Scenario, num_workers: int) -> Scenario:
     rows = max(1, resolved.global_rows // resolved.world_size)
-    changes = [f"world_size={max(2, resolved.world_size)}", f"batch_size={rows}", "max_steps=2"]
-    plain = scenario.read(
+    changes = [f"world_size={max(2, num_workers)}", f"batch_size={rows}", "max_steps=2"]
+    return scenario.read(
         resolved, [*changes, "strategy={kind: all_reduce}", "codec={kind: identity}", "hosts.kinds=[]"]
     )
-    with on_own_devices(plain, "real"):
-        experiment = _probing(build(plain, time.perf_counter, is_timed=plain.real.emulate != "none"))
-    commands = module_command(__name__), module_command("psgdsim", "relay", "--connect")
-    make_group = group_factory(experiment, has_hosts=hosts is not None)
-    outcome = run_real(experiment, scenario.dump(plain), hosts=hosts, commands=commands, make_group=make_group)
-    if outcome.error is not None:
-        raise outcome.error
-    row = outcome.reports[0].rows[-1]
-    return Timings(
-        row["nbytes"], *(Spread(*(row[f"{name} {key}"] for key in Spread._fields)) for name in Timings._fields[1:])
-    )
+
+
+def _timings(row: Mapping[str, Any]) -> Timings:
+    spreads = (Spread(*(row.get(f"{name} {key}", math.nan) for key in Spread._fields)) for name in Timings._fields[1:])
+    return Timings(row["nbytes"], *spreads)
 
 
 if __name__ == "__main__":
-    _host, _, _port = sys.argv[1].rpartition(":")
-    sys.exit(main.main(_host.strip("[]"), int(_port), build=lambda welcome: _probing(main.build_experiment(welcome))))
+    sys.exit(serve_probe(partial(_program, fan=list(map(int, sys.argv[1:-1]))), sys.argv[-1]))

@@ -1,0 +1,171 @@
+"""The measured machines of a hosts file, and the `hosts` and `topology` that stand for them in a scenario."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import groupby
+from statistics import median, median_high
+from typing import Any, Final
+
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.log import log_progress
+from psgdsim.base.units import BANDWIDTH, SIZE, TIME, Dimension
+from psgdsim.core.network_model import ETHERNET
+from psgdsim.report.fidelity.link_probe import HostLink, measure_links, measure_loopback
+from psgdsim.report.fidelity.probing import with_workers
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.cluster.placement import place
+from psgdsim.scenario.yaml.writer import write_flow
+from psgdsim.topologies.roles import RELAY, WORKER
+
+ALIKE: Final = 0.04
+"""A link within this share of the usual one gets no key of its own, so that `topology.bandwidth` still changes it."""
+
+FULL: Final = 0.9
+"""A stream with this share of all other machines' rates together was limited by them."""
+
+MAX_RECEIVERS: Final = 3
+
+MAX_BURST: Final = 2**16
+"""The most that Linux hands a link at once [byte]. Longer gaps are those of new connections, and do not last."""
+
+GUESS: Final = "# Guess: "
+"""How a comment begins that tells of a value that could not be measured."""
+
+_OPPOSITE: Final = {"uplink": "downlink", "downlink": "uplink"}
+
+
+def rounded(dimension: Dimension, value: float) -> str:
+    """Return a quantity with three digits, as a scenario has it."""
+    return dimension.format(float(f"{value:.3g}"))
+
+
+@dataclass(frozen=True)
+class Cluster:
+    """Several machines with their links.
+
+    Attributes:
+        hosts: the machines in the order of their ranks. One whose ranks are no neighbours is there several times.
+        links: what was measured on each, by its name.
+        loopback: the link between two ranks of one machine; None if each has one rank.
+        speeds: the relative compute speed of each machine that takes ranks, by name.
+        burst: how far apart a sender's simultaneous messages have ended [byte]; 0 if that is unknown.
+        sample_time: what one more sample adds to a gradient, at speed 1 [s]; None if that is unknown.
+    """
+
+    hosts: Hosts
+    links: Mapping[str, HostLink]
+    loopback: HostLink | None = None
+    speeds: Mapping[str, float] = field(default_factory=dict)
+    burst: float = 0.0
+    sample_time: float | None = None
+
+    @property
+    def round_trip(self) -> float:
+        """The usual round trip between two machines [s]."""
+        return median(link.round_trip for link in self.links.values())
+
+    @property
+    def slowest(self) -> float:
+        """The lowest rate of any link [bit/s]."""
+        return min(min(link.uplink, link.downlink) for link in self.links.values())
+
+    def usual(self, direction: str) -> float:
+        """Return the median `uplink` or `downlink` of the workers' machines [bit/s]."""
+        return median_high(self.rate(host.name, direction) for host in self.hosts.with_role(WORKER))
+
+    def rate(self, name: str, direction: str) -> float:
+        """Return a machine's rate [bit/s]; if the others could not fill its link, the higher one of both directions."""
+        link = self.links[name]
+        is_open = len(self.links) > 2 and self._is_lower_bound(name, direction)
+        return max(link.uplink, link.downlink) if is_open else float(getattr(link, direction))
+
+    def _is_lower_bound(self, name: str, direction: str) -> bool:
+        others = sum(getattr(link, _OPPOSITE[direction]) for other, link in self.links.items() if other != name)
+        return bool(getattr(self.links[name], direction) >= FULL * others)
+
+    def fan_out(self, names: Iterable[str]) -> list[str]:
+        """Return a sender among some machines, and then receivers that can take all that it sends."""
+        sender, *others = sorted(dict.fromkeys(names), key=lambda name: self.links[name].uplink)
+        receivers = [name for name in others if self.links[name].downlink >= FULL * self.links[sender].uplink]
+        return [sender, *receivers[:MAX_RECEIVERS]]
+
+    def socket_keys(self) -> dict[str, str]:
+        """Return the keys of the section `network` that describe the hosts' sockets, as far as they were measured."""
+        sizes = {
+            "burst": min(self.burst, MAX_BURST),
+            "send_buffer": max(each.send_buffer for each in self.links.values()),
+        }
+        return {key: rounded(SIZE, nbytes) for key, nbytes in sizes.items() if nbytes >= ETHERNET}
+
+    def host_lines(self) -> Iterator[str]:
+        """Yield the section `hosts` as YAML, with the measurements as comments."""
+        yield from self._guesses()
+        yield "hosts:"
+        if self.loopback is not None:
+            yield f"  loopback: {{bandwidth: {rounded(BANDWIDTH, self.loopback.uplink)}, per_rank: true}}"
+        yield "  kinds:"
+        for host in self.hosts.hosts:
+            link = self.links[host.name]
+            measured = f"{rounded(BANDWIDTH, link.uplink)} up, {rounded(BANDWIDTH, link.downlink)} down"
+            yield f"    # {host.name}: {measured}, round trip {rounded(TIME, link.round_trip)}"
+            yield f"    - {write_flow(self._kind(host))}"
+        room = median_high(host.room for host in self.hosts.with_role(WORKER))
+        further = {"count": None, **self._own_keys(room, {each: self.usual(each) for each in _OPPOSITE})}
+        yield "    # Further hosts are like the median of the workers' hosts."
+        yield f"    - {write_flow(further)}"
+
+    def _guesses(self) -> Iterator[str]:
+        for direction in _OPPOSITE:
+            if names := [name for name in self.links if self._is_lower_bound(name, direction)]:
+                yield (
+                    f"{GUESS}the other hosts together did not fill the {direction} of {', '.join(names)}. "
+                    "It may be faster than written, which matters with more hosts."
+                )
+
+    def _kind(self, host: Host) -> dict[str, Any]:
+        share = host.room / sum(other.room for other in self.hosts.hosts if other.name == host.name)
+        rates = {direction: share * self.rate(host.name, direction) for direction in _OPPOSITE}
+        speed = {"speed": float(f"{self.speeds[host.name]:.3g}")} if host.name in self.speeds else {}
+        role = {} if host.role == (WORKER,) else {"role": list(host.role)}
+        return {"count": 1, **role, **speed, **self._own_keys(host.room, rates)}
+
+    def _own_keys(self, room: int, rates: Mapping[str, float]) -> dict[str, Any]:
+        usual = self.usual("downlink")
+        unusual = {name: rate for name, rate in rates.items() if not math.isclose(rate, usual, rel_tol=ALIKE)}
+        ranks = {"ranks": room} if room > 1 else {}
+        return {**ranks, **{name: rounded(BANDWIDTH, rate) for name, rate in unusual.items()}}
+
+
+def measure_cluster(resolved: Scenario, hosts: Hosts) -> Cluster | None:
+    """Measure the links of a hosts file; None if no message would cross one, or if the scenario emulates its own."""
+    if resolved.real.relay is not None:
+        raise ScenarioError(
+            f"real.relay: expected null; got local. To measure this machine's link, add it to {hosts.source} with the "
+            "role relay"
+        )
+    ordered = _in_order_of_ranks(resolved, hosts)
+    distinct = {host.name: host for host in ordered.hosts}
+    if len(distinct) < 2 or resolved.real.emulate != "none":
+        return None
+    log_progress(f"measuring the links of {len(distinct)} machines")
+    links = measure_links(resolved, replace(hosts, hosts=tuple(distinct.values())))
+    return Cluster(ordered, links, measure_loopback(resolved, ordered))
+
+
+def _in_order_of_ranks(resolved: Scenario, hosts: Hosts) -> Hosts:
+    """Return machines that take ranks in order, as `hosts.kinds` does, for a file that names the ranks of each."""
+    if not hosts.is_pinned:
+        return hosts
+    spans = [(host, len(list(ranks))) for host, ranks in groupby(place(resolved, hosts))]
+    found = [with_workers(host, num) for host, num in spans]
+    if (relay := hosts.relay) is not None:
+        index = next((i for i, host in enumerate(found) if host.name == relay.name), None)
+        if index is None:
+            found.append(with_workers(relay, 1).model_copy(update={"role": (RELAY,)}))
+        else:
+            found[index] = found[index].model_copy(update={"role": (WORKER, RELAY)})
+    return replace(hosts, hosts=tuple(found))

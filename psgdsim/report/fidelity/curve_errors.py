@@ -1,0 +1,235 @@
+"""The errors of simulated speed-up curves against measured points, as a table and as a picture."""
+
+from __future__ import annotations
+
+import csv
+import io
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import permutations
+from pathlib import Path
+from statistics import fmean, median
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from psgdsim.base.display import Block, Displayed, Table
+from psgdsim.base.text_tables import Verbatim
+from psgdsim.report.compare.groups import SIZE, Group
+from psgdsim.report.compare.speedup import ADDED
+from psgdsim.report.compare.statistics import rate
+from psgdsim.report.plots.files import save_plot
+from psgdsim.report.plots.prediction import plot_prediction
+from psgdsim.report.units import number_text, time_text
+from psgdsim.runs.results import RunResult, write_text
+from psgdsim.runs.results.summary import finite
+from psgdsim.runs.sweeps import SweepResult, outcome
+from psgdsim.runs.sweeps.table import added_baselines
+from psgdsim.scenario.sweep import telling_keys
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+APART: Final = 1.2
+"""Two methods have an order if one is this many times as fast, in either mode."""
+
+TABLE: Final = "errors.csv"
+PICTURE: Final = "speedup.png"
+
+_Runs = Mapping[tuple[str, int], Sequence[RunResult]]
+"""The runs of each method and size, one for each seed."""
+
+
+class CurvePoint(NamedTuple):
+    """A method at one size; what was not measured is NaN.
+
+    Attributes:
+        method: the settings that tell it from the others.
+        world_size: the number of workers.
+        simulated_s: the mean time of a simulated step [s].
+        measured_s: that of a real one.
+        error: positive if the simulation is too slow, relative to the measurement.
+        simulated_speedup: one model's samples per second, relative to the measured ones of a single worker.
+        measured_speedup: likewise.
+    """
+
+    method: str
+    world_size: int
+    simulated_s: float
+    measured_s: float
+    error: float
+    simulated_speedup: float
+    measured_speedup: float
+
+
+@dataclass(frozen=True, repr=False)
+class CurveComparison(Displayed):
+    """A simulated sweep beside a measured one. It prints as a table of errors.
+
+    Attributes:
+        folder: where all of it is.
+        simulated: the simulations.
+        real: the real runs.
+        calibrations: the files that describe the machines.
+        guesses: what these could not measure.
+    """
+
+    folder: Path
+    simulated: SweepResult
+    real: SweepResult
+    calibrations: Sequence[Path] = ()
+    guesses: Sequence[str] = ()
+
+    @property
+    def sources(self) -> Sequence[SweepResult]:
+        """Both sweeps, for `psgdsim.plot`, `compare` and `report`."""
+        return self.simulated, self.real
+
+    @cached_property
+    def points(self) -> list[CurvePoint]:
+        """Each method at each size."""
+        simulated, real = self._by_method(self.simulated), self._by_method(self.real)
+        methods = list(dict.fromkeys(method for method, _ in simulated))
+        units = {method: _alone(method, real) or _alone(method, simulated) for method in methods}
+        places = sorted(simulated, key=lambda place: (methods.index(place[0]), place[1]))
+        return [_point(*place, simulated[place], real.get(place, ()), units[place[0]]) for place in places]
+
+    @cached_property
+    def baseline(self) -> CurvePoint:
+        """Plain SGD on one worker, with the model and the batch of the first measured run."""
+        first = list(self._by_method(self.real).items())[:1]
+        real = [each for _, runs in first for each in added_baselines(runs)]
+        runs = self._by_method(self.simulated)
+        simulated = [each for place, _ in first for each in added_baselines(runs.get(place, ()))]
+        return _point(ADDED, 1, simulated, real, real)
+
+    def _by_method(self, sweep: SweepResult) -> _Runs:
+        keys = [key for key in telling_keys(list(self.simulated.settings.values())) if key not in (SIZE, "seed")]
+        found: dict[tuple[str, int], list[RunResult]] = {}
+        for run in sweep.runs:
+            settings = {key: value for key, value in sweep.settings[run.folder.name].items() if key in keys}
+            method = Group(settings, ()).name if settings else run.summary["scenario"]
+            found.setdefault((method, run.summary[SIZE]), []).append(run)
+        return found
+
+    @property
+    def measured(self) -> list[CurvePoint]:
+        """The points that were measured."""
+        return [point for point in self.points if math.isfinite(point.error)]
+
+    @property
+    def median_error(self) -> float:
+        """The median of the absolute errors; NaN if nothing was measured."""
+        return median([abs(point.error) for point in self.measured] or [math.nan])
+
+    @property
+    def ordered_pairs(self) -> list[tuple[CurvePoint, CurvePoint]]:
+        """The methods of one size that differ by a fifth; the first of a pair was measured as the faster one."""
+        pairs = ((a, b) for a, b in permutations(self.measured, 2) if a.world_size == b.world_size)
+        return [(a, b) for a, b in pairs if a.measured_speedup > b.measured_speedup and _are_apart(a, b)]
+
+    @property
+    def wrong_pairs(self) -> list[tuple[CurvePoint, CurvePoint]]:
+        """Those of `ordered_pairs` that the simulation has in the other order."""
+        return [(a, b) for a, b in self.ordered_pairs if a.simulated_speedup <= b.simulated_speedup]
+
+    @property
+    def failures(self) -> list[str]:
+        """A line for each cause that has made runs fail."""
+        return [*outcome.failures(self.simulated), *outcome.failures(self.real)]
+
+    def document(self) -> dict[str, Any]:
+        """Return it as plain data."""
+        return {
+            "points": [finite(point._asdict()) for point in self.points],
+            "baseline": finite(self.baseline._asdict()),
+            "median_error": finite(self.median_error),
+            "num_ordered_pairs": len(self.ordered_pairs),
+            "num_wrong_pairs": len(self.wrong_pairs),
+            "calibrations": list(map(str, self.calibrations)),
+            "guesses": list(self.guesses),
+        }
+
+    def plot(self, *, title: str | None = None) -> Axes:
+        """Draw the simulated curves with the measured points, and the errors below them."""
+        import matplotlib.pyplot as plt
+
+        return self._draw(plt.figure(layout="constrained"), title)
+
+    def _draw(self, figure: Figure, title: str | None = None) -> Axes:
+        simulated, measured, errors = map(self._curves, ("simulated_speedup", "measured_speedup", "error"))
+        return plot_prediction(figure, simulated, measured, errors, title)
+
+    def _curves(self, field: str) -> dict[str, dict[int, float]]:
+        found: dict[str, dict[int, float]] = {}
+        for point in self.points:
+            if math.isfinite(value := getattr(point, field)):
+                found.setdefault(point.method, {})[point.world_size] = value
+        return found
+
+    def save(self) -> None:
+        """Write the table and the picture into the folder."""
+        from matplotlib.backends.backend_agg import FigureCanvasAgg
+        from matplotlib.figure import Figure
+
+        text = io.StringIO()
+        csv.writer(text, lineterminator="\n").writerows([CurvePoint._fields, *finite([self.baseline, *self.points])])
+        write_text(self.folder / TABLE, text.getvalue())
+        if self._curves("simulated_speedup"):
+            canvas = FigureCanvasAgg(Figure(layout="constrained"))  # pyplot would show it in a notebook
+            save_plot(self._draw(canvas.figure), self.folder / PICTURE)
+
+    def _blocks(self) -> Iterator[Block]:
+        head = ("method", "workers", "simulated step", "measured step", "error", "measured speed-up")
+        yield Table(head, list(map(_row, [self.baseline, *self.points])), right=range(1, len(head)), num_keys=2)
+        if self.measured:
+            yield from self._verdict()
+        if len(self.measured) < len(self.points):
+            yield from (f"note: {guess}" for guess in self.guesses)
+        yield from self.failures
+        files = [("picture", self.folder / PICTURE), ("table", self.folder / TABLE)]
+        files += [("calibration", file) for file in self.calibrations]
+        yield Table((), [(name, Verbatim(str(file))) for name, file in files if file.exists()])
+
+    def _verdict(self) -> Iterator[str]:
+        worst = max(self.measured, key=lambda point: abs(point.error))
+        largest = f"largest {worst.error:+.1%} ({worst.method}, {worst.world_size} workers)"
+        yield f"{len(self.measured)} points measured: median error {self.median_error:.1%}, {largest}"
+        if num := len(self.ordered_pairs):
+            yield f"right order in {num - len(self.wrong_pairs)} of {num} pairs of methods that differ by a fifth"
+        for faster, slower in self.wrong_pairs:
+            yield f"warning: {faster.method} beat {slower.method} on {faster.world_size} workers only in real mode"
+
+
+def _alone(method: str, runs: _Runs) -> list[RunResult]:
+    """Return the runs on one worker that a method's speed-ups refer to."""
+    return list(added_baselines(run for (name, _), same in runs.items() if name == method for run in same))
+
+
+def _point(
+    method: str, size: int, simulated: Sequence[RunResult], real: Sequence[RunResult], alone: Sequence[RunResult]
+) -> CurvePoint:
+    predicted, measured = _step_seconds(simulated), _step_seconds(real)
+    speedups = (_throughput(runs) / _throughput(alone) for runs in (simulated, real))
+    return CurvePoint(method, size, predicted, measured, predicted / measured - 1, *speedups)
+
+
+def _step_seconds(runs: Sequence[RunResult]) -> float:
+    return fmean([run.summary["time_s"] / run.summary["steps"] for run in runs if run.summary["steps"]] or [math.nan])
+
+
+def _throughput(runs: Sequence[RunResult]) -> float:
+    return fmean(list(map(rate, runs)) or [math.nan])
+
+
+def _are_apart(one: CurvePoint, other: CurvePoint) -> bool:
+    simulated = one.simulated_speedup / other.simulated_speedup
+    return max(one.measured_speedup / other.measured_speedup, simulated, 1 / simulated) >= APART
+
+
+def _row(point: CurvePoint) -> list[str]:
+    steps = ["-" if math.isnan(each) else time_text(each) for each in (point.simulated_s, point.measured_s)]
+    error = "-" if math.isnan(point.error) else f"{point.error:+.1%}"
+    speedup = "-" if math.isnan(point.measured_speedup) else number_text(point.measured_speedup)
+    return [point.method, str(point.world_size), *steps, error, speedup]

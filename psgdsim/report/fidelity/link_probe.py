@@ -1,0 +1,183 @@
+"""A program that measures the uplink and the downlink of each machine.
+
+One machine at a time streams to all others at once, and then receives from all of them. So a slow machine holds up no
+other, and no acknowledgement queues behind data. Its ranks are started like those of `probe`.
+"""
+
+from __future__ import annotations
+
+import statistics
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from psgdsim import scenario
+from psgdsim.core import wire
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.report.fidelity.probing import run_probe, serve_probe, with_workers
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.cluster.hosts import Hosts
+
+SECONDS: Final = 1.5
+"""The shortest stream [s]."""
+
+ROUND_TRIPS: Final = 40
+"""The shortest stream in round trips, so that TCP's window has opened."""
+
+MIN_CHUNKS: Final = 40
+"""The shortest stream in chunks for each of up to four peers, which decides on very slow links."""
+
+WARM_UP: Final = 1 / 3
+"""The share of a stream that does not count: queues fill, and shapers spend their bursts."""
+
+CHUNK_NBYTES: Final = (2**12, 2**22)
+"""The first and the largest size of a chunk [byte]."""
+
+IN_FLIGHT: Final = 4
+"""The number of chunks on their way to or from each peer."""
+
+QUEUE: Final = 0.05
+"""Chunks grow until they queue for this long, which shows that the link is full [s]."""
+
+PINGS: Final = 9
+
+_NO_TRAINING: Final = {
+    "name": "links",
+    "model": {"kind": "quadratic", "dim": 1},
+    "data": {"kind": "none"},
+    "optimizer": {"kind": "sgd", "learning_rate": 0.1},
+    "strategy": {"kind": "all_reduce"},
+    "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+    "evaluate": {"every": None},
+    "trace": "steps",
+    "batch_size": 1,
+    "max_steps": 2,
+}
+"""A scenario that needs no data and no plugin, which the machine of a relay may lack."""
+
+
+class HostLink(NamedTuple):
+    """The link of a machine.
+
+    Attributes:
+        uplink: what it has sent to all others together [bit/s].
+        downlink: what it has received from them [bit/s].
+        round_trip: the median over them [s].
+        send_buffer: the largest message that its socket has taken at once [byte]; only the first machine tries.
+    """
+
+    uplink: float
+    downlink: float
+    round_trip: float
+    send_buffer: int = 0
+
+
+async def _ask(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
+    """Send some bytes to a peer, and wait for some from it; return the size of the larger frame."""
+    question = np.ones(up_nbytes, np.uint8) if up_nbytes else down_nbytes
+    await node.send(peer, question, tag="ask")
+    answer = await node.recv(peer, tag="answer")
+    return max(wire.nbytes(question), wire.nbytes(answer.payload))
+
+
+async def _answer(node: Node, peer: int) -> None:
+    while (question := (await node.recv(peer, tag="ask")).payload) is not None:
+        await node.send(peer, np.ones(question, np.uint8) if isinstance(question, int) else None, tag="answer")
+
+
+async def _round_trip(node: Node, peer: int) -> float:
+    times = []
+    for _ in range(PINGS):
+        start = node.now
+        await _ask(node, peer, 0, 0)
+        times.append(node.now - start)
+    return statistics.median(times)
+
+
+async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> float:
+    """Return the steady rate to or from some peers together [bit/s]."""
+    end = node.now + max(SECONDS, ROUND_TRIPS * round_trip)
+    arrivals: list[tuple[float, int]] = []
+
+    async def keep_busy(peer: int) -> None:
+        size, largest = CHUNK_NBYTES
+        while True:
+            start = node.now
+            nbytes = await (_ask(node, peer, size, 0) if is_upload else _ask(node, peer, 0, size))
+            if node.now > end and len(arrivals) >= MIN_CHUNKS * min(len(peers), 4):
+                return
+            arrivals.append((node.now, nbytes))
+            if node.now - start < 2 * round_trip + QUEUE:
+                size = min(2 * size, largest)
+
+    await node.gather(*(keep_busy(peer) for peer in peers for _ in range(IN_FLIGHT)))
+    return _steady_rate(arrivals)
+
+
+def _steady_rate(arrivals: Sequence[tuple[float, int]]) -> float:
+    """Return the slope of the bits over time, after the warm-up."""
+    times, sizes = np.transpose(arrivals)
+    first = min(int(np.searchsorted(times, times[0] + WARM_UP * np.ptp(times))), len(times) - MIN_CHUNKS // 2)
+    return float(np.polyfit(times[first:], 8 * np.cumsum(sizes)[first:], 1)[0])
+
+
+async def _send_buffer(node: Node, peer: int) -> int:
+    """Return the largest size tried for which most of a message's time came after its send had returned."""
+    size, largest = CHUNK_NBYTES
+    found, seconds = 0, 0.0
+    while size <= largest and seconds < SECONDS / 2:
+        start = node.now
+        await node.send(peer, np.ones(size, np.uint8), tag="ask")
+        sending = node.now - start
+        await node.recv(peer, tag="answer")
+        seconds = node.now - start
+        found = size if sending < seconds / 2 else found
+        size *= 2
+    return found
+
+
+async def _measure_own_link(node: Node) -> None:
+    peers = [rank for rank in range(node.world_size) if rank != node.rank]
+    round_trips = [await _round_trip(node, peer) for peer in peers]
+    uplink = await _stream(node, peers, max(round_trips), is_upload=True)
+    downlink = await _stream(node, peers, max(round_trips), is_upload=False)
+    send_buffer = await _send_buffer(node, peers[0]) if node.rank == 0 else 0
+    node.record(**HostLink(uplink, downlink, statistics.median(round_trips), send_buffer)._asdict())
+    await node.send_each(peers, None, tag="ask")
+
+
+async def program(node: Node, task: Task) -> None:
+    """Measure the link of each rank in turn; each records its own."""
+    params = (await node.compute(task.init, 0, None)).params
+    if not await node.checkpoint(1, [params]):  # the warm-up ends here
+        return
+    for turn in range(node.world_size):
+        await (_measure_own_link(node) if turn == node.rank else _answer(node, turn))
+    await node.checkpoint(2, [params])
+
+
+def measure_links(resolved: Scenario, hosts: Hosts) -> dict[str, HostLink]:
+    """Return the link of each machine by its name; of the scenario, only the settings of real mode matter."""
+    one_each = replace(hosts, hosts=tuple(with_workers(host, 1) for host in hosts.hosts))
+    return dict(zip((host.name for host in hosts.hosts), _measure(resolved, one_each), strict=True))
+
+
+def measure_loopback(resolved: Scenario, hosts: Hosts) -> HostLink | None:
+    """Return the link between two ranks of the first machine that has several; None if there is no such machine."""
+    shared = [with_workers(host, 2) for host in hosts.hosts if host.room > 1]
+    return _measure(resolved, replace(hosts, hosts=(shared[0],)))[0] if shared else None
+
+
+def _measure(resolved: Scenario, hosts: Hosts) -> list[HostLink]:
+    real = resolved.real.model_dump(mode="json", include={"host", "port", "heartbeat_timeout", "join_timeout"})
+    plain = scenario.from_dict(_NO_TRAINING | {"world_size": sum(host.room for host in hosts.hosts), "real": real})
+    rows = run_probe(program, [__name__], plain, hosts)
+    return [HostLink(*(row[name] for name in HostLink._fields)) for row in rows]
+
+
+if __name__ == "__main__":
+    sys.exit(serve_probe(program, sys.argv[-1]))

@@ -1,0 +1,65 @@
+"""Run a program that measures machines, in place of a scenario's strategy."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
+from typing import Any
+
+from psgdsim import scenario
+from psgdsim.base.processes import module_command
+from psgdsim.core.node import Node
+from psgdsim.core.task import Task
+from psgdsim.real.coordinator.run import run_real
+from psgdsim.real.worker import main
+from psgdsim.runs.emulation import group_factory
+from psgdsim.runs.execute import on_own_devices
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.reading.own_parts import with_all_plugins
+from psgdsim.strategies.base import Strategy
+from psgdsim.topologies.roles import WORKER
+
+Probe = Callable[[Node, Task], Coroutine[Any, Any, None]]
+
+
+def with_workers(host: Host, num: int) -> Host:
+    """Return a machine that takes some workers, whatever its hosts file has reserved it for."""
+    return host.model_copy(update={"ranks": num, "role": (WORKER,), "stands_for": ()})
+
+
+def run_probe(program: Probe, command: Sequence[str], plain: Scenario, hosts: Hosts | None) -> list[dict[str, Any]]:
+    """Return what each rank has recorded in its last step.
+
+    Args:
+        program: what the ranks run.
+        command: a module that calls `serve_probe` with that program, and its arguments.
+        plain: the scenario.
+        hosts: the machines; None for this one.
+
+    Raises:
+        PsgdsimError: the run failed.
+    """
+    with on_own_devices(plain, "real"):
+        experiment = _running(program, build(plain, time.perf_counter, is_timed=plain.real.emulate != "none"))
+    commands = module_command(*command), module_command("psgdsim", "relay", "--connect")
+    make_group = group_factory(experiment, has_hosts=hosts is not None)
+    text = scenario.dump(with_all_plugins(plain))
+    outcome = run_real(experiment, text, hosts=hosts, commands=commands, make_group=make_group)
+    if outcome.error is not None:
+        raise outcome.error
+    return [report.rows[-1] for report in outcome.reports]
+
+
+def serve_probe(program: Probe, address: str) -> int:
+    """Be a rank of `run_probe`, whose coordinator is at `HOST:PORT`; return the exit code."""
+    host, _, port = address.rpartition(":")
+    return main.main(
+        host.strip("[]"), int(port), build=lambda welcome: _running(program, main.build_experiment(welcome))
+    )
+
+
+def _running(program: Probe, experiment: Experiment) -> Experiment:
+    return replace(experiment, strategy=Strategy(program))

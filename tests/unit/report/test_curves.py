@@ -1,0 +1,89 @@
+"""From measured links to a scenario, and from two sweeps to their errors; simulations stand for the real runs."""
+
+import csv
+
+import pytest
+
+import psgdsim
+from psgdsim import scenario
+from psgdsim.errors import ScenarioError
+from psgdsim.fidelity import CurveComparison, compare_curves
+from psgdsim.report.fidelity.calibration import Calibration
+from psgdsim.report.fidelity.cluster import Cluster
+from psgdsim.report.fidelity.link_probe import HostLink
+from psgdsim.report.fidelity.probe import Spread, Timings
+from psgdsim.scenario.cluster.hosts import load_hosts
+from psgdsim.scenario.experiment import network
+
+
+def calibrated(tiny, folder, hosts, rates, *changes):
+    """Return the calibration of some links [Mbit/s], and the rates of each simulated host."""
+    (folder / "hosts").write_text(hosts)
+    links = {name: HostLink(up * 1e6, down * 1e6, 2e-3) for name, (up, down) in rates.items()}
+    time = Spread.of([1e-3])
+    cluster = Cluster(load_hosts(folder / "hosts"), links)
+    text = str(Calibration(scenario.from_dict(tiny), "here", Timings(1, *[time] * 7), time, None, cluster=cluster))
+    (folder / "machine.yaml").write_text(text)
+    found = scenario.from_dict(tiny | {"include": folder / "machine.yaml"}, ["strategy={kind: ssgd}", *changes])
+    topology = network(found).build(found.num_ranks)
+    by_name = {link.name: link.bandwidth / 1e6 for link in topology.links}
+    return text, [(by_name[f"{host}.up"], by_name[f"{host}.down"]) for host in topology.hosts]
+
+
+def test_one_slow_host_slows_no_other(tiny, tmp_path):
+    rates = {"a": (4, 4), "b": (1, 2), "c": (3.95, 4), "d": (4, 4)}
+    text, found = calibrated(tiny, tmp_path, "a\nb\nc\nd", rates, "world_size=4")
+    assert found == [(4, 4), (1, 2), (4, 4), (4, 4), (4, 4)]
+    assert "Guess" not in text
+    _, found = calibrated(tiny, tmp_path, "a\nb\nc\nd", rates, "world_size=2", "topology.bandwidth=8 Mbit/s")
+    assert found == [(8, 8), (1, 2), (8, 8)]
+
+
+@pytest.mark.parametrize("size", [2, 9])
+def test_a_server_keeps_its_host_at_every_size_and_a_link_that_was_not_filled_is_a_guess(size, tiny, tmp_path):
+    rates = {"big": (60, 3), "a": (1, 40), "b": (1, 40), "c": (1, 40)}
+    text, found = calibrated(tiny, tmp_path, "big role=server\na\nb\nc", rates, f"world_size={size}")
+    assert found == [*[(1, 40)] * size, (60, 60)]
+    assert "did not fill the downlink of big." in text
+
+
+def test_errors_and_orders_by_hand(tmp_path):
+    def sweep(name, sizes, **extra):
+        methods = [{"name": method, "strategy.round_time": f"{seconds} s"} for method, seconds in extra.items()]
+        source = {
+            "name": "curves",
+            "world_size": 2,
+            "global_batch_size": 8,
+            "max_steps": 2,
+            "model": {"kind": "sized", "parameters": 100},
+            "strategy": {"kind": "all_reduce"},
+            "topology": {"kind": "star", "bandwidth": None, "latency": "0 s"},
+            "compute": {"kind": "constant", "time": "1 s", "rows": 1},
+            "sweep": {"grid": {"world_size": sizes}, "settings": methods},
+        }
+        return psgdsim.sweep(source, out=tmp_path / name, baseline=True, jobs=1)
+
+    found = CurveComparison(tmp_path, sweep("sim", [2, 4], a=1, b=2, c=12), sweep("real", [2], a=4, b=1, c=12))
+    assert [point[1:] for point in found.measured] == [
+        pytest.approx((2, 5, 8, -3 / 8, 8 / 5, 1)),
+        pytest.approx((2, 6, 5, 1 / 5, 8 / 6, 8 / 5)),
+        pytest.approx((2, 16, 16, 0, 1 / 2, 1 / 2)),
+    ]
+    text = " ".join(str(found).split())
+    assert "median error 20.0%, largest -37.5% (a, 2 workers) right order in 2 of 3 pairs" in text
+    assert "b beat a on 2 workers only in real mode" in text
+    found.save()
+    rows = list(csv.reader((tmp_path / "errors.csv").read_text().splitlines()))
+    assert [rows[1][:4], rows[3][:4]] == [["plain SGD", "1", "8.0", "8.0"], ["a", "4", "3.0", ""]]
+    assert (tmp_path / "speedup.png").read_bytes().startswith(b"\x89PNG")
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [("seed=1", "expected room for 3 ranks"), ("faults=[{kind: crash, rank: 1, at_step: 2}]", "real mode cannot")],
+)
+def test_a_sweep_that_cannot_be_measured_is_refused_before_any_login(change, message, tiny, tmp_path):
+    (tmp_path / "hosts").write_text("localhost:2")
+    with pytest.raises(ScenarioError, match=message):
+        compare_curves(tiny, {"world_size": [3, 4]}, hosts=tmp_path / "hosts", overrides=change, out=tmp_path / "out")
+    assert not (tmp_path / "out").exists()
