@@ -95,6 +95,7 @@ class Recovery(enum.Enum):
     FAIL = "end the run with an error"
     DROP = "continue without the member"
     RESTART = "start a new process for the member"
+    RECONNECT = "start a new process for the member after an outage, which uses up no restart"
     INVITE = "let a process that is started by others replace the member"
 
 
@@ -103,16 +104,19 @@ def can_replace(state: GroupState) -> bool:
     return state.allows_rejoin and (state.restarts_left is None or state.restarts_left > 0)
 
 
-def recovery(state: GroupState, number: int, *, is_needed: bool) -> Recovery:
+def recovery(state: GroupState, number: int, *, is_needed: bool, is_cut_off: bool = False) -> Recovery:
     """Return the response to the loss of a member.
 
     Args:
         state: the state at the time of the loss.
         number: the lost member.
         is_needed: whether the strategy makes no progress until the member is replaced.
+        is_cut_off: whether the driver has started the member on another machine, and the network has failed.
     """
     if number not in state.expendable:
         return Recovery.FAIL
+    if is_cut_off and state.allows_rejoin:
+        return Recovery.RECONNECT
     if can_replace(state):
         return Recovery.INVITE if state.restarts_left is None else Recovery.RESTART
     return Recovery.FAIL if is_needed else Recovery.DROP

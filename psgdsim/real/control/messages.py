@@ -32,7 +32,21 @@ class Message(msgspec.Struct, tag=True, forbid_unknown_fields=True):
     """Base of all control messages."""
 
 
-class Hello(Message):
+class Ticket(Message):
+    """Permission to reconnect after an outage; the first answer to a worker of a run that takes lost ones back.
+
+    Attributes:
+        run_key: random, and the same in all attempts of the run.
+        timeout: how long the worker should try [s].
+        rank: the rank that it has had; the worker fills this in.
+    """
+
+    run_key: str
+    timeout: float
+    rank: int | None = None
+
+
+class Hello(Message, omit_defaults=True):  # so that a coordinator of an earlier release can read the version
     """A process asks to join; the first message of a worker and of the relay.
 
     Attributes:
@@ -42,6 +56,7 @@ class Hello(Message):
         machine: its host name.
         rank: the rank that it asks for, or the number after the last for the relay; None for any that is free.
         has_launcher: whether mpirun, srun or torchrun has started it, together with all others.
+        ticket: its ticket, if it reconnects.
     """
 
     version: str
@@ -50,6 +65,7 @@ class Hello(Message):
     machine: str
     rank: int | None = None
     has_launcher: bool = False
+    ticket: Ticket | None = None
 
 
 class Spare(Message):

@@ -108,6 +108,16 @@ class ProcessManager:
         machine = self._machine_of(rank)
         return machine is not None and machine.is_given_up
 
+    async def is_cut_off(self, rank: int, timeout: float) -> bool:
+        """Return whether an outage explains the loss of a rank; the news of a crash may take `timeout` [s]."""
+        machine = self._machine_of(rank)
+        if machine is None or not machine.is_cut_off(rank):
+            return False
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await machine.forks[rank].wait()
+        return machine.is_cut_off(rank)
+
     def _machine_of(self, rank: int) -> Machine | None:
         return next((machine for machine in reversed(self._machines) if rank in machine.forks), None)
 

@@ -14,6 +14,7 @@ from psgdsim._version import __version__
 from psgdsim.base.errors import ProtocolError, RankFailed
 from psgdsim.base.types import Personal
 from psgdsim.core import run_checkpoints
+from psgdsim.core.process_group import SILENT_SECONDS
 from psgdsim.core.trace import RankReport
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
@@ -46,6 +47,7 @@ class Member:
         is_server: whether it is a server.
         has_models: whether it holds the run's final models.
         has_launcher: whether mpirun, srun or torchrun has started it.
+        process: its host name and process id.
 
     Attributes:
         stage: its current stage, for messages.
@@ -74,6 +76,7 @@ class Member:
     is_server: bool = False
     has_models: bool = False
     has_launcher: bool = False
+    process: tuple[str, int] = ("", 0)
     stage: str = "start-up"
     device: str = ""
     progress: messages.Heartbeat = field(default_factory=messages.Heartbeat)
@@ -108,6 +111,12 @@ class Member:
     def is_reported(self) -> bool:
         """Whether it has nothing more to report."""
         return self.report is not None and (self.models is not None or not self.has_models)
+
+    @property
+    def silence(self) -> float:
+        """The time since its last heartbeat, if that is too long for the gap between two; otherwise 0 [s]."""
+        seconds = time.monotonic() - self.last_heartbeat
+        return seconds if seconds > SILENT_SECONDS else 0.0
 
     @property
     def is_returning(self) -> bool:

@@ -33,6 +33,7 @@ class Layout:
         takes_spares: whether a worker that finds all ranks taken may be needed later.
         groups: the ranks of an elastic run that leave and join together.
         starts_servers: whether the coordinator starts the servers, although the workers are started by hand.
+        ticket: lets a worker come back after an outage; None if the strategy takes no lost worker back.
     """
 
     world_size: int
@@ -46,6 +47,7 @@ class Layout:
     takes_spares: bool = False
     groups: Groups = field(default_factory=Groups)
     starts_servers: bool = False
+    ticket: messages.Ticket | None = None
 
     def num_lacking(self, ranks: Collection[int]) -> int:
         """Return the fewest ranks that must join these before the run can train."""

@@ -132,6 +132,10 @@ class Rendezvous:
         member: Member | None = None
         try:
             hello = await members.greet(channel)
+            if hello.ticket is not None:
+                await self._take_back(channel, hello, hello.ticket)
+            elif claim.role == Role.WORKER and self._layout.ticket is not None and not self._layout.is_launched:
+                channel.post(self._layout.ticket)
             if claim.role == Role.WORKER and hello.rank is None and self._layout.takes_spares:
                 await self._keep_as_spare(channel, hello)
             member = self._add(claim, hello, channel)
@@ -149,6 +153,20 @@ class Rendezvous:
         self._membership.on_join(member)
         self._readers[asyncio.create_task(members.listen(member, self._membership.events))] = channel
         self._membership.events.put_nowait(Joined(member))
+
+    async def _take_back(self, channel: Channel, hello: messages.Hello, ticket: messages.Ticket) -> None:
+        """Wait until a worker that reconnects counts as lost, because it may have noticed the outage first.
+
+        Raises:
+            PsgdsimError: it belongs to another run.
+        """
+        if self._layout.ticket is None or ticket.run_key != self._layout.ticket.run_key:
+            raise PsgdsimError("its run has ended, and this is another one")
+        logger.info(f"the worker at {_place(hello, (channel.remote[0], hello.port))} has reconnected")
+        ranks = ticket.rank, hello.rank
+        process = hello.machine, hello.pid
+        while any(member.rank in ranks and member.process == process for member in self._membership.present):
+            await channel.receive()  # its heartbeats
 
     async def _keep_as_spare(self, channel: Channel, hello: messages.Hello) -> None:
         """Wait until a rank is free, and the spares that came earlier have theirs."""
@@ -186,13 +204,14 @@ class Rendezvous:
         member = Member(Role.WORKER, rank, channel, address, _place(hello, address, host), host)
         member.is_server, member.has_models = rank >= layout.world_size, rank == layout.model_rank
         member.has_launcher = hello.has_launcher
+        member.process = hello.machine, hello.pid
         if rank in membership.workers:
             member.follow(membership.workers[rank])
         membership.workers[rank] = member
         return member
 
     def _choose_rank(self, claim: Claim, hello: messages.Hello) -> int:
-        """Return the rank that a process asks for, or the first vacant one if it was started by hand."""
+        """Return the rank that a process asks for, or else the one that it has had, or else the first vacant one."""
         workers = self._membership.workers
         num_ranks = self._layout.num_ranks
         vacant = self._vacant
@@ -201,7 +220,8 @@ class Rendezvous:
         if claim.role != Role.WORKER or not vacant or (hello.rank is None and self._layout.is_launched):
             raise PsgdsimError(f"all {num_ranks} places of this run are taken")
         if hello.rank is None:
-            return vacant[0]
+            former = None if hello.ticket is None else hello.ticket.rank
+            return former if former is not None and former in vacant else vacant[0]
         if hello.rank in vacant:
             return hello.rank
         if hello.rank in workers:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import secrets
 import time
 from collections.abc import Callable
 from typing import NamedTuple
@@ -32,6 +33,7 @@ class Restarts:
         has_trained: whether that attempt came as far as training.
         left: the restarts of `real.restarts` that remain.
         port: the coordinator's port, which workers that are started by hand rely on; None before the first attempt.
+        run_key: tells this run from a later one at the same port.
         loss: the loss that the run has to recover from; None before the first.
         outage: its end, if the scenario's faults have caused it.
         history: the views of an elastic run, in all attempts.
@@ -45,6 +47,7 @@ class Restarts:
         self.is_due = self.has_trained = False
         self.left = self._settings.restarts
         self.port: int | None = None
+        self.run_key = secrets.token_hex(16)
         self.loss: Loss | None = None
         self.outage: Outage | None = None
         self.history: History | None = None

@@ -119,8 +119,10 @@ def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
     return token
 
 
-def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None) -> Layout:
-    """Return the processes that a run needs; `port` is that of an earlier attempt."""
+def _layout(experiment: Experiment, placement: Sequence[Host], restarts: Restarts | None) -> Layout:
+    """Return the processes that an attempt of a run needs."""
+    port = None if restarts is None else restarts.port
+    run_key = secrets.token_hex(16) if restarts is None else restarts.run_key
     settings, recovery = experiment.scenario.real, experiment.strategy.recovery
     is_manual, elasticity = settings.processes == "manual" and not placement, recovery.elasticity
     address = {"host": address_of(settings.host), **({"port": port} if is_manual and port else {})}
@@ -138,6 +140,7 @@ def _layout(experiment: Experiment, placement: Sequence[Host], port: int | None)
         takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
         groups=Groups() if elasticity is None else elasticity.groups,
         starts_servers=is_manual and experiment.scenario.real.servers == "local",
+        ticket=messages.Ticket(run_key, settings.join_timeout) if elasticity is not None or is_replaced else None,
     )
 
 
@@ -198,7 +201,7 @@ class Coordinator:
         self._schedule = experiment.task.schedule
         self._restarts, self._is_again = restarts, restarts is not None and restarts.loss is not None
         self._signum, self._stage = 0, ""
-        layout = _layout(experiment, placement, None if restarts is None else restarts.port)
+        layout = _layout(experiment, placement, restarts)
         self._group = make_group(layout, token=token, output=output, on_heartbeat=self._note_heartbeat)
         self._membership = self._group.membership
         self._stall = StallDetector()

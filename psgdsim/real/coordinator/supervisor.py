@@ -12,7 +12,7 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.base.log import logger
 from psgdsim.core.process_group import Recovery, can_replace, recovery
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.failures import find_reason, is_common, loss, weight
+from psgdsim.real.coordinator.failures import ROOT_CAUSE_TIMEOUT, find_reason, is_common, loss, weight
 from psgdsim.real.coordinator.launching import ProcessManager
 from psgdsim.real.coordinator.members import ABSENT, Event, Exited, Joined, Left, Member, Said
 from psgdsim.real.coordinator.membership import Membership
@@ -63,6 +63,7 @@ class Supervisor:
         self._former: list[Member] = []
         self._written_off: list[Child] = []  # processes whose loss is handled, so that their exit is no new failure
         self._postponed: set[int] = set()  # ranks whose machines were not back when the attempt began
+        self._cut_off: set[int] = set()  # ranks that an outage has taken, and that are not started again yet
 
     async def next(self) -> Said | Left:
         """Return the next message other than a heartbeat, or the loss of an expendable rank.
@@ -99,6 +100,7 @@ class Supervisor:
             if former.is_lost:  # its replacement has exited before joining
                 self._written_off.append(event.child)
                 logger.log(membership.layout.log_level, f"{former.name} has not started: {event.child.fate}")
+                await self._note_outage(former)
                 return Left(former, event.child.fate)
         present = membership.present
         left = await self._own_error(event) or await loss(
@@ -134,8 +136,18 @@ class Supervisor:
         logger.log(level, f"{member.name} is lost: {left.cause}; the run continues")
         if member.failure:
             member.channel.post(messages.Refused(f"the run continues without it: {left.cause}"))
+        else:
+            await self._note_outage(member)
         await member.channel.close()
         self._processes.kill(member.rank)
+
+    async def _note_outage(self, member: Member) -> None:
+        """Find out whether a rank of a hosts file is lost to the network; afterwards, its process may be killed."""
+        if self.membership.layout.ticket is None:
+            return
+        may_have_crashed = member.is_gone and not member.silence
+        if await self._processes.is_cut_off(member.rank, ROOT_CAUSE_TIMEOUT if may_have_crashed else 0.0):
+            self._cut_off.add(member.rank)
 
     def _write_off(self, rank: int) -> None:
         self._written_off += [child for child in self._processes.children if child.number == rank]
@@ -188,7 +200,9 @@ class Supervisor:
     @property
     def can_replace(self) -> bool:
         """Whether a new process may replace a lost rank."""
-        return can_replace(self.membership.state)
+        layout = self.membership.layout
+        logs_in_again = layout.ticket is not None and bool(layout.placement)
+        return logs_in_again or can_replace(self.membership.state)
 
     @property
     def lacks_machines(self) -> bool:
@@ -223,11 +237,15 @@ class Supervisor:
         state = membership.state
         if self._processes.is_given_up(member.rank):  # the restarts are kept for ranks that can use them
             state = replace(state, restarts_left=0)
-        decision = recovery(state, member.rank, is_needed=is_needed)
+        decision = recovery(state, member.rank, is_needed=is_needed, is_cut_off=member.rank in self._cut_off)
+        self._cut_off.discard(member.rank)
         if decision is Recovery.FAIL:
             raise left.unexpected()
         if decision is Recovery.INVITE and member.stage != ABSENT and not left.is_orderly:
             logger.info(f"{member.name} is lost; the next worker that joins takes its place")
+        elif decision is Recovery.RECONNECT:
+            logger.info(f"{member.name} is cut off, and starts again when its machine answers")
+            self._processes.restart(member.rank)
         elif decision is Recovery.RESTART:
             membership.num_restarts += 1
             logger.info(f"{member.name} is lost, and started again; restarts left: {membership.state.restarts_left}")

@@ -37,6 +37,9 @@ RESTART_VARIABLE: Final = "PSGDSIM_RESTART"
 JOIN_TIMEOUT: Final = 60.0
 """How long to wait for the next local process to join [s]."""
 
+CUT_OFF: Final = 75
+"""The exit code of a started rank that cannot reach its coordinator; `EX_TEMPFAIL` of sysexits.h."""
+
 STOP_TIMEOUT: Final = 3.0
 """How long a process may take to end once it is asked to [s]."""
 

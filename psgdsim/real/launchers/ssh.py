@@ -109,6 +109,7 @@ class Machine:
         self._opening: asyncio.Task[None] | None = None
         self._last_words = self._complaints = ""
         self._is_closing = False
+        self._disconnected: list[int] = []  # the ranks that were running when the connection of ssh broke
         self._python = ""
         self._task = asyncio.create_task(self._lead())
 
@@ -116,6 +117,12 @@ class Machine:
     def is_awaited(self) -> bool:
         """Whether the run has reached the machine before, and these ranks still wait for their login."""
         return self._is_known and not self._python and bool(self._pending)
+
+    def is_cut_off(self, number: int) -> bool:
+        """Return whether ssh has started a lost rank, and its process is not known to have ended of its own accord."""
+        if not (self._has_ssh and self._python):
+            return False
+        return number in self._disconnected or self.forks[number].returncode in (None, launch.CUT_OFF)
 
     @property
     def _pending(self) -> list[int]:
@@ -148,6 +155,8 @@ class Machine:
         if self._has_ssh and not self._python:
             self.is_given_up = True
             self._known.forget(self._host.name)
+        if code in (SSH_FAILED, -signal.SIGKILL):  # the latter by `_give_up`
+            self._disconnected = self._pending
         self._lose(self._explain(code))
 
     async def _attend_with_retries(self) -> int:

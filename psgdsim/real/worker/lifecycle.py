@@ -38,6 +38,7 @@ from psgdsim.real.worker.evaluations import RankEvaluations
 from psgdsim.real.worker.heartbeat import heartbeat
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.paced_node import PacedNode
+from psgdsim.real.worker.reconnect import CoordinatorLost
 from psgdsim.real.worker.recorder import RecordingNode
 from psgdsim.real.worker.resync import Replica
 from psgdsim.real.worker.shaped_node import ShapedNode
@@ -68,6 +69,7 @@ class Participant:
 
     Attributes:
         is_invited: whether the run restarts, and this process should join it again.
+        ticket: lets this process reconnect after `CoordinatorLost`; None if it should end.
     """
 
     def __init__(
@@ -92,6 +94,7 @@ class Participant:
         self._has_lost = asyncio.Event()
         self._present: list[int] = []  # the ranks that warm up together
         self.is_invited = False
+        self.ticket: messages.Ticket | None = None
         self._stage = "start-up"
         self._mesh: Mesh | None = None
         self._links: Links | None = None
@@ -113,7 +116,8 @@ class Participant:
             The process's exit code.
 
         Raises:
-            ProtocolError: the coordinator refused this worker, or is gone.
+            ProtocolError: the coordinator refused this worker.
+            CoordinatorLost: the connection to the coordinator has ended.
         """
         main = asyncio.create_task(self._take_part())
         listening = asyncio.create_task(self._listen())
@@ -131,9 +135,13 @@ class Participant:
             end = listening.result()
             is_sound = error is None or isinstance(error, PeerLost)
             self.is_invited = end.is_restart and is_sound and not self._views.has_notice
+            if not self.is_invited:
+                self.ticket = None
             return await self._end(end)
         except ConnectionEnded as error:
-            raise ProtocolError(f"lost the coordinator: {error}") from None
+            if self._views.has_notice or self._stage == "reporting":
+                self.ticket = None
+            raise CoordinatorLost(f"lost the coordinator: {error}") from None
         finally:
             await cancel(main, listening)
             for closing in (self._parcels, self._engine, self._evaluations, self._links, self._mesh):
@@ -186,6 +194,8 @@ class Participant:
         match message:
             case messages.Reach() if self._links is not None:
                 self._links.reach(message)
+            case messages.Ticket():
+                self.ticket = message
             case messages.Lost():
                 self._lose(message)
             case messages.Reply():
@@ -225,6 +235,8 @@ class Participant:
         logger.info(f"rank {welcome.rank} of {welcome.num_ranks} in run {welcome.name!r} of {where}")
         self._channel.timeout = welcome.heartbeat_timeout
         self._incarnation = welcome.incarnation
+        if self.ticket is not None:
+            self.ticket.rank = welcome.rank
         self._stage = "start-up"
         self._present = [rank for rank in range(welcome.num_ranks) if rank not in welcome.absent]
         self._mesh = Mesh(welcome.rank, welcome.num_ranks, welcome.max_frame, welcome.heartbeat_timeout, welcome.absent)
@@ -506,8 +518,10 @@ class Participant:
         where = self._stage
         if where == "training" and self._node is not None:
             where = f"step {self._node.log.step}"
-        if not isinstance(error, PsgdsimError):
+        if not isinstance(error, PsgdsimError | ConnectionEnded):
             traceback.print_exception(error)
+        if not isinstance(error, PeerLost | ProtocolError | ConnectionEnded):  # no outage explains it
+            self.ticket = None
         await self._channel.send(reports.failure(where, error))
 
     async def _report_partial(self, abort: messages.Abort) -> None:

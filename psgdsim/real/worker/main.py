@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import os
 import socket
 import sys
 import threading
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any, Final
 
 from psgdsim._version import __version__
@@ -25,10 +27,11 @@ from psgdsim.real.control.peering import listen_near, listen_within
 from psgdsim.real.launchers import cores, devices, launch, lifetime
 from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, stays_here, wait_for
+from psgdsim.real.net.tcp import Listener, NotThere, connect, stays_here, wait_for
 from psgdsim.real.worker import console
 from psgdsim.real.worker.compile_turns import compiling_in_turns
 from psgdsim.real.worker.lifecycle import Build, Participant
+from psgdsim.real.worker.reconnect import CoordinatorLost, NotReconnected, reconnect
 from psgdsim.scenario.experiment import Experiment
 
 HEARTBEAT_TIMEOUT: Final = 10.0
@@ -70,7 +73,7 @@ async def take_part(
     is_started_by_hand: bool = True,
     is_alone: bool = False,
 ) -> int:
-    """Join a run as one rank, until it ends (see `Participant.run`); join it again whenever it restarts.
+    """Join a run as one rank, until it ends (see `Participant.run`); join it again after a restart or an outage.
 
     Args:
         host: the coordinator's host.
@@ -84,17 +87,31 @@ async def take_part(
     secret = token.encode()
     level = logging.WARNING if is_started_by_hand else logging.DEBUG
     allowed = cores.allowed()
+    claim = Claim(Role.WORKER)
+    ticket: messages.Ticket | None = None
     while True:
-        connection = await wait_for(host, port, secret, Claim(Role.WORKER), timeout=timeout, level=level)
-        code = await _join(connection, port, secret, build, is_alone=is_alone)
-        if code is not None:
-            return code
-        logger.info("the run restarts from its last checkpoint; this worker joins it again")
+        if ticket is None:
+            connection = await wait_for(host, port, secret, claim, timeout=timeout, level=level)
+        else:
+            connection = await reconnect(partial(connect, host, port, secret, claim), ticket.timeout)
+        result = await _join(connection, port, secret, build, ticket, is_alone=is_alone)
+        if isinstance(result, int):
+            return result
+        ticket = result
+        if ticket is None:
+            logger.info("the run restarts from its last checkpoint; this worker joins it again")
+        gc.collect()  # the last attempt's objects refer to each other, and hold its models
         cores.pin(allowed)  # the last attempt may have narrowed this process to its share of the cores
 
 
-async def _join(connection: Connection, port: int, secret: bytes, build: Build, *, is_alone: bool) -> int | None:
-    """Take part in one attempt of a run; return the exit code, or None if the run restarts with this process."""
+async def _join(
+    connection: Connection, port: int, secret: bytes, build: Build, ticket: messages.Ticket | None, *, is_alone: bool
+) -> int | messages.Ticket | None:
+    """Take part in a run for as long as one connection lasts.
+
+    Returns:
+        The exit code; or the ticket with which to reconnect; or None if the run restarts with this process.
+    """
     preferred = 0 if is_alone else port  # within one machine, any free port will do
     taken = port if stays_here(connection) else None
     listener = _listen(connection.local_host, preferred, taken)
@@ -116,22 +133,32 @@ async def _join(connection: Connection, port: int, secret: bytes, build: Build, 
 
     participant = Participant(channel, listener, secret, build_in_turns, describe)
     channel.heartbeat = participant.heartbeat
+    participant.ticket = ticket
     try:
-        hello = messages.Hello(
-            version=__version__,
-            pid=os.getpid(),
-            port=listener.port,
-            machine=socket.gethostname(),
-            rank=launch.asked_rank(),
-            has_launcher=launch.LAUNCHER_VARIABLE in os.environ,
-        )
-        await channel.send(hello)
+        channel.post(_hello(listener.port, ticket))
         code = await participant.run()
         return None if participant.is_invited else code
+    except CoordinatorLost as error:
+        if participant.ticket is None:
+            raise
+        logger.warning(f"{error}; reconnecting for up to {participant.ticket.timeout:g} s (real.join_timeout)")
+        return participant.ticket
     finally:
         start_up.close()
         await listener.close()
         await channel.close()
+
+
+def _hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
+    return messages.Hello(
+        version=__version__,
+        pid=os.getpid(),
+        port=port,
+        machine=socket.gethostname(),
+        rank=launch.asked_rank(),
+        has_launcher=launch.LAUNCHER_VARIABLE in os.environ,
+        ticket=ticket,
+    )
 
 
 def _listen(host: str, port: int, taken: int | None) -> Listener:
@@ -154,7 +181,16 @@ def _describe(host: Host | None, *, is_alone: bool) -> messages.Ready:
     return messages.Ready(fingerprint.fingerprint(), fingerprint.device())
 
 
-async def _work(joining: Coroutine[Any, Any, int]) -> int:
+def _exit_code(error: PsgdsimError, *, is_child: bool) -> int:
+    """Return the exit code after an error, for whichever program has started this process."""
+    if launch.LAUNCHER_VARIABLE in os.environ:  # the run may have completed without this worker, or still train
+        return 0 if isinstance(error, NotReconnected) else error.exit_code
+    if is_child and isinstance(error, CoordinatorLost | NotThere):
+        return launch.CUT_OFF
+    return error.exit_code
+
+
+async def _work(joining: Coroutine[Any, Any, int], *, is_child: bool) -> int:
     """Join the run, and return the process's exit code."""
     code = INTERRUPTED
     try:
@@ -165,7 +201,7 @@ async def _work(joining: Coroutine[Any, Any, int]) -> int:
             code = 0
     except PsgdsimError as error:
         console.write_line(sys.stderr, f"psgdsim worker: {error}")
-        code = error.exit_code
+        code = _exit_code(error, is_child=is_child)
     finally:
         # Threads cannot be cancelled and Python joins them at exit, so force the exit if one never finishes.
         leaving = threading.Timer(STOP_TIMEOUT, os._exit, [code])
@@ -215,6 +251,6 @@ def main(
     level = logging.WARNING if is_launched else logging.INFO
     try:
         with console.printing(level):
-            return asyncio.run(_work(joining))
+            return asyncio.run(_work(joining, is_child=is_child))
     except KeyboardInterrupt:
         return INTERRUPTED
