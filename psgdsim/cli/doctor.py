@@ -29,7 +29,7 @@ NAME_WIDTH: Final = 26
 
 def doctor(
     file: Annotated[
-        Path | None, typer.Argument(metavar="FILE", help=f"{SCENARIO_HELP} Its port, plugins and data are tried.")
+        Path | None, typer.Argument(metavar="FILE", help=f"{SCENARIO_HELP} Its ports, plugins and data are tried.")
     ] = None,
     *,
     hosts: Annotated[
@@ -59,6 +59,7 @@ def doctor(
 
 def _check_machines(file: Path | None, hosts: Path | None, overrides: Sequence[str], *, as_json: bool) -> None:
     from psgdsim import scenario
+    from psgdsim.real.doctor.backend_ports import backend_use
     from psgdsim.real.doctor.examine import examine
     from psgdsim.real.doctor.facts import look_around
     from psgdsim.real.doctor.findings import findings
@@ -67,11 +68,15 @@ def _check_machines(file: Path | None, hosts: Path | None, overrides: Sequence[s
 
     resolved = None if file is None else scenario.load(file, overrides)
     place = ("127.0.0.1", 0) if resolved is None else (resolved.real.host, resolved.real.ports[0])
-    machines = [Host(name="localhost", address="localhost")] if hosts is None else find_hosts(hosts).hosts
+    machines = [Host(name="localhost", address="localhost")]
+    use = None
     if hosts is not None:
+        listed = find_hosts(hosts)
+        machines = list(listed.hosts)
+        use = backend_use(resolved, listed)
         output.show(f"looking at {len(machines)} machines, for about ten seconds", err=True)
-    patients, here = examine(machines, place, "" if resolved is None else scenario.dump(resolved)), look_around()
-    found = findings(patients, here, place[1])
+    patients = examine(machines, place, "" if resolved is None else scenario.dump(resolved), use)
+    found = findings(patients, look_around(), place[1], use)
     if as_json:
         output.print_json(_document(patients, found))
     else:

@@ -31,8 +31,8 @@ def cluster(tmp_path: Path) -> Iterator[machines.Machines]:
         yield cluster
 
 
-def doctor(cluster: machines.Machines) -> tuple[int, dict[str, Any]]:
-    command = [sys.executable, "-m", "psgdsim", "doctor", "--hosts", "hosts.yaml", "--json"]
+def doctor(cluster: machines.Machines, *arguments: str) -> tuple[int, dict[str, Any]]:
+    command = [sys.executable, "-m", "psgdsim", "doctor", *arguments, "--hosts", "hosts.yaml", "--json"]
     process = cluster.start(1, *command, stderr=subprocess.DEVNULL)
     out, _ = process.communicate(timeout=200)
     return process.returncode, json.loads(out)
@@ -83,3 +83,33 @@ def test_one_open_port_is_enough_for_a_run(cluster: machines.Machines, tiny: dic
     first, second = summary["remarks"]
     assert "cannot reach each other, so that what they send takes the way through the coordinator" in first
     assert second == "the same is true of other ranks: psgdsim doctor --hosts FILE names all machines"
+
+
+GLOO = """
+import datetime, sys, torch.distributed
+from psgdsim.real.engine import backends
+number = int(sys.argv[1])
+store = torch.distributed.TCPStore("10.98.0.2", 5600, world_size=2, is_master=number == 2)
+store.set(str(number), "")
+store.wait(["2", "3"])
+backends.CONNECT_TIMEOUT = datetime.timedelta(seconds=5)
+backends.Backend("gloo", ("10.98.0.2", 5600), 30.0).connect("all", number - 2, 2, f"10.98.0.{number}").barrier().wait()
+"""
+
+
+@pytest.mark.parametrize(("closed", "expected"), [(1, ["this machine"]), (2, ["node2"]), (3, [])])
+def test_gloo_needs_the_store_and_the_lower_address(
+    cluster: machines.Machines, tiny: dict[str, Any], closed: int, expected: list[str]
+) -> None:
+    pytest.importorskip("torch")
+    cluster.close(closed, "reject with tcp reset", 5600, 5601)
+    scenario = {**tiny, "world_size": 2, "real": {"port": 5600, "collectives": "gloo"}}
+    (cluster.folder / "case.json").write_text(json.dumps(scenario))
+    (cluster.folder / "hosts.yaml").write_text("- node2\n- node3\n")
+    code, said = doctor(cluster, "case.json")
+    assert [finding["where"] for finding in said["findings"] if "gloo would fail" in finding["what"]] == expected
+    assert code == len(expected)
+    if closed > 1:  # the installed gloo must take the direction that doctor assumes
+        ranks = [cluster.start(i, sys.executable, "-c", GLOO, str(i)) for i in (2, 3)]
+        output = [rank.communicate(timeout=200)[0] for rank in ranks]
+        assert any(rank.returncode for rank in ranks) == bool(expected), output

@@ -12,8 +12,10 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from psgdsim._version import __version__
 from psgdsim.real.control.messages import Address
 from psgdsim.real.doctor import probe
+from psgdsim.real.doctor.backend_ports import BackendProbe, BackendReport, BackendUse, Endpoint, is_caller
 from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Way
 from psgdsim.real.launchers import launch, ssh
@@ -57,6 +59,7 @@ class HostReport:
         home: how it reaches the coordinator, here.
         ways: how it reaches the others, by their numbers.
         rates: the bandwidth to the others, by their numbers [bit/s].
+        backend: the results for the ports of torch.distributed, if they were tested.
     """
 
     host: Host
@@ -69,6 +72,7 @@ class HostReport:
     home: Way | None = None
     ways: dict[int, Way] = field(default_factory=dict)
     rates: dict[int, float] = field(default_factory=dict)
+    backend: BackendReport | None = None
 
 
 class _Line:
@@ -121,12 +125,14 @@ class Examination:
         hosts: the machines.
         place: the address and port where the coordinator will listen, as in a scenario.
         text: the scenario whose plugins and data are needed, if there is one.
+        use: the backend whose ports are needed, if any.
     """
 
-    def __init__(self, hosts: Sequence[Host], place: Address, text: str) -> None:
+    def __init__(self, hosts: Sequence[Host], place: Address, text: str, use: BackendUse | None = None) -> None:
         self.patients = [HostReport(host) for host in hosts]
         self._host, self._port = address_of(place[0]), place[1]
         self._text = text
+        self._use = use
         self._secret = secrets.token_hex(32)
         self._lines: dict[int, _Line] = {}
         self._ports: dict[int, int] = {}
@@ -144,6 +150,8 @@ class Examination:
             addresses = self._addresses(reception)
             await gather([self._visit(number, addresses) for number in addresses])
             await self._measure()
+            if self._use is not None:
+                await self._try_backend(self._use)
         finally:
             for line in self._lines.values():
                 await line.close()
@@ -163,9 +171,7 @@ class Examination:
             names = [*(each.host.name for each in self.patients), "this machine"]
             is_alone = all(each.is_here for each in self.patients)
             self._ports[number] = await line.ask(probe.Begin(number, names, port, is_alone, patient.is_here), int)
-            assert patient.facts is not None
-            caller = patient.facts.caller
-            home = caller if caller and is_unspecified(self._host) else address_here(self._host)
+            home = self._home_of(patient)
             ways = await line.ask(probe.Visit({len(self.patients): (home, port)}), dict[int, Way])
             patient.home = ways[len(self.patients)]
             if self._text:
@@ -175,6 +181,12 @@ class Examination:
             patient.trouble = str(error) or "it does not answer in time"
             if line is not None:
                 await line.close()
+
+    def _home_of(self, patient: HostReport) -> str:
+        """Return the address at which a machine finds the coordinator."""
+        assert patient.facts is not None
+        caller = patient.facts.caller
+        return caller if caller and is_unspecified(self._host) else address_here(self._host)
 
     async def _log_in(self, patient: HostReport) -> _Line:
         """Start a probe and read its facts; retry a login that a busy gateway drops."""
@@ -255,6 +267,46 @@ class Examination:
         way = self.patients[src].ways.get(dst)
         return way is not None and not way.trouble
 
+    # --- torch.distributed ------------------------------------------------------------------------------------
+
+    async def _try_backend(self, use: BackendUse) -> None:
+        """Have the workers' machines make the connections that a backend would."""
+        numbers = [number for number in self._lines if self.patients[number].host.name in use.machines]
+        await gather([self._listen_as_backend(number, use) for number in numbers])
+        store = BackendProbe(len(self.patients), self._secret.encode(), {})
+        try:
+            ports = store.listen(self._host).ports
+            await gather([self._visit_backends(number, use, ports) for number in numbers])
+        finally:
+            await store.close()
+
+    async def _listen_as_backend(self, number: int, use: BackendUse) -> None:
+        patient = self.patients[number]
+        if patient.facts is None or patient.facts.versions["psgdsim"] != __version__:  # it may not know the request
+            return
+        host = ""
+        if use.store_machine is not None:  # a script's ranks use the network of ssh
+            callers = (other.facts.caller for other in self.patients if other.facts is not None)
+            host = patient.facts.own_address or next(filter(None, callers), "")
+        endpoint = await self._ask(number, probe.ListenAsBackend(host), Endpoint) if use.name == "gloo" else Endpoint()
+        patient.backend = None if endpoint is None else BackendReport(endpoint)
+
+    async def _visit_backends(self, number: int, use: BackendUse, store_ports: list[int]) -> None:
+        patient = self.patients[number]
+        report = patient.backend
+        if report is None or report.endpoint.trouble:
+            return
+        endpoints = {}
+        for other, peer in enumerate(self.patients):
+            if peer is patient or peer.backend is None or not peer.backend.endpoint.ports:
+                continue
+            if peer.host.name == use.store_machine or is_caller(report.endpoint.host, peer.backend.endpoint.host):
+                endpoints[other] = peer.backend.endpoint
+        if use.store_machine is None:
+            endpoints[len(self.patients)] = Endpoint(self._home_of(patient), store_ports)
+        report.ways = await self._ask(number, probe.VisitBackends(endpoints), dict[int, Way]) or {}
+        report.store = report.ways.pop(len(self.patients), None)
+
 
 def rounds(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
     """Return a round-robin schedule: every pair meets once, and each machine is in at most one pair per round.
@@ -272,6 +324,6 @@ def rounds(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
     return found
 
 
-def examine(hosts: Sequence[Host], place: Address, text: str = "") -> list[HostReport]:
+def examine(hosts: Sequence[Host], place: Address, text: str = "", use: BackendUse | None = None) -> list[HostReport]:
     """Examine the machines; see `Examination` for the arguments."""
-    return asyncio.run(Examination(hosts, place, text).run())
+    return asyncio.run(Examination(hosts, place, text, use).run())

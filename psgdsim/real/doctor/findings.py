@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 from typing import Final, NamedTuple
 
 from psgdsim._version import __version__
 from psgdsim.real.control.peering import NUM_PORTS
+from psgdsim.real.doctor.backend_ports import INTERFACE_VARIABLE, BackendUse, ephemeral_ports
 from psgdsim.real.doctor.examine import HostReport
 from psgdsim.real.doctor.facts import Facts
-from psgdsim.real.doctor.visits import Trouble
+from psgdsim.real.doctor.visits import Trouble, Way
 from psgdsim.real.launchers.cuda_packages import describe_clash
 from psgdsim.real.launchers.ssh import login_test
 from psgdsim.real.net.tls import CERTS_VARIABLE
@@ -54,17 +55,20 @@ class Finding(NamedTuple):
     is_serious: bool = True
 
 
-def findings(patients: Sequence[HostReport], here: Facts, port: int) -> list[Finding]:
+def findings(patients: Sequence[HostReport], here: Facts, port: int, use: BackendUse | None = None) -> list[Finding]:
     """Return the problems, serious ones first.
 
     Args:
         patients: the machines.
         here: the facts of this machine, which the others should match.
         port: the coordinator's; 0 for any free one.
+        use: the backend whose ports were tested, if any.
     """
     reached = [patient for patient in patients if patient.facts is not None]
     found = [finding for patient in patients for finding in _of_one(patient, here, port)]
     found += _of_ways(patients, port)
+    if use is not None:
+        found += _of_backend(patients, use)
     found += _of_rates(patients)
     found += _of_all(reached)
     return sorted(found, key=lambda finding: not finding.is_serious)
@@ -132,8 +136,38 @@ def _of_ways(patients: Sequence[HostReport], port: int) -> Iterator[Finding]:
                     f"; nor can it to {_names(patients, cut_off)}, so that the run would send through the coordinator"
                 )
             else:
-                what += "; it can connect to them, which is enough"
+                what += "; it can connect to them, which is enough for psgdsim's own connections"
             yield Finding(patient.host.name, what, _ways_out(trouble, opening), is_serious=bool(cut_off))
+
+
+def _of_backend(patients: Sequence[HostReport], use: BackendUse) -> Iterator[Finding]:
+    """Yield the reasons why torch.distributed would fail."""
+    subject = use.name if use.is_certain else f"a run with {use.name}"
+    alternative = ", or use real.collectives: tcp" if use.store_machine is None else ""
+    for where, what, advice in _backend_problems(patients):
+        yield Finding(where, f"{subject} would fail: {what}", advice + alternative, is_serious=use.is_certain)
+
+
+def _backend_problems(patients: Sequence[HostReport]) -> Iterator[tuple[str, str, str]]:
+    """Yield the machine, the problem and the fix."""
+    reports = {number: patient.backend for number, patient in enumerate(patients) if patient.backend is not None}
+    if what := _closed(patients, {src: report.store for src, report in reports.items()}, "the store"):
+        yield "this machine", what, "open ports {} to {} here".format(*ephemeral_ports())
+    for number, report in reports.items():
+        name, endpoint = patients[number].host.name, report.endpoint
+        if endpoint.trouble:
+            yield name, endpoint.trouble, f"correct {INTERFACE_VARIABLE} in its environment in the hosts file"
+        elif what := _closed(patients, {src: other.ways.get(number) for src, other in reports.items()}, "it"):
+            opening = "open ports {} to {} there".format(*endpoint.port_range)
+            yield name, what, f"{opening}, or name an interface that the others reach in {INTERFACE_VARIABLE}"
+
+
+def _closed(patients: Sequence[HostReport], ways: Mapping[int, Way | None], target: str) -> str:
+    """Describe the machines that cannot connect to a target, if any; a backend needs no certificate."""
+    closed = {src: way for src, way in ways.items() if way is not None and way.trouble not in ("", "untrusted")}
+    if not closed:
+        return ""
+    return f"{_names(patients, list(closed))} cannot connect to {target}: {closed[min(closed)].detail}"
 
 
 def _of_rates(patients: Sequence[HostReport]) -> Iterator[Finding]:

@@ -16,6 +16,7 @@ import msgspec
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.real.control.messages import Address
 from psgdsim.real.control.peering import listen_near
+from psgdsim.real.doctor.backend_ports import BackendProbe, Endpoint
 from psgdsim.real.doctor.facts import look_around, what_is_missing
 from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Visitor, Way
 from psgdsim.real.launchers.launch import TOKEN_VARIABLE
@@ -62,7 +63,19 @@ class TellTime(msgspec.Struct, tag=True):
     """Asks for the time."""
 
 
-Order = Begin | Load | Visit | Measure | TellTime
+class ListenAsBackend(msgspec.Struct, tag=True):
+    """Asks to listen where gloo would: at `host`, or else at the address of this machine's connections."""
+
+    host: str = ""
+
+
+class VisitBackends(msgspec.Struct, tag=True):
+    """Asks to reach the endpoints of other machines, by their numbers."""
+
+    endpoints: dict[int, Endpoint]
+
+
+Order = Begin | Load | Visit | Measure | TellTime | ListenAsBackend | VisitBackends
 
 
 class Probe:
@@ -72,11 +85,14 @@ class Probe:
         self._secret = os.environ.get(TOKEN_VARIABLE, "").encode()
         self._reception: Reception | None = None
         self._visitor = Visitor(0, self._secret, {})
+        self._backend = BackendProbe(0, self._secret, {})
 
     async def obey(self, order: Order) -> object:
         """Handle a request and return the answer."""
         if isinstance(order, Begin):
-            self._visitor = Visitor(order.number, self._secret, dict(enumerate(order.names)))
+            names = dict(enumerate(order.names))
+            self._visitor = Visitor(order.number, self._secret, names)
+            self._backend = BackendProbe(order.number, self._secret, names)
             host = "127.0.0.1" if order.is_alone else EVERYWHERE
             listener = listen_near(host, order.port, order.port if order.is_here else None)
             self._reception = Reception(listener, order.number, self._secret)
@@ -88,11 +104,20 @@ class Probe:
             return dict(zip(order.addresses, ways, strict=True))
         if isinstance(order, Measure):
             return await self._visitor.measure(order.number)
+        if isinstance(order, ListenAsBackend | VisitBackends):
+            return await self._act_as_backend(order)
         return time.time()
+
+    async def _act_as_backend(self, order: ListenAsBackend | VisitBackends) -> object:
+        if isinstance(order, ListenAsBackend):
+            return self._backend.listen_as_gloo(order.host or self._visitor.own_address)
+        ways: list[Way] = await gather([self._backend.visit(*each) for each in order.endpoints.items()])
+        return dict(zip(order.endpoints, ways, strict=True))
 
     async def close(self) -> None:
         """End all connections."""
         await self._visitor.close()
+        await self._backend.close()
         if self._reception is not None:
             await self._reception.close()
 

@@ -13,7 +13,7 @@ from psgdsim.base.errors import ProtocolError
 from psgdsim.real.control.messages import Address
 from psgdsim.real.net.connection import Connection, ConnectionEnded
 from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, NoAnswer, NotThere, Refused, connect, format_address
+from psgdsim.real.net.tcp import Listener, NoAnswer, NotThere, Refused, connect, format_address, is_loopback
 from psgdsim.real.net.tls import CERTS_VARIABLE
 
 VISIT_SECONDS: Final = 7.0
@@ -105,6 +105,12 @@ class Visitor:
     def __init__(self, number: int, secret: bytes, names: Mapping[int, str]) -> None:
         self._number, self._secret, self._names = number, secret, names
         self._connections: dict[int, Connection] = {}
+
+    @property
+    def own_address(self) -> str:
+        """This machine's end of its latest connection; loopback only if all of them have that."""
+        hosts = [connection.local_host for connection in reversed(self._connections.values())]
+        return min(hosts, key=is_loopback, default="127.0.0.1")
 
     async def visit(self, number: int, address: Address) -> Way:
         """Try to reach a machine; the connection is kept."""

@@ -1,0 +1,156 @@
+"""Test the ports that torch.distributed needs, without importing PyTorch.
+
+The store and each rank of gloo listen on a port that the kernel picks. All ranks connect to the store. Of two ranks,
+the one with the higher address connects to the other, at the address that the other has for itself. gloo tries neither
+the opposite direction nor a proxy.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.real.doctor.visits import Reception, Visitor, Way
+from psgdsim.real.net.interfaces import address_of, interface_names
+from psgdsim.real.net.tasks import gather
+from psgdsim.real.net.tcp import Listener
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.placement import place
+from psgdsim.scenario.schema import Scenario
+
+INTERFACE_VARIABLE: Final = "GLOO_SOCKET_IFNAME"
+
+NUM_SAMPLES: Final = 4
+"""The ports that are tried on each machine, because a firewall may allow only a part of the kernel's range."""
+
+_USUAL_RANGE: Final = (49152, 65535)
+"""The ephemeral ports of IANA, which macOS uses."""
+
+
+class BackendUse(NamedTuple):
+    """A run's use of torch.distributed.
+
+    Attributes:
+        name: `gloo` or `nccl`.
+        machines: the names of the machines that have workers.
+        is_certain: whether a scenario asks for it.
+        store_machine: the name of the store's machine, if that is not the coordinator's.
+    """
+
+    name: str
+    machines: Collection[str]
+    is_certain: bool = True
+    store_machine: str | None = None
+
+
+def backend_use(scenario: Scenario | None, hosts: Hosts) -> BackendUse | None:
+    """Return what to test for a scenario, or for an unknown one; None if it needs only psgdsim's connections."""
+    names = [host.name for host in hosts.hosts]
+    if scenario is None:
+        return BackendUse("gloo", names, is_certain=False)
+    if scenario.script is None and scenario.real.collectives == "tcp":
+        return None
+    with suppress(ScenarioError):  # the run may get another `world_size`
+        names = [host.name for host in place(scenario, hosts)[: scenario.world_size]]
+    if scenario.script is not None:
+        return BackendUse("gloo", names, store_machine=names[0])
+    return BackendUse(scenario.real.collectives, names)
+
+
+class Endpoint(msgspec.Struct):
+    """The place where a backend would listen on a machine.
+
+    Attributes:
+        host: the address.
+        ports: some ports that the kernel has picked.
+        port_range: the first and the last port that it may pick.
+        trouble: why the backend could not listen; empty if it could.
+    """
+
+    host: str = ""
+    ports: list[int] = []
+    port_range: tuple[int, int] = _USUAL_RANGE
+    trouble: str = ""
+
+
+class BackendReport(msgspec.Struct):
+    """The results for one machine.
+
+    Attributes:
+        endpoint: where gloo would listen there.
+        ways: how it reaches the machines that it must connect to, by their numbers.
+        store: how it reaches the coordinator's store, if it must.
+    """
+
+    endpoint: Endpoint
+    ways: dict[int, Way] = {}
+    store: Way | None = None
+
+
+def ephemeral_ports() -> tuple[int, int]:
+    """Return the first and the last port that this machine's kernel may pick."""
+    with suppress(OSError):
+        first, last = Path("/proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="utf-8").split()
+        return int(first), int(last)
+    return _USUAL_RANGE
+
+
+def is_caller(host: str, other: str) -> bool:
+    """Return whether gloo may connect from one address to another; between equal ones, the ports decide.
+
+    Example:
+        >>> is_caller("10.0.0.10", "10.0.0.9"), is_caller("10.0.0.9", "10.0.0.10")
+        (True, False)
+    """
+    return ipaddress.ip_address(host).packed >= ipaddress.ip_address(other).packed
+
+
+class BackendProbe:
+    """Listens and connects on one machine as a backend would; see `Visitor` for the arguments."""
+
+    def __init__(self, number: int, secret: bytes, names: Mapping[int, str]) -> None:
+        self._number = number
+        self._secret = secret
+        self._names = names
+        self._receptions: list[Reception] = []
+
+    def listen(self, host: str) -> Endpoint:
+        """Listen on some ports of an address."""
+        for _ in range(NUM_SAMPLES):
+            self._receptions.append(Reception(Listener(host, 0), self._number, self._secret))
+        return Endpoint(host, [reception.port for reception in self._receptions], ephemeral_ports())
+
+    def listen_as_gloo(self, host: str) -> Endpoint:
+        """Listen on an address, unless the environment names an interface."""
+        interfaces = [name for name in os.environ.get(INTERFACE_VARIABLE, "").split(",") if name]
+        known = interface_names()
+        if unknown := [name for name in interfaces if name not in known]:
+            return Endpoint(trouble=f"{INTERFACE_VARIABLE} names {unknown[0]}; it has {', '.join(known)}")
+        try:
+            return self.listen(address_of(interfaces[0]) if interfaces else host)
+        except PsgdsimError as error:
+            return Endpoint(trouble=str(error).removeprefix("real.host: "))
+
+    async def visit(self, number: int, endpoint: Endpoint) -> Way:
+        """Try all ports of another machine's endpoint; return the first failure, if there is one."""
+        ways: Sequence[Way] = await gather([self._try_port(number, endpoint.host, port) for port in endpoint.ports])
+        return next((way for way in ways if way.trouble), ways[0])
+
+    async def _try_port(self, number: int, host: str, port: int) -> Way:
+        visitor = Visitor(self._number, self._secret, self._names)
+        try:
+            return await visitor.visit(number, (host, port))
+        finally:
+            await visitor.close()
+
+    async def close(self) -> None:
+        """Stop listening."""
+        for reception in self._receptions:
+            await reception.close()
