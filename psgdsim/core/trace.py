@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from psgdsim.base.types import Params, Personal
     from psgdsim.core.metrics.base import Best
     from psgdsim.core.node import Kernel
+    from psgdsim.core.views.downtimes import Downtime
     from psgdsim.core.views.history import History
 
 _COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "num_replaced", "samples")
@@ -524,6 +525,7 @@ class Outcome:
         restarts: those of a simulation that could restart from checkpoints; otherwise None.
         calm: the same steps without faults or the time for checkpoints, if they were simulated.
         lost_control_nbytes: the control traffic of a real run's earlier attempts [byte].
+        downtimes: the absences of lost ranks; `membership` takes their place if there is one.
     """
 
     time: float
@@ -550,6 +552,7 @@ class Outcome:
     drift: float = 0.0
     lost_samples: int = 0
     lost_control_nbytes: int = 0
+    downtimes: list[Downtime] = field(default_factory=list)
 
     @property
     def rows(self) -> list[dict[str, Any]]:

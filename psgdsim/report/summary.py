@@ -15,6 +15,7 @@ from psgdsim.base.terminal import Style
 from psgdsim.base.text_tables import Styled, Verbatim
 from psgdsim.core.views.rules import listed
 from psgdsim.report.large_models import model_rows
+from psgdsim.report.lost_workers import describe_losses
 from psgdsim.report.next_step import COMPUTE, next_step
 from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
@@ -78,6 +79,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         "restarts": _restarts(summary.get("restarts")),
         **_membership(summary.get("membership")),
         "ranks out": _ranks_out(summary),
+        "lost workers": describe_losses(summary.get("lost_workers", ())),
         **_efficiency(summary),
         **model_rows(summary),
         "per device": _memory(summary.get("device_memory")),

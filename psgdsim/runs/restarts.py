@@ -20,6 +20,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Outcome, Restart
+from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.core.views.history import History
 from psgdsim.runs.results import worker_totals, write_text
 from psgdsim.runs.results.live import Live
@@ -56,6 +57,7 @@ class Attempts:
         self._restarts = list(totals.restarts)
         self._control_nbytes = totals.control_nbytes
         self._views = totals.views
+        self._downtimes = Downtimes(totals.downtimes)
 
     def run(self, attempt: Callable[[Experiment, Restarts], Outcome]) -> Outcome:
         """Return the outcome of the last attempt that has trained, with the error of the very last."""
@@ -65,6 +67,7 @@ class Attempts:
         folder = self._folder
         restarts = Restarts(self._experiment, lambda: bool(run_checkpoints.saved_steps(folder)))
         restarts.history = self._earlier_history()
+        restarts.downtimes = self._downtimes
         self._live.extras = partial(self._status, restarts)
         outcome = self._completed(attempt(self._experiment, restarts))
         while restarts.is_due:
@@ -96,7 +99,9 @@ class Attempts:
 
     def _status(self, restarts: Restarts) -> dict[str, Any]:
         views = () if restarts.history is None else restarts.history.changes
-        totals = Totals(control_nbytes=self._control_nbytes, restarts=self._restarts, views=views)
+        totals = Totals(
+            control_nbytes=self._control_nbytes, restarts=self._restarts, views=views, downtimes=list(self._downtimes)
+        )
         return {STATUS_KEY: totals.status()}
 
     def _gather(self, outcome: Outcome) -> tuple[RunState | None, int]:

@@ -214,6 +214,7 @@ class Recovery:
             for strategies in lock step without servers.
         group: the number of neighbouring ranks that can only train together, if that exceeds the group of
             `Models.shard`. With `elastic`, they leave and join as one, and may exchange messages in local steps.
+        is_local: set by `elastic`: `(task, step)` -> whether that step has no vote, and so ends no round.
     """
 
     survives_loss: bool = False
@@ -222,6 +223,7 @@ class Recovery:
     elasticity: Elasticity | None = None
     invariant: Callable[[Sequence[Any]], str | None] | None = None
     group: int = 1
+    is_local: Callable[[Task, int], bool] = lambda _task, _step: False
 
     @property
     def tolerates_loss(self) -> bool:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
 from psgdsim.core.views.protocol import View
 
@@ -32,6 +33,15 @@ class Change:
     detect_s: float
     recover_s: float
     lost: tuple[int, ...] = ()
+
+
+class Gap(NamedTuple):
+    """The steps that some lost workers have missed together: those after `before`, up to `last`."""
+
+    before: int
+    last: int
+    is_back: bool
+    ranks: tuple[int, ...]
 
 
 @dataclass
@@ -137,6 +147,32 @@ class History:
     def num_steps(self) -> int:
         """The steps up to the last commit."""
         return self._step - self._first
+
+    @property
+    def last_commit(self) -> int:
+        """The last step that was committed."""
+        return self._step
+
+    def gaps(self) -> list[Gap]:
+        """Return the absences of former members in order; steps that a restart has undone do not count."""
+        # A later view may begin at an earlier step, after a restart.
+        starts = list(accumulate((change.step for change in reversed(self.changes)), min, initial=self._step))
+        groups = defaultdict[tuple[int, int, bool], set[int]](set)
+        lost_after: dict[int, int] = {}
+        members: set[int] = set()
+        for change, step in zip(self.changes, reversed(starts), strict=False):
+            for rank in change.lost:
+                lost_after.setdefault(rank, step)
+            if not change.members:  # a restart, which the survivors take part in
+                continue
+            former, members = members, set(change.members)
+            for rank in former - members:
+                lost_after.setdefault(rank, step)
+            for rank in members.intersection(lost_after):
+                groups[lost_after.pop(rank), step, True].add(rank)
+        for rank in {*lost_after, *self._lost()}:
+            groups[lost_after.get(rank, self._step), self._step, False].add(rank)
+        return sorted(Gap(*span, tuple(sorted(ranks))) for span, ranks in groups.items())
 
     def samples(self, rows: Sequence[int]) -> int:
         """Return the samples in committed steps, given each worker's samples per step."""

@@ -10,6 +10,7 @@ from psgdsim.base.errors import StrategyError
 from psgdsim.base.log import logger
 from psgdsim.core.node import check_together
 from psgdsim.core.stop_rules import EvaluationTimer, Score, ServerVerdict
+from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.deadline import Deadline
@@ -32,6 +33,7 @@ class Training:
         has_begun: whether the warm-up is over, and the clock has started.
         is_exact: whether identical computations give identical bits on all ranks.
         views: decides the members, if workers may leave and join.
+        downtimes: the absences of lost workers in a run without views.
     """
 
     def __init__(self, experiment: Experiment, supervisor: Supervisor, inputs: Digests | None = None) -> None:
@@ -57,6 +59,7 @@ class Training:
         self.is_exact = True
         self._is_mixed = self._are_unlike = False
         self._first_arithmetic: tuple[Member, str] | None = None
+        self.downtimes = Downtimes()
         self.views: Views | None = None
         if (elasticity := experiment.strategy.recovery.elasticity) is not None:
             faults = () if experiment.scenario.real.emulate == "none" else experiment.faults
@@ -227,6 +230,7 @@ class Training:
             begin = 0.0 if saved is None else saved.time
         membership.send_all(first, messages.Start(begin, self._is_mixed, self._since_best))
         self._clock.start(begin)
+        self.downtimes.restart(begin)
         self._timer = EvaluationTimer(self._schedule, begin)
         self.has_begun = True
         for event in self._early:
@@ -246,6 +250,8 @@ class Training:
         self._arrived.pop(member.rank, None)
         self._deadline.forget(member)
         if member.rank not in self._finished:
+            if self.views is None:
+                self.downtimes.lose(member.rank, self._clock() - member.silence)
             comeback = self._supervisor.recover(event, is_needed=self._strategy.recovery.awaits_lost)
         if self.views is not None:
             self.views.lose(event, comeback)
@@ -297,6 +303,7 @@ class Training:
         if member.failure:  # it is being refused for its plugin
             return
         member.stage = "training"
+        self.downtimes.take_back(member.rank, self._clock())
         self._compare_newcomer(member, ready.arithmetic)
         start = messages.Start(self._clock(), since_best=self._since_best, is_late=self._deadline.is_late)
         self._membership.send_all([member], start)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
+from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.core.views.history import History
 from psgdsim.real.coordinator.barriers import Training
 from psgdsim.real.coordinator.supervisor import Outage, Supervisor
@@ -37,6 +38,7 @@ class Restarts:
         loss: the loss that the run has to recover from; None before the first.
         outage: its end, if the scenario's faults have caused it.
         history: the views of an elastic run, in all attempts.
+        downtimes: likewise, the absences of lost workers in any other run.
         on_training: called with the training time when an attempt after a loss begins to train [s].
     """
 
@@ -51,6 +53,7 @@ class Restarts:
         self.loss: Loss | None = None
         self.outage: Outage | None = None
         self.history: History | None = None
+        self.downtimes = Downtimes()
         self.on_training: Callable[[float], None] = lambda _: None
 
     def begin(self) -> float | None:

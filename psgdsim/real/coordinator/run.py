@@ -209,6 +209,8 @@ class Coordinator:
         self._training = Training(experiment, self._group.supervisor, inputs)
         if restarts is not None and (views := self._training.views) is not None:
             views.quorum.history = restarts.history = restarts.history or views.quorum.history
+        if restarts is not None:
+            self._training.downtimes = restarts.downtimes
         self._saver = Saver(experiment, journal, lambda: self._training.evals, lambda: self._training.counting)
         self._findings = Findings(self._membership, self._training)
         heirs = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
@@ -403,5 +405,6 @@ class Coordinator:
             lost_rows=[row for member in workers for row in member.lost_rows],
             lost_nbytes={member.rank: member.lost_nbytes for member in workers},
             membership=None if self._training.views is None else self._training.views.quorum.history,
+            downtimes=list(self._training.downtimes),
             personal=next((member.personal for member in workers if member.models), {}),
         )

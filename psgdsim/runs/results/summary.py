@@ -16,6 +16,7 @@ from psgdsim.compat.summaries import FORMER_ENGINES
 from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import describe
+from psgdsim.runs.results.lost_workers import lost_workers
 from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.progress import count_samples, used_gradients
 from psgdsim.scenario.building.device_memory import device_memory
@@ -124,6 +125,7 @@ def summarize(
         **_with_servers(experiment, outcome),
         "staleness": experiment.strategy.staleness(staleness),
         **_recovery(experiment, outcome, steps, samples),
+        **lost_workers(experiment, outcome, steps),
         "versions": versions(),
     }
     if experiment.task.model.facts.is_language and (loss := summary["final"]["test_loss"]) is not None:

@@ -7,7 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.core.trace import Restart
+from psgdsim.core.views.downtimes import Downtime
 from psgdsim.core.views.history import Change
+from psgdsim.runs.results import lost_workers
 
 STATUS_KEY: Final = "totals"
 """The entry of `live/status.json` with the totals of a real run, for the case that its coordinator is killed."""
@@ -22,6 +24,7 @@ class Totals(NamedTuple):
         control_nbytes: a real run's control traffic [byte].
         restarts: a real run's restarts.
         views: the views of a real elastic run.
+        downtimes: the absences of lost workers in any other real run.
     """
 
     wall: float = 0.0
@@ -29,6 +32,7 @@ class Totals(NamedTuple):
     control_nbytes: int = 0
     restarts: Sequence[Restart] = ()
     views: Sequence[Change] = ()
+    downtimes: Sequence[Downtime] = ()
 
     @classmethod
     def of(cls, summary: Mapping[str, Any]) -> Totals:
@@ -41,6 +45,7 @@ class Totals(NamedTuple):
             control_nbytes=found.get("bytes", {}).get("control_total", 0),
             restarts=[Restart(**each) for each in found.get("restarts", ())],
             views=[_change(view) for view in views],
+            downtimes=lost_workers.downtimes_of(found),
         )
 
     def until(self, step: int) -> Totals:
@@ -56,6 +61,7 @@ class Totals(NamedTuple):
             "bytes": {"control_total": self.control_nbytes},
             "restarts": [each._asdict() for each in self.restarts],
             "membership": {"views": [dict(vars(view)) for view in self.views]},
+            lost_workers.KEY: [lost_workers.times_entry(downtime) for downtime in self.downtimes],
         }
 
 

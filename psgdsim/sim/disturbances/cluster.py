@@ -9,6 +9,7 @@ import simpy
 
 from psgdsim.base import rng
 from psgdsim.core.node import Message
+from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.scenario.disturbances.changes import Background, Course
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.clock import Clock
@@ -51,6 +52,7 @@ class Cluster:
         bare: the scenario's topology.
         topology: the same with the virtual links that faults and changes act on.
         links_of_fault: by the index of each fault that disconnects ranks, the virtual links that it takes down.
+        downtimes: the absences of ranks that have crashed, or that a server has lost.
     """
 
     def __init__(
@@ -84,6 +86,12 @@ class Cluster:
         hosts = [self.topology.host_of(rank) for rank in range(experiment.num_ranks)]
         self.partitions = Partitions(env, self.network, self.transport, hosts, scenario.real.heartbeat_timeout, look)
         self.conditions = LinkConditions(self.network, self.partitions.begin, self.partitions.end)
+        self.downtimes = Downtimes()
+        self.partitions.on_part = self._note_parting
+
+    def _note_parting(self, rank: int, other: int, since: float) -> None:
+        if rank < self.experiment.world_size <= other:
+            self.downtimes.lose(rank, since)
 
     def start(self) -> None:
         """Schedule the changes of the network; those at time 0 take effect at once."""

@@ -224,6 +224,8 @@ class Faults:
             freeze = self._frozen.pop(rank, None)
             if freeze is not None:
                 back_at = max(back_at, freeze.start + freeze.length + self._startup_time)
+            if name != "restart":
+                self._cluster.downtimes.lose(rank, self._env.now if freeze is None else freeze.start)
             self._back_at[rank] = back_at
             self._cluster.notes.end(("frozen", rank))
             self._cluster.notes.begin(("down", rank), "fault", name, [self._cluster.nodes[rank].log])
@@ -246,6 +248,8 @@ class Faults:
             del self._back_at[rank]
             self._cluster.notes.end(("down", rank))
             self._programs.restart(rank)
+            if self._cluster.nodes[rank].is_up:  # unless the run has ended
+                self._cluster.downtimes.take_back(rank, self._env.now)
             self._programs.look()
 
         self._at(back_at, restart)

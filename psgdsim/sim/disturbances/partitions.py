@@ -26,7 +26,8 @@ class _Reunion(NamedTuple):
 class Partitions:
     """The links that are down, and the ranks that they disconnect after `timeout` [s].
 
-    `look` is called when ranks have lost each other, and `has_parted` records whether any have.
+    `look` is called when ranks have lost each other, and `has_parted` records whether any have. `on_part` gets
+    each such pair, the lower rank first, and the time at which its timeout began [s].
     """
 
     def __init__(
@@ -45,6 +46,7 @@ class Partitions:
         self._timeout = timeout
         self._look = look
         self.has_parted = False
+        self.on_part: Callable[[int, int, float], None] = lambda _rank, _other, _since: None
         self._since: dict[int, float] = {}  # for each link that is down, when its timeout began [s]
         self._causes: dict[int, str] = {}
         self._awaited: set[float] = set()  # the start times of the running timeouts [s]
@@ -166,6 +168,8 @@ class Partitions:
     def _part(self, causes: Mapping[tuple[int, int], str]) -> None:
         if causes:
             self.has_parted = True
+        for rank, other in causes:
+            self.on_part(rank, other, self._env.now - self._timeout)
         self._transport.part(causes)
 
     @staticmethod

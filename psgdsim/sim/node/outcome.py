@@ -40,6 +40,7 @@ def outcome_of(run: _Run, *, can_compute: bool) -> Outcome:
         links=run.cluster.link_stats.reports(run.env.now),
         network_events=run.cluster.notes.network,
         membership=run.members.history,
+        downtimes=list(run.cluster.downtimes),
         ways=_ways_of(run),
     )
     models = run.members.first.models

@@ -85,7 +85,7 @@ def elastic(
             raise ValueError(f"on_peer_loss: expected one block of samples per worker; got {num_blocks} blocks")
 
     elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait", groups=groups)
-    recovery = replace(strategy.recovery, elasticity=elasticity, survives_loss=True)
+    recovery = replace(strategy.recovery, elasticity=elasticity, survives_loss=True, is_local=is_local)
     steps = replace(strategy.steps, depends_on_time=True)
     needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **_idle_keys(elasticity)})
     program = marked_like(strategy.worker, worker)

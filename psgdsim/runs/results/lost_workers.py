@@ -1,0 +1,93 @@
+"""The entry `lost_workers` of a summary: each loss of workers, and the rounds that the run made without them."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
+from typing import Any, Final
+
+from psgdsim.core.trace import Outcome
+from psgdsim.core.views.downtimes import Downtime
+from psgdsim.core.views.history import History
+from psgdsim.scenario.experiment import Experiment
+
+KEY: Final = "lost_workers"
+
+Entry = dict[str, Any]
+
+
+def lost_workers(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, list[Entry]]:
+    """Return the summary's entry for a run of this many steps; nothing if it has survived no loss."""
+    if not experiment.strategy.recovery.tolerates_loss:
+        return {}
+    if outcome.membership is None:
+        entries = list(_from_downtimes(experiment, outcome, steps))
+    else:
+        entries = list(_from_views(experiment, outcome.membership, is_completed=outcome.error is None))
+    return {KEY: entries} if entries else {}
+
+
+def times_entry(downtime: Downtime) -> Entry:
+    """Return the part of an entry that `downtimes_of` reads."""
+    back = downtime.end if math.isfinite(downtime.end) else None
+    return {"ranks": [downtime.rank], "lost_at_s": downtime.start, "back_at_s": back}
+
+
+def downtimes_of(summary: Mapping[str, Any]) -> list[Downtime]:
+    """Return the downtimes in a summary; an elastic run has views instead."""
+    return [
+        Downtime(entry["ranks"][0], entry["lost_at_s"], math.inf if entry["back_at_s"] is None else entry["back_at_s"])
+        for entry in summary.get(KEY, ())
+        if "lost_at_s" in entry
+    ]
+
+
+def _entry(ranks: Sequence[int], before: int, last: int, *, is_back: bool) -> Entry:
+    """Describe some ranks that have missed the rounds after `before`, up to `last`."""
+    return {"ranks": list(ranks), "after_round": before, "missed_rounds": max(0, last - before), "is_back": is_back}
+
+
+def _from_views(experiment: Experiment, history: History, *, is_completed: bool) -> Iterator[Entry]:
+    gaps = history.gaps()
+    steps = {step for gap in gaps for step in (gap.before, gap.last)}
+    last_step = history.last_commit if is_completed else experiment.task.schedule.last_step
+    rounds = _rounds_until(experiment, steps, last_step)
+    for gap in gaps:
+        yield _entry(gap.ranks, rounds[gap.before], rounds[gap.last], is_back=gap.is_back)
+
+
+def _rounds_until(experiment: Experiment, steps: Collection[int], last_step: float) -> dict[int, int]:
+    """Return the number of votes up to each of some steps; the run's last step always has one."""
+    is_local = experiment.strategy.recovery.is_local
+    rounds = {0: 0}
+    previous = 0
+    for step in sorted(steps):
+        between = range(previous + 1, step + 1)
+        num_votes = sum(number == last_step or not is_local(experiment.task, number) for number in between)
+        rounds[step] = rounds[previous] + num_votes
+        previous = step
+    return rounds
+
+
+def _from_downtimes(experiment: Experiment, outcome: Outcome, steps: int) -> Iterator[Entry]:
+    downtimes = [downtime for downtime in outcome.downtimes if downtime.rank < experiment.world_size]
+    if not downtimes:
+        return
+    ranks = experiment.timed_ranks(outcome.reports)
+    times = sorted({time for downtime in downtimes for time in (downtime.start, downtime.end)})
+    ended = _steps_until((row for row in outcome.rows if row["rank"] in ranks), times) | {math.inf: steps}
+    for downtime in sorted(downtimes, key=lambda downtime: (downtime.start, downtime.rank)):
+        is_back = math.isfinite(downtime.end)
+        entry = _entry([downtime.rank], ended[downtime.start], ended[downtime.end], is_back=is_back)
+        yield entry | times_entry(downtime)
+
+
+def _steps_until(rows: Iterable[Mapping[str, Any]], times: Sequence[float]) -> dict[float, int]:
+    """Return the last step that has ended by each of some ascending times [s], in one pass over the rows."""
+    latest = [0] * (len(times) + 1)
+    for row in rows:
+        index = bisect_left(times, row["time"])
+        latest[index] = max(latest[index], int(row["step"]))
+    return dict(zip(times, accumulate(latest, max), strict=False))
