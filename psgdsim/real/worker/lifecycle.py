@@ -139,7 +139,7 @@ class Participant:
                 self.ticket = None
             return await self._end(end)
         except ConnectionEnded as error:
-            if self._views.has_notice or self._stage == "reporting":
+            if self._views.has_notice:
                 self.ticket = None
             raise CoordinatorLost(f"lost the coordinator: {error}") from None
         finally:
@@ -359,6 +359,7 @@ class Participant:
         await self._channel.send(messages.Finished(self._clock(), self._mesh.lost, node.num_engine_calls))
         self._stage = "reporting"
         collect = await self._expect(messages.Collect)
+        self.ticket = None  # only now is the run over: a program may also end because it has lost its server
         await self._report(is_first=collect.owner == node.rank)
         # A second request comes only if the owner of the models is lost before they have arrived.
         await self._expect(messages.Collect)
