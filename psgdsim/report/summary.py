@@ -13,9 +13,8 @@ from psgdsim.base.display import Block, Table
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.terminal import Style
 from psgdsim.base.text_tables import Styled, Verbatim
-from psgdsim.core.views.rules import listed
+from psgdsim.core.views.rules import listed, named
 from psgdsim.report.large_models import model_rows
-from psgdsim.report.lost_workers import describe_losses
 from psgdsim.report.next_step import COMPUTE, next_step
 from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
@@ -24,6 +23,9 @@ from psgdsim.scenario.stored import scenario_data
 
 MAX_SPANS: Final = 4
 """With more ranges of ranks, the summary only counts the devices."""
+
+MAX_LOSSES: Final = 4
+"""The number of losses of workers that the summary names."""
 
 Row = tuple[str, str]
 
@@ -79,7 +81,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         "restarts": _restarts(summary.get("restarts")),
         **_membership(summary.get("membership")),
         "ranks out": _ranks_out(summary),
-        "lost workers": describe_losses(summary.get("lost_workers", ())),
+        "lost workers": _lost_workers(summary.get("lost_workers", ())),
         **_efficiency(summary),
         **model_rows(summary),
         "per device": _memory(summary.get("device_memory")),
@@ -237,6 +239,27 @@ def _ranks_out(summary: Mapping[str, Any]) -> str | None:
         return None
     at_end = everyone.difference(views[-1]["members"])
     return f"{listed(out)}; at the end: {listed(at_end) or 'none'}"
+
+
+def _lost_workers(losses: Sequence[Mapping[str, Any]]) -> str | None:
+    """Return a summary's `lost_workers` as a short text; None if there are none."""
+    parts = [_missed_rounds(loss) for loss in losses[:MAX_LOSSES]]
+    if len(losses) > MAX_LOSSES:
+        parts.append(f"{len(losses) - MAX_LOSSES} more in summary.json")
+    return "; ".join(parts) or None
+
+
+def _missed_rounds(loss: Mapping[str, Any]) -> str:
+    before = loss["after_round"]
+    match loss["missed_rounds"]:
+        case 0:
+            what = f"left after round {before} and missed none"
+        case 1:
+            what = f"missed round {before + 1}"
+        case num_rounds:
+            what = f"missed rounds {before + 1} to {before + num_rounds}"
+    ending = "" if loss["is_back"] else " (not back)"
+    return f"{named(loss['ranks'])} {what}{ending}"
 
 
 def _memory(nbytes: Mapping[str, int] | None) -> str | None:

@@ -32,6 +32,7 @@ MESSAGES = [
     messages.Evaluated(3, [], 0.25),
     messages.Lost(3, "it crashed"),
     messages.Spare(),
+    messages.Ticket("run", 60.0, 1),
     messages.TimeUp(),
     messages.Passed(7),
     messages.LastStep(8),
