@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from psgdsim.base.types import Params, Personal
     from psgdsim.core.metrics.base import Best
     from psgdsim.core.node import Kernel
+    from psgdsim.core.views.downtimes import Downtime
     from psgdsim.core.views.history import History
 
 _COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
@@ -529,6 +530,7 @@ class Outcome:
         calm: the same steps without faults or the time for checkpoints, if they were simulated.
         lost_control_nbytes: the control traffic of a real run's earlier attempts [byte].
         relay: the machine of a real run's relay; None without one.
+        downtimes: the absences of lost ranks; `membership` takes their place if there is one.
     """
 
     time: float
@@ -556,6 +558,7 @@ class Outcome:
     lost_samples: int = 0
     lost_control_nbytes: int = 0
     relay: str | None = None
+    downtimes: list[Downtime] = field(default_factory=list)
 
     @property
     def rows(self) -> list[dict[str, Any]]:

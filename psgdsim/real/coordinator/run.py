@@ -122,8 +122,10 @@ def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
     return token
 
 
-def _layout(experiment: Experiment, hosts: Hosts | None, port: int | None) -> Layout:
-    """Return the processes that a run needs; `port` is that of an earlier attempt."""
+def _layout(experiment: Experiment, hosts: Hosts | None, restarts: Restarts | None) -> Layout:
+    """Return the processes that an attempt of a run needs."""
+    port = None if restarts is None else restarts.port
+    run_key = secrets.token_hex(16) if restarts is None else restarts.run_key
     settings, recovery = experiment.scenario.real, experiment.strategy.recovery
     placement = () if hosts is None else place(experiment.scenario, hosts)
     has_relay = relay_machine(experiment.scenario, hosts) is not None
@@ -144,6 +146,7 @@ def _layout(experiment: Experiment, hosts: Hosts | None, port: int | None) -> La
         takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
         groups=Groups() if elasticity is None else elasticity.groups,
         starts_servers=is_manual and experiment.scenario.real.servers == "local",
+        ticket=messages.Ticket(run_key, settings.join_timeout) if elasticity is not None or is_replaced else None,
     )
 
 
@@ -205,7 +208,7 @@ class Coordinator:
         self._restarts, self._is_again = restarts, restarts is not None and restarts.loss is not None
         self._signum, self._stage = 0, ""
         self._relay_machine = relay_machine(experiment.scenario, hosts)
-        layout = _layout(experiment, hosts, None if restarts is None else restarts.port)
+        layout = _layout(experiment, hosts, restarts)
         self._group = make_group(layout, token=token, output=output, on_heartbeat=self._note_heartbeat)
         self._membership = self._group.membership
         self._stall = StallDetector()
@@ -213,6 +216,8 @@ class Coordinator:
         self._training = Training(experiment, self._group.supervisor, inputs)
         if restarts is not None and (views := self._training.views) is not None:
             views.quorum.history = restarts.history = restarts.history or views.quorum.history
+        if restarts is not None:
+            self._training.downtimes = restarts.downtimes
         self._saver = Saver(experiment, journal, lambda: self._training.evals, lambda: self._training.counting)
         self._findings = Findings(self._membership, self._training)
         heirs = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
@@ -409,5 +414,6 @@ class Coordinator:
             lost_rows=[row for member in workers for row in member.lost_rows],
             lost_nbytes={member.rank: member.lost_nbytes for member in workers},
             membership=None if self._training.views is None else self._training.views.quorum.history,
+            downtimes=list(self._training.downtimes),
             personal=next((member.personal for member in workers if member.models), {}),
         )
