@@ -301,6 +301,12 @@ class Experiment:
         """Whether servers alone decide when the run ends."""
         return self.strategy.num_servers > 0 and not self.strategy.is_lock_step
 
+    @property
+    def server_takes_workers_back(self) -> bool:
+        """Whether a server drops or awaits a lost worker, so that it may return."""
+        recovery = self.strategy.recovery
+        return self.is_server_driven and (recovery.survives_loss or recovery.awaits_lost)
+
 
 def build(
     scenario: Scenario,

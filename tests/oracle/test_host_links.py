@@ -89,6 +89,13 @@ def test_with_a_send_buffer_a_slow_worker_computes_while_it_uploads(buffer, step
     assert "pauses" not in [bound.what for bound in run.explain().bounds]
 
 
+def test_a_crash_empties_a_send_buffer(tmp_path):
+    crash = "faults=[{kind: crash, rank: 1, at: 1 s, restart_after: 1 s}]"
+    changes = [crash, "strategy.on_peer_loss=wait", "max_steps=3", "network.send_buffer=2 MB"]
+    run = psgdsim.run(BASE, overrides=changes, out=tmp_path)
+    assert run.summary["lost_workers"] == [{"ranks": [1], "after_round": 0, "missed_rounds": 0, "is_back": True}]
+
+
 def test_the_overhead_of_a_computation_does_not_grow_with_its_samples(tmp_path):
     compute = "compute={kind: lognormal, median: 1 s, sigma: 1e-9, overhead: 2 s, rows: 1}"
     run = psgdsim.run(BASE, overrides=[compute, "batch_size=5", "world_size=1"], out=tmp_path)

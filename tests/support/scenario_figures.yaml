@@ -41,6 +41,10 @@ ccdc_speedup:
 checkpoints_4nodes_sweep:
   "": efficiency=0.84
   "checkpoint.every=200 steps": efficiency=0.67
+cluster_speedup:
+  "": ms=805
+  "strategy={kind: ssgd}": ms=1028
+  "strategy={kind: all_reduce}; world_size=1": ms=960
 codecs_8nodes:
   "": MB=21.4 s=5.5 accuracy=0.94
   "codec={kind: identity}": MB=168 s=15.8 accuracy=0.94

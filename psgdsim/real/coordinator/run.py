@@ -131,7 +131,7 @@ def _layout(experiment: Experiment, hosts: Hosts | None, restarts: Restarts | No
     has_relay = relay_machine(experiment.scenario, hosts) is not None
     is_manual, elasticity = settings.processes == "manual" and not placement, recovery.elasticity
     address = {"host": address_of(settings.host), **({"port": port} if is_manual and port else {})}
-    is_replaced = experiment.is_server_driven and (recovery.survives_loss or recovery.awaits_lost)
+    is_replaced = experiment.server_takes_workers_back
     needed = None if elasticity is None else experiment.world_size if elasticity.waits else elasticity.min_workers
     return Layout(
         experiment.world_size,

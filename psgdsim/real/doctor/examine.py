@@ -25,6 +25,7 @@ from psgdsim.real.net.interfaces import address_of
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import Listener, address_here, is_loopback, is_unspecified
 from psgdsim.scenario.cluster.hosts import Host
+from psgdsim.topologies.roles import RELAY
 
 MEASURE_SECONDS: Final = 3.0
 """No further pair of machines is measured after this time [s]."""
@@ -174,7 +175,7 @@ class Examination:
             home = self._home_of(patient)
             ways = await line.ask(probe.Visit({len(self.patients): (home, port)}), dict[int, Way])
             patient.home = ways[len(self.patients)]
-            if self._text:
+            if self._text and patient.host.role != (RELAY,):
                 patient.missing = await line.ask(probe.Load(self._text), str)
         except (Unreachable, TimeoutError, OSError) as error:
             self._lines.pop(number, None)

@@ -87,11 +87,6 @@ class Cluster:
         self.partitions = Partitions(env, self.network, self.transport, hosts, scenario.real.heartbeat_timeout, look)
         self.conditions = LinkConditions(self.network, self.partitions.begin, self.partitions.end)
         self.downtimes = Downtimes()
-        self.partitions.on_part = self._note_parting
-
-    def _note_parting(self, rank: int, other: int, since: float) -> None:
-        if rank < self.experiment.world_size <= other:
-            self.downtimes.lose(rank, since)
 
     def start(self) -> None:
         """Schedule the changes of the network; those at time 0 take effect at once."""

@@ -72,6 +72,8 @@ class Faults:
         self._frozen: dict[int, Outage] = {}
         self._evicted: set[int] = set()
         self._due: dict[Callable[[], None], _Due] = {}
+        self._cut_for_good: set[int] = set()  # links
+        cluster.partitions.on_part = self._note_parting
 
     def start(self) -> None:
         """Schedule all faults; those at time 0 happen immediately."""
@@ -218,6 +220,16 @@ class Faults:
             self._take_down(rank, "evicted", fate, self._env.now)
             self._cluster.partitions.when_connected(rank, peer, admit)
 
+    def _note_parting(self, rank: int, other: int, since: float) -> None:
+        """Let a worker that has lost its server reconnect when the links are back, as a real one does."""
+        cluster, experiment = self._cluster, self._cluster.experiment
+        if not rank < experiment.world_size <= other:
+            return
+        cluster.downtimes.lose(rank, since)
+        may_heal = all(map(self._cut_for_good.isdisjoint, cluster.partitions.routes(rank, other)))
+        if may_heal and experiment.server_takes_workers_back and rank not in self._evicted:
+            self.evict(rank, other)
+
     def _take_down(self, rank: int, name: str, fate: str, back_at: float, at_step: int | None = None) -> None:
         """End a rank's process, if it has one; the next is ready at `back_at` [s], or later if its host is frozen."""
         if rank not in self._back_at:
@@ -317,6 +329,8 @@ class Faults:
         logs = [self._cluster.nodes[rank].log for rank in fault.ranks or ()]
         name = f"cut {', '.join(fault.links)}".strip()
         self._cluster.notes.begin((i, EVERYWHERE), "fault", name, logs)
+        if length == math.inf:
+            self._cut_for_good.update(self._links[i])
         self._cluster.partitions.expect(self._links[i], cause)
         self._conditions.set(source, self._links[i], Effect(factor=0.0))
         self._end_later(length, (i, EVERYWHERE), lambda: self._conditions.set(source, self._links[i], AS_USUAL))

@@ -83,13 +83,13 @@ class Partitions:
         reunions = self._reunions
         self._reunions = []
         for reunion in reunions:
-            routes = self._routes(reunion.rank, reunion.other)
+            routes = self.routes(reunion.rank, reunion.other)
             if self._first_of(set(self._since), *routes) is None:
                 reunion.act()
             else:
                 self._reunions.append(reunion)
 
-    def _routes(self, rank: int, other: int) -> list[tuple[int, ...]]:
+    def routes(self, rank: int, other: int) -> list[tuple[int, ...]]:
         """Return the routes between two ranks, in both directions."""
         host = self._hosts[rank]
         other_host = self._hosts[other]
@@ -108,7 +108,7 @@ class Partitions:
             return
         causes = {}
         for rank, other in self._pairs(out):
-            link = self._first_of(out, *self._routes(rank, other))
+            link = self._first_of(out, *self.routes(rank, other))
             if link is not None:
                 causes[rank, other] = self._cause(link)
         self._part(causes)
@@ -168,9 +168,9 @@ class Partitions:
     def _part(self, causes: Mapping[tuple[int, int], str]) -> None:
         if causes:
             self.has_parted = True
+        self._transport.part(causes)
         for rank, other in causes:
             self.on_part(rank, other, self._env.now - self._timeout)
-        self._transport.part(causes)
 
     @staticmethod
     def _first_of(out: set[int], *routes: tuple[int, ...]) -> int | None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import simpy
 
+from psgdsim.sim.network.network import Delivery
+
 
 class SendBuffers:
     """The message that a rank has left in its buffer for each peer; a buffer holds one of up to `nbytes`."""
@@ -15,7 +17,8 @@ class SendBuffers:
     def occupant(self, dst: int) -> simpy.Event | None:
         """Return the arrival that the next message to a peer must wait for, if any."""
         arrival = self._arrivals.get(dst)
-        return None if arrival is None or arrival.processed else arrival
+        is_lost = isinstance(arrival, Delivery) and arrival.is_cancelled  # with a former process of this rank
+        return None if arrival is None or arrival.processed or is_lost else arrival
 
     def take(self, dst: int, nbytes: int, arrival: simpy.Event) -> bool:
         """Keep a message until its arrival, and return whether there was room for it."""

@@ -39,7 +39,8 @@ def test_an_elastic_run_counts_votes(tmp_path, given, expected):
     [
         ({"kind": "crash", "rank": 1, "restart_after": "250 ms"}, 0.375),
         ({"kind": "freeze", "rank": 1, "for": "250 ms"}, 0.375),
-        ({"kind": "cut", "ranks": [1], "for": "250 ms"}, math.inf),
+        ({"kind": "cut", "ranks": [1], "for": "250 ms"}, 0.375),
+        ({"kind": "cut", "ranks": [1]}, math.inf),
     ],
 )
 def test_a_server_counts_its_steps_from_the_start_of_the_silence(tmp_path, fault, back):
