@@ -1,10 +1,12 @@
 """Checkpoints from which runs can resume: `checkpoints/` in a run folder.
 
 Each file (see `psgdsim.checkpoint`) stores all arrays, equal ones only once. Its metadata holds the tree structure.
+The rows of steps and evaluations grow with a run, so checkpoints share them: they have links into one `RowFile`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import replace
@@ -16,6 +18,8 @@ import msgspec
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io import checkpoint
+from psgdsim.base.io.row_file import RowFile
+from psgdsim.base.io.row_series import STORED, RowSeries
 from psgdsim.base.io.stored import Stored, stored
 from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.lazy import jax, np
@@ -23,7 +27,13 @@ from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 
 FOLDER: Final = "checkpoints"
 
-FORMAT: Final = 2
+ROW_INDEX: Final = Path(FOLDER, "rows.index")
+"""The links to the rows of all processes of a real run, if its checkpoints may lack some."""
+
+LOGS: Final = "logs"
+"""The key, in the first rank's state, of the rows that a simulation has moved to disk, by rank."""
+
+FORMAT: Final = 3
 """The format version of a run's checkpoint."""
 
 _NAME: Final = re.compile(r"step-(\d+)\.safetensors")
@@ -81,13 +91,55 @@ def _named(array: Stored) -> Stored:
     return replace(array, name=digest if array.key_kind is None else f"key-{digest}")
 
 
-def save(folder: Path, state: RunState, num_kept: int, spared: Collection[int] = ()) -> None:
+def row_file(folder: Path) -> RowFile:
+    """Return the file of rows in a run folder."""
+    return RowFile(folder / FOLDER / "rows.bin")
+
+
+def remove_unused_rows(folder: Path) -> None:
+    """Remove the file of rows of a run that has ended, unless a checkpoint or a rank's last steps may refer to it."""
+    if not (saved_steps(folder) or any((folder / FOLDER).glob("rank-*"))):
+        with contextlib.suppress(OSError):
+            (folder / ROW_INDEX).unlink(missing_ok=True)
+            row_file(folder).path.unlink()
+            (folder / FOLDER).rmdir()
+
+
+class StoredEvaluations:
+    """The evaluations that a run's checkpoints share."""
+
+    def __init__(self, file: RowFile) -> None:
+        self.file = file
+        self._series = RowSeries(file)
+        self._rows: list[dict[str, Any]] = []
+
+    def saved(self, evals: list[dict[str, Any]]) -> Any:
+        """Store the new rows, and return what a checkpoint holds: a few rows as they are, or else a saved series."""
+        if evals[: len(self._rows)] != self._rows:  # the run has gone back
+            pairs = enumerate(zip(evals, self._rows, strict=False))
+            self._series.truncate(next((place for place, (new, old) in pairs if new != old), len(evals)))
+        self._series.extend(evals[len(self._series) :])
+        self._rows = list(evals)
+        saved = self._series.saved()
+        return saved if STORED in saved else evals
+
+
+def save(
+    folder: Path, state: RunState, num_kept: int, spared: Collection[int] = (), evals: StoredEvaluations | None = None
+) -> None:
     """Save a checkpoint in a run folder, and remove all but the last `num_kept` (for `spared`, see `prune`).
 
     Raises:
         CheckpointError: the state cannot be serialized, or the disk is full; earlier checkpoints are kept.
     """
-    write(_path(folder, state.step), tuple(state))
+    path = _path(folder, state.step)
+    evals = evals or StoredEvaluations(row_file(folder))
+    saved_evals = evals.saved(state.evals)
+    try:
+        evals.file.sync()
+    except OSError as error:
+        raise CheckpointError(f"{path}: its rows cannot be written: {error.strerror or error}") from None
+    write(path, (state.step, state.ranks, saved_evals))
     prune(folder, state.step, num_kept, {*spared} - {state.step})
 
 
@@ -139,10 +191,10 @@ def loads(name: object, data: bytes) -> Any:
 
 
 def _tree_of(name: object, arrays: Mapping[str, Any], metadata: Mapping[str, str]) -> Any:
-    if metadata.get("run format") not in (str(FORMER_FORMAT), str(FORMAT)):
+    if metadata.get("run format") not in map(str, range(FORMER_FORMAT, FORMAT + 1)):
         found = metadata.get("run format", "no run at all")
         raise CheckpointError(
-            f"{name}: expected a run in format {FORMER_FORMAT} or {FORMAT}; got {found}: use the psgdsim that wrote it"
+            f"{name}: expected a run in format {FORMER_FORMAT} to {FORMAT}; got {found}: use the psgdsim that wrote it"
         )
     try:
         plain, names = msgspec.json.decode(metadata["run"])
@@ -178,7 +230,17 @@ def load(folder: Path, step: int) -> RunState:
         CheckpointError: the file cannot be read, or is damaged.
     """
     path = _path(folder, step)
-    return RunState(*_tree_of(path, *checkpoint.read(path)))
+    return _with_rows(folder, *_tree_of(path, *checkpoint.read(path)))
+
+
+def _with_rows(folder: Path, step: int, ranks: dict[int, Any], evals: Any) -> RunState:
+    """Return a state with all its evaluations; raise `CheckpointError` if any rows that it refers to are damaged."""
+    file = row_file(folder)
+    for rank in (rank for rank in ranks.values() if isinstance(rank, dict)):
+        for log in (rank.get("log", {}), *rank.get(LOGS, {}).values()):
+            if STORED in log:
+                RowSeries.restored(file, log)
+    return RunState(step, ranks, list(RowSeries.restored(file, evals)) if isinstance(evals, dict) else evals)
 
 
 def skim(path: Path) -> Any:
@@ -188,7 +250,7 @@ def skim(path: Path) -> Any:
 
 def skim_step(folder: Path, step: int) -> RunState:
     """Like `load`, but leave the arrays in the file."""
-    return RunState(*skim(_path(folder, step)))
+    return _with_rows(folder, *skim(_path(folder, step)))
 
 
 def is_whole(folder: Path, step: int) -> bool:

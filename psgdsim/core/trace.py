@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
+from psgdsim.base.io.row_file import Link, RowFile
+from psgdsim.base.io.row_series import STORED, chained
 from psgdsim.core.columns import ACTIVITIES, Activity, Step, as_columns, row_of
 from psgdsim.core.run_checkpoints import RunState
 
@@ -44,6 +46,10 @@ VOTE, WRITING, READING, HOPS = "vote", "write checkpoint", "read checkpoint", "l
 
 MAX_EVENTS = 2_000_000
 """The maximum number of events, divided among the ranks; further events are counted but not kept."""
+
+LONG_RUN_STEPS = 20_000
+LONG_RUN_EVENTS = 10_000
+"""By default, a run that may have more than `LONG_RUN_STEPS` steps keeps only this many events of each rank."""
 
 
 class Event(NamedTuple):
@@ -136,6 +142,10 @@ class RankLog:
         keeps_rows: whether the rows of all steps are kept; if not, only the last one of each incarnation.
         timeline_steps: the number of steps whose events are kept; those of faults always are.
         num_awaited: the number of workers, if the rank is a server in lock step; otherwise 0.
+
+    Attributes:
+        rows: the rows of its steps, after the first `num_released`, which the driver has on disk.
+        stored: in real mode, the link to the released rows.
     """
 
     rank: int
@@ -170,7 +180,9 @@ class RankLog:
         self._samples_in_rows = 0
         self._open_samples = 0  # those of a gradient in several kernels, until it is finished
         self._share_left = 0.0
-        self._num_told = 0  # rows already returned by `new_rows`
+        self.num_released = 0
+        self.stored = Link()
+        self._num_told = 0  # rows already returned by `new_rows`, including released ones
 
     def _settle(self) -> None:
         """Charge the time since the last change to the activity that takes precedence; idle time is waiting."""
@@ -348,11 +360,29 @@ class RankLog:
         self._at_step_start = list(mark.seconds)
         self._senders.clear()
 
+    @property
+    def num_rows(self) -> int:
+        """The number of rows, including released ones."""
+        return self.num_released + len(self.rows)
+
+    def release_rows(self, num: int) -> None:
+        """Forget the `num` oldest rows; a reference to the earlier `rows` keeps them."""
+        self.rows = self.rows[num:]
+        self.num_released += num
+
+    def release_stored(self, link: Link) -> None:
+        """Forget the rows that are in the run's file of rows, except the last row."""
+        self.release_rows(min(link.num_rows, self.num_rows - 1) - self.num_released)
+        self.stored = link._replace(num_rows=self.num_released)
+
     def snapshot(self, read: Callable[[Any], Any]) -> dict[str, Any]:
-        """Return the state needed to resume this log in another process, without events; see `restore`."""
+        """Return the `counters`, the last row, and the number of rows, for which the coordinator puts in a link."""
+        return {**self.counters(), "rows": plain_rows(self.rows[-1:], read), "num_rows": self.num_rows}
+
+    def counters(self) -> dict[str, Any]:
+        """Return the state needed to resume this log in another process, without rows and events; see `restore`."""
         return {
             "step": self.step,
-            "rows": plain_rows(self.rows, read),
             "staleness": dict(self.staleness),
             "seconds": self._seconds[:],
             **({"work": dict(self.work)} if self.work else {}),
@@ -360,8 +390,11 @@ class RankLog:
         }
 
     def restore(self, snapshot: dict[str, Any]) -> None:
-        """Resume from the state of another process's log."""
+        """Resume from another process's `counters` and rows (see `RowSeries.saved_until`), which are not sent again."""
         self.step, self.rows = snapshot["step"], snapshot["rows"]
+        self.stored = Link(*snapshot.get(STORED, ()))
+        self.num_released = self.stored.num_rows
+        self._num_told = self.num_rows
         self.staleness = Counter(snapshot["staleness"])
         self.work = dict(snapshot.get("work", {}))
         self._seconds, self._at_step_start = snapshot["seconds"][:], snapshot["seconds"][:]
@@ -372,11 +405,17 @@ class RankLog:
         # The clock will jump to the checkpoint's time or beyond, and only the part beyond it is a wait.
         self._since = self.rows[-1]["time"] if self.rows else self.clock()
 
+    @property
+    def num_new_rows(self) -> int:
+        """The number of rows that `new_rows` has yet to return."""
+        return self.num_rows - self._num_told if self.keeps_rows else 0
+
     def new_rows(self, at_most: int) -> list[dict[str, Any]]:
         """Return the rows of the steps that ended since the last call; none if only the last row is kept."""
         if not self.keeps_rows:
             return []
-        rows = self.rows[self._num_told : self._num_told + at_most]
+        start = self._num_told - self.num_released
+        rows = self.rows[start : start + at_most]
         self._num_told += len(rows)
         return rows
 
@@ -432,7 +471,7 @@ class RankReport:
     """
 
     rank: int
-    rows: list[dict[str, Any]]
+    rows: Sequence[dict[str, Any]]
     events: list[Event]
     dropped_events: int
     seconds: dict[str, float]
@@ -524,6 +563,7 @@ class Outcome:
         restarts: those of a simulation that could restart from checkpoints; otherwise None.
         calm: the same steps without faults or the time for checkpoints, if they were simulated.
         lost_control_nbytes: the control traffic of a real run's earlier attempts [byte].
+        earlier_rows: for each process of those attempts that this one has not continued, its rows up to the checkpoint.
     """
 
     time: float
@@ -539,7 +579,7 @@ class Outcome:
     warnings: list[str] = field(default_factory=list)
     machines: list[str] = field(default_factory=list)
     is_exact: bool = True
-    lost_rows: list[dict[str, Any]] = field(default_factory=list)
+    lost_rows: Sequence[dict[str, Any]] = field(default_factory=list)
     lost_nbytes: dict[int, int] = field(default_factory=dict)
     devices: list[str] = field(default_factory=list)
     values_from: str = ""
@@ -550,11 +590,12 @@ class Outcome:
     drift: float = 0.0
     lost_samples: int = 0
     lost_control_nbytes: int = 0
+    earlier_rows: Sequence[Sequence[dict[str, Any]]] = ()
 
     @property
-    def rows(self) -> list[dict[str, Any]]:
-        """The rows of all steps that are known."""
-        return [row for report in self.reports for row in report.rows] + self.lost_rows
+    def rows(self) -> Sequence[dict[str, Any]]:
+        """The rows of all steps that are known, except `earlier_rows`; those of a long run are read from disk."""
+        return chained([*(report.rows for report in self.reports), self.lost_rows])
 
 
 class Progress(Protocol):
@@ -598,6 +639,14 @@ class Journal(Protocol):
     @property
     def run_folder(self) -> Path:
         """The run folder."""
+
+    @property
+    def row_file(self) -> RowFile:
+        """The file of rows that the run's checkpoints refer to."""
+
+    @property
+    def scratch_folder(self) -> Path:
+        """A folder for files that are not needed once the run has its results."""
 
     def enter(self, stage: str) -> None:
         """Record the run's current stage."""

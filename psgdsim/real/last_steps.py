@@ -7,7 +7,6 @@ the latest step that all ranks have. Elastic workers can continue from any one o
 from __future__ import annotations
 
 import contextlib
-import copy
 import os
 import time
 from collections import deque
@@ -17,6 +16,8 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.row_file import Link, Row
+from psgdsim.base.io.row_series import STORED, RowSeries, saved_rows
 from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.log import logger
 from psgdsim.base.types import Personal
@@ -62,6 +63,7 @@ class LastSteps:
         self._log = log
         self._is_only_last = is_only_last or num_ranks == 1
         self._held: deque[tuple[int, Any]] = deque()
+        self._rows: tuple[Link, list[Row]] = Link(), []  # one attribute, because another thread reads both
         self.evals: list[dict[str, Any]] = []
 
     def hold(self, step: int, state: Any, personal: Personal | None = None) -> None:
@@ -69,10 +71,10 @@ class LastSteps:
         plain, leaves = outline(state)  # the program may change its containers
         if not self._held:
             self._held = deque(maxlen=self._num_steps(max(1, nbytes_of(leaves))))
-        counts = copy.copy(self._log)
-        counts.rows = []  # they are saved once for all steps
+        self._rows = self._log.stored, self._log.rows
         more = {"personal": personal} if personal else {}
-        self._held.append((step, (plain, leaves, counts.snapshot(trees.numbers), self._log.rows[-1], more)))
+        counts = {**self._log.counters(), "num_rows": self._log.num_rows}
+        self._held.append((step, (plain, leaves, counts, self._log.rows[-1], more)))
 
     def _num_steps(self, nbytes: int) -> int:
         """Return how many states of this size to hold."""
@@ -109,7 +111,8 @@ class LastSteps:
             for step, (plain, leaves, counts, row, more) in list(self._held)[-num:]
         }
         who = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
-        return {**who, "steps": steps, "rows": plain_rows(self._log.rows, trees.numbers), "evals": self.evals}
+        link, rows = self._rows
+        return {**who, "steps": steps, **saved_rows(link, plain_rows(rows, trees.numbers)), "evals": self.evals}
 
 
 def write(folder: Path, rank: int, content: Any) -> None:
@@ -142,7 +145,9 @@ def gather(
     saved: dict[Path, Any] = {}
     for path in files(folder):
         try:
-            saved[path] = run_checkpoints.skim(path)
+            content = run_checkpoints.skim(path)
+            RowSeries.restored(run_checkpoints.row_file(folder), content)  # a power loss may have taken its rows
+            saved[path] = content
         except CheckpointError as error:
             logger.info(f"{error}; it is not used")
     attempts = [[rank for rank in saved.values() if rank["run_id"] == each["run_id"]] for each in saved.values()]
@@ -192,7 +197,9 @@ def _as_after(step: int, rank: Any) -> dict[str, Any]:
     """Return the state that a rank would have sent to the coordinator after a step."""
     held = rank["steps"][step]
     rows = [row for row in rank["rows"] if row["step"] < step] + held["log"]["rows"]
-    return {"step": step, **held, "log": {**held["log"], "rows": rows}}
+    log = dict(held["log"])
+    link = Link(*rank.get(STORED, ()))._replace(num_rows=log.pop("num_rows", len(rows)) - len(rows))
+    return {"step": step, **held, "log": log | saved_rows(link, rows)}
 
 
 def _wait_for_ranks(folder: Path) -> None:

@@ -234,10 +234,11 @@ def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> n
 def _evaluated(result: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the steps, the times [s] and the best model's values of the evaluations."""
     evals = result.evals
-    steps, column = np.unique(evals["step"]), evals.get(metric, np.full(len(evals["step"]), math.nan))
+    order = np.argsort(evals["step"], kind="stable")
+    steps, starts = np.unique(evals["step"][order], return_index=True)
+    column = evals.get(metric, np.full(len(order), math.nan))
     best = np.fmin if is_minimised([result], metric) else np.fmax
-    values = np.asarray([best.reduce(column[evals["step"] == step]) for step in steps])
-    return steps, np.asarray([evals["time"][evals["step"] == step].max() for step in steps]), values
+    return steps, np.maximum.reduceat(evals["time"][order], starts), best.reduceat(column[order], starts)
 
 
 def _recorded(result: RunResult, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import json
 import math
 import re
 from collections import defaultdict, deque
@@ -10,12 +12,17 @@ from functools import lru_cache
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from psgdsim.core.trace import Event, RankReport
+from psgdsim.core.trace import LONG_RUN_STEPS, Event, RankReport
 
 _TRACKS: Final = {"compute": 0, "encode": 0, "pause": 0, "send": 100, "receive": 200, "fault": 300, "change": 400}
 _BLOCK: Final = 100
 """The number of tracks of one kind with consecutive ids; each further block starts 1000 ids later."""
 
+_PIECE: Final = 1024
+"""The number of events that are converted to text at once."""
+
+_NUM_SAMPLES: Final = 1000
+"""The number of values of a counter in a long run."""
 
 _COUNTERS: Final = {"loss": ("training", "loss"), "bytes": ("bytes", "sent"), "staleness": ("staleness", "steps")}
 """Columns of a step's row, and the two words of their counter's name in Perfetto."""
@@ -60,14 +67,24 @@ def chrome_trace(
     return {"displayTimeUnit": "ms", "otherData": {"dropped_events": dropped}, "traceEvents": rows}
 
 
+def json_pieces(trace: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the JSON text of a result of `chrome_trace` in pieces; the whole would take as much memory again."""
+    yield json.dumps({**trace, "traceEvents": []}).removesuffix("]}")
+    events = trace["traceEvents"]
+    for start in range(0, len(events), _PIECE):
+        yield ", " * (start > 0) + json.dumps(events[start : start + _PIECE])[1:-1]
+    yield "]}"
+
+
 def _order(row: Mapping[str, Any]) -> tuple[float, bool]:
     """Return a row's sort key: metadata first, then by time, with the start of an arrow before its end."""
     return row.get("ts", -1.0), "flow_in" in row
 
 
 def _counters(report: RankReport) -> Iterator[dict[str, Any]]:
-    """Yield the counter events for a rank's loss, bytes and staleness."""
-    for step in report.rows:
+    """Yield the counter events for a rank's loss, bytes and staleness; in a long run, for some steps only."""
+    stride = len(report.rows) // _NUM_SAMPLES if len(report.rows) > LONG_RUN_STEPS else 1
+    for step in itertools.islice(report.rows, 0, None, stride):
         for column, (name, unit) in _COUNTERS.items():
             if (value := step.get(column)) is not None and math.isfinite(value):
                 time = _microseconds(round(step["time"] * 1e9))

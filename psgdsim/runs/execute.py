@@ -153,7 +153,7 @@ def execute_prepared(
         log_progress(f"run folder: {folder}")
     try:
         with messages_to(live.add_line, logging.DEBUG), on_own_devices(experiment.scenario, mode):
-            attempts = Attempts(experiment, live, start.losses, start.rows, start.totals)
+            attempts = Attempts(experiment, live, start.losses, start.totals)
             outcome = _drive(experiment, mode, progress, live, machines, start, attempts)
             record_device(identity, outcome, live)
             judge(experiment, mode, outcome)

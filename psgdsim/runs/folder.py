@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Any, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
+from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import values_of
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
@@ -37,7 +39,6 @@ class Start(NamedTuple):
         head_start: the other run that `state` is from; without a state, one that may have computed the same values.
         losses: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
-        rows: the step rows that a real elastic run had before it was resumed.
         totals: the totals of a resumed run's earlier commands.
     """
 
@@ -49,7 +50,6 @@ class Start(NamedTuple):
     head_start: HeadStart = HeadStart()
     losses: tuple[Any, ...] = ()
     cache: TaskCache | None = None
-    rows: Sequence[dict[str, Any]] = ()
     totals: Totals = Totals()
 
 
@@ -68,6 +68,8 @@ def create(
         results.write_text(folder / AS_WRITTEN, start.written)
         results.write_text(folder / backup.SCENARIO, scenario.dump(experiment.scenario))  # now it can be resumed
         backup.continue_output(folder)
+        if start.state is not None and start.head_start.source is not None:
+            _copy_rows(start.head_start.source, folder)
         keeping = experiment.scenario.checkpoint
         num_kept = 1 if keeping is None else keeping.keep
         if identity.mode == "real":  # until it has its results, it needs the checkpoint before that of its last step
@@ -82,6 +84,14 @@ def create(
     live.spared.update(start.spared)
     live.meaning = experiment.meaning
     return live
+
+
+def _copy_rows(source: Path, folder: Path) -> None:
+    """Copy the rows that the checkpoints of another run refer to."""
+    original = run_checkpoints.row_file(source).path
+    if original.exists():
+        (folder / run_checkpoints.FOLDER).mkdir(exist_ok=True)
+        shutil.copyfile(original, run_checkpoints.row_file(folder).path)
 
 
 def _make(folder: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from array import array
 from typing import Final
 
 from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyError
@@ -138,16 +139,20 @@ def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:
     """Return whether servers in lock step have skipped workers, and a worker ended a step well after all of them."""
     if not any(report.has_skipped_workers for report in outcome.reports):
         return False
-    rows = sorted(outcome.rows, key=lambda row: row["time"])
-    server_ends = {row["step"]: row["time"] for row in rows if row["rank"] >= experiment.world_size}
-    lag = max(row["time"] - server_ends.get(row["step"], math.inf) for row in rows)
-    return bool(lag > MAX_LAG * outcome.time / experiment.num_steps(rows))
+    rows = outcome.rows
+    num_steps = experiment.num_steps(rows)
+    server_ends = array("d", [-1.0]) * (num_steps + 1)
+    for row in rows:
+        if row["rank"] >= experiment.world_size:
+            server_ends[row["step"]] = max(server_ends[row["step"]], row["time"])
+    max_lag = MAX_LAG * outcome.time / num_steps
+    return any(0 <= server_ends[row["step"]] < row["time"] - max_lag for row in rows)
 
 
 def _early_end(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
     """Return an error if the programs ended although no stop rule says so."""
     schedule = experiment.task.schedule
-    steps = experiment.num_steps([row for report in outcome.reports for row in report.rows])
+    steps = experiment.num_steps(row for report in outcome.reports for row in report.rows)
     if steps and (schedule.max_time is not None or schedule.is_stopped(outcome.evals)):
         return None
     if steps >= schedule.last_step:

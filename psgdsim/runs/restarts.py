@@ -6,14 +6,14 @@ import contextlib
 import json
 import math
 import shutil
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
 from psgdsim.base.wording import for_resuming
 from psgdsim.core import run_checkpoints
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 LOSSES: Final = Path(run_checkpoints.FOLDER, "resumed.json")
 """The file in which a real run records the work lost to each interruption; a simulation loses nothing."""
 
-Row = dict[str, Any]
-
 
 class Attempts:
     """The attempts of a real run within one command.
@@ -42,17 +40,14 @@ class Attempts:
         experiment: the experiment, with the checkpoint of a resumed run.
         live: the run's live results.
         losses: the work lost to earlier interruptions.
-        rows: the step rows of a resumed elastic run, which include those of workers that its checkpoint lacks.
         totals: the totals of earlier commands.
     """
 
-    def __init__(
-        self, experiment: Experiment, live: Live, losses: Sequence[Any], rows: Sequence[Row], totals: Totals
-    ) -> None:
+    def __init__(self, experiment: Experiment, live: Live, losses: Sequence[Any], totals: Totals) -> None:
         self._experiment = experiment
         self._live = live
         self._folder = live.run_folder
-        self._losses, self._rows = list(losses), rows
+        self._losses = list(losses)
         self._restarts = list(totals.restarts)
         self._control_nbytes = totals.control_nbytes
         self._views = totals.views
@@ -120,7 +115,7 @@ class Attempts:
         where = "from the beginning" if state is None else f"after step {state.step}"
         is_counted = restarts.left < experiment.scenario.real.restarts
         logger.info(f"{outcome.error}\nthe run restarts {where}" + f"; restarts left: {restarts.left}" * is_counted)
-        self._experiment, self._rows = replace(experiment, resumed=state), outcome.rows
+        self._experiment = replace(experiment, resumed=state)
         restarts.on_training = partial(self._begin, loss, restarts)
 
     def _begin(self, loss: dict[str, Any], restarts: Restarts, now: float) -> None:
@@ -149,18 +144,17 @@ class Attempts:
         if saved is not None and outcome.error is None:
             _add_relayed(outcome, saved)
         if saved is not None and outcome.membership is not None:
-            self._add_former_workers(outcome, saved)
+            _add_former_workers(outcome)
         return outcome
 
-    def _add_former_workers(self, outcome: Outcome, saved: RunState) -> None:
-        """Add the rows and bytes of the elastic workers that have trained before the checkpoint, and not since."""
-        own = [row for rank in saved.ranks.values() for row in rank["log"]["rows"]]
-        earlier = {(row["rank"], row["step"]): row for row in (*self._rows, *own) if row["step"] <= saved.step}
-        known = {(row["rank"], row["step"]) for row in outcome.rows}
-        for rank in {rank for rank, _ in earlier}:
-            rows = [earlier[key] for key in sorted(key for key in earlier.keys() - known if key[0] == rank)]
-            outcome.lost_rows += rows
-            outcome.lost_nbytes[rank] = outcome.lost_nbytes.get(rank, 0) + _sent(row["bytes"] for row in rows)
+
+def _add_former_workers(outcome: Outcome) -> None:
+    """Count the elastic workers that have trained before the checkpoint, and not since, as lost ones."""
+    for rows in outcome.earlier_rows:
+        last = rows[-1]
+        outcome.lost_nbytes[last["rank"]] = outcome.lost_nbytes.get(last["rank"], 0) + int(last["bytes"])
+    outcome.lost_rows = chained([outcome.lost_rows, *outcome.earlier_rows])
+    outcome.earlier_rows = ()
 
 
 def _add_relayed(outcome: Outcome, saved: RunState) -> None:
@@ -168,11 +162,6 @@ def _add_relayed(outcome: Outcome, saved: RunState) -> None:
     for report in outcome.reports:
         if report.rank in saved.ranks:
             report.relay_nbytes += saved.ranks[report.rank]["log"].get("relay_nbytes", 0)
-
-
-def _sent(counts: Iterable[int]) -> int:
-    """Return the total of a rank's running byte counts, which begin anew with each process."""
-    return int(sum(count for count, later in pairwise([*counts, -1]) if later < count))
 
 
 def last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:

@@ -9,15 +9,16 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import occupy_standard_streams
+from psgdsim.base.io.row_series import STORED
 from psgdsim.base.log import logger
 from psgdsim.base.wording import for_caller
 from psgdsim.compat.folders import input_warnings
+from psgdsim.compat.rows import former_processes
 from psgdsim.compat.settings import continued_warnings, old_meanings, overridden_sections
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.core import run_checkpoints
@@ -146,7 +147,8 @@ def _resume(
     start = start._replace(totals=_earlier_totals(before, _step(state)))
     if mode == "real":
         loss = describe_loss(before.summary["status"], state, reached, resolved.num_ranks)
-        start = start._replace(losses=(*earlier_losses(path), loss), rows=_earlier_rows(before))
+        start = start._replace(losses=(*earlier_losses(path), loss))
+        _index_former_workers(before, state)
 
     def attempt(first: RunState | None) -> RunResult:
         begin = start._replace(state=first, spared=spared)
@@ -263,21 +265,17 @@ def _earlier_totals(run: RunResult, step: int) -> Totals:
     return totals if run.summary["mode"] == "real" else Totals(totals.wall, totals.compiling)
 
 
-def _earlier_rows(run: RunResult) -> list[dict[str, Any]]:
-    """Return the rows of a real run's `steps.csv` if it is elastic, and so may resume without some workers."""
-    try:
-        columns = {name: column.tolist() for name, column in run.steps.items()} if "members" in run.steps else {}
-    except PsgdsimError:  # a run that was killed early has no tables
-        return []
-    rows = (zip(columns, values, strict=True) for values in zip(*columns.values(), strict=True))
-    return [
-        {
-            name: int(value) if name == "incarnation" else value
-            for name, value in row
-            if not (isinstance(value, float) and math.isnan(value))
-        }
-        for row in rows
-    ]
+def _index_former_workers(run: RunResult, state: RunState | None) -> None:
+    """Take the rows of an elastic run's former workers from `steps.csv`, if its release wrote no index of them."""
+    from psgdsim.real.coordinator.rows import create_index
+
+    if state is None or (run.folder / run_checkpoints.ROW_INDEX).exists():
+        return
+    if any(STORED in rank["log"] for rank in state.ranks.values()):
+        return
+    with contextlib.suppress(PsgdsimError):  # a run that was killed early has no tables
+        if "members" in run.steps:
+            create_index(run.folder, former_processes(run.steps, state.ranks))
 
 
 def _continuation(

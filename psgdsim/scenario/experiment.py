@@ -21,7 +21,7 @@ from psgdsim.core.metrics.workers import deal_test_samples
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.core.task import Task
-from psgdsim.core.trace import MAX_EVENTS, Level, Outcome, RankLog, RankReport
+from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Level, Outcome, RankLog, RankReport
 from psgdsim.data.report import lines as data_lines
 from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
@@ -164,11 +164,23 @@ class Experiment:
     @property
     def max_events(self) -> int:
         """The maximum number of events kept for each rank, and for the network."""
+        if self._has_short_timeline:
+            return LONG_RUN_EVENTS
         return MAX_EVENTS // self.num_ranks if self.trace == "full" else 0
+
+    @cached_property
+    def _has_short_timeline(self) -> bool:
+        """Whether the run may be so long that its timeline would take most of its memory."""
+        is_unlimited = self.scenario.trace is None and self.timeline_steps == math.inf
+        return is_unlimited and self.expected_steps > LONG_RUN_STEPS
+
+    def keeps_rows(self, rank: int) -> bool:
+        """Return whether the rows of all steps of a rank are kept, and not only the last."""
+        return self.trace != "off" or rank == self.counting_ranks[0]
 
     def start_log(self, rank: int, clock: Callable[[], float]) -> RankLog:
         """Return an empty log for a rank."""
-        keeps_rows = self.trace != "off" or rank == self.counting_ranks[0]
+        keeps_rows = self.keeps_rows(rank)
         num_awaited = self.world_size if self.strategy.is_lock_step and rank >= self.world_size else 0
         return RankLog(rank, clock, self.max_events, keeps_rows, self.timeline_steps, num_awaited=num_awaited)
 
@@ -189,6 +201,8 @@ class Experiment:
     def _trace_lines(self) -> list[str]:
         if self.scenario.trace is None and self.is_too_long_to_trace:
             return [UNTRACED]
+        if self._has_short_timeline and self.expected_steps < math.inf:
+            return [f"trace: the timeline ends after {LONG_RUN_EVENTS:,} events per rank; trace: full keeps more"]
         if 0 < self.timeline_steps < self.expected_steps:
             return [f"trace: the timeline ends after step {self.timeline_steps}; trace: full keeps all, but is slower"]
         return []

@@ -11,10 +11,16 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
+from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.lazy import np
 
 CHUNK: Final = 256
-"""Rows that are read at once."""
+"""Rows that are read or written at once."""
+
+LARGE_NBYTES: Final = 2**20
+"""A larger table of numbers is converted in pieces of this size, because its cells as texts would fill the memory."""
 
 _NUMBER: Final = r"[+-](?:(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?|inf)"
 _FORMULA: Final = re.compile(rf"(?!{_NUMBER}\Z)'*[=+@\t\r-]")
@@ -38,11 +44,49 @@ def read_table(path: Path, *, is_growing: bool = False) -> dict[str, np.ndarray]
     Raises:
         ValueError: the file is empty, or a row has more or fewer cells than the header.
     """
+    if path.stat().st_size > LARGE_NBYTES and (table := _read_numbers(path, is_growing=is_growing)):
+        return table
     with path.open(newline="", encoding="utf-8") as file:
         table = read_lines(line for line in file if line.endswith("\n") or not is_growing)
     if not table:
         raise ValueError(f"{path}: expected a table with a header; the file is empty")
     return table
+
+
+def _read_numbers(path: Path, *, is_growing: bool) -> dict[str, np.ndarray] | None:
+    """Return the columns of a table that has only numbers and empty cells; None for any other file."""
+    pieces = []
+    with path.open(newline="", encoding="utf-8") as file:
+        header = file.readline()
+        names = list(read_lines([header]))
+        while lines := file.readlines(LARGE_NBYTES):
+            is_cut = is_growing and not lines[-1].endswith("\n")
+            if is_cut:
+                del lines[-1]
+            if lines:
+                pieces.append(_numbers_of(header, lines))
+            if is_cut or len(pieces[-1]) != len(names):
+                break
+    if not pieces or len(pieces[-1]) != len(names):
+        return None
+    return dict(zip(names, map(np.concatenate, zip(*pieces, strict=True)), strict=True))
+
+
+def _numbers_of(header: str, lines: Sequence[str]) -> list[np.ndarray]:
+    """Return the columns of some lines; none unless all are numbers. A JSON parser reads them several times as fast."""
+    width = header.count(",") + 1
+    text = "".join(lines).removesuffix("\n").replace("\n", ",")
+    if '"' in text or "null" in text or any(line.count(",") != width - 1 for line in lines):
+        return []
+    text = f",{text},".replace(",,", ",null,").replace(",,", ",null,")
+    try:
+        cells = msgspec.json.decode(f"[{text[1:-1]}]", type=list[int | float | None])
+    except msgspec.MsgspecError:  # JSON has no NaN, for example
+        columns = list(read_lines([header, *lines]).values())
+    else:
+        numbers = (cells[place::width] for place in range(width))
+        columns = [np.array(column, float if None in column else None) for column in numbers]
+    return columns if all(column.dtype.kind in "if" for column in columns) else []
 
 
 def read_lines(lines: Iterable[str]) -> dict[str, np.ndarray]:
@@ -72,6 +116,18 @@ def table_text(columns: Sequence[str], rows: Sequence[dict[str, Any]]) -> str:
     """Return rows as CSV: the given columns first, then any others; missing cells are empty."""
     names = list(dict.fromkeys([*columns, *(name for row in rows for name in row)]))
     return plain_text(names, ([row.get(name) for name in names] for row in rows))
+
+
+def write_table(path: Path, columns: Sequence[str], rows: Iterable[dict[str, Any]]) -> None:
+    """Write some columns of rows as CSV, atomically and with few of them in memory; missing cells are empty."""
+    cells = (list(map(row.get, columns)) for row in rows)
+
+    def write(file: io.BufferedIOBase) -> None:
+        file.write(plain_text(columns, []).encode("utf-8"))
+        while chunk := list(itertools.islice(cells, CHUNK)):
+            file.write(plain_text((), chunk).partition("\n")[2].encode("utf-8"))
+
+    write_whole(path, write)
 
 
 def plain_text(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> str:

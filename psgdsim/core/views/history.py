@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from statistics import median
-from typing import Any
+from typing import Any, Final
 
 from psgdsim.core.views.protocol import View
+
+MAX_PACES: Final = 50_000
+"""The median time per step is that of the latest commits, at most this many."""
 
 
 @dataclass
@@ -64,7 +68,7 @@ class History:
         self._spans: list[_Span] = []
         self._committed_at = 0.0
         self._stopped_at: float | None = None
-        self._paces: list[float] = []
+        self._paces: deque[float] = deque(maxlen=MAX_PACES)
 
     @classmethod
     def resumed(cls, size: int, step: int, changes: Sequence[Change], members: Sequence[int]) -> History:

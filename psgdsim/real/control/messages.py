@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from psgdsim.base.errors import ProtocolError
+from psgdsim.base.io.row_file import Link
 from psgdsim.core.views.protocol import Request, View
 from psgdsim.real.control.emulation import Notice
 
@@ -17,7 +18,7 @@ PART_NBYTES: Final = 2**19
 """Size of the parts in which larger data travels."""
 
 MAX_JOINED_NBYTES: Final = 2**32
-"""The largest report, or head of a parcel; both have a row for each step."""
+"""The largest report, or head of a parcel."""
 
 Address = tuple[str, int]
 
@@ -328,6 +329,18 @@ class Want(Message):
     names: list[str]
 
 
+class NewRows(Message):
+    """The rows of a rank's next steps, if they cannot wait for a heartbeat or do not fit into one."""
+
+    rows: list[dict[str, float | int | bool | None]]
+
+
+class RowsStored(Message):
+    """The link to the rows of a rank that are on disk, so that the rank can forget them."""
+
+    link: Link
+
+
 class Restored(Message):
     """A rank has received its saved state."""
 
@@ -406,7 +419,7 @@ class Heartbeat(Message):
     waits: list[str] = []
     messages_sent: int = 0
     messages_received: int = 0
-    rows: list[dict[str, float | int | None]] = []
+    rows: list[dict[str, float | int | bool | None]] = []
     has_notice: bool = False
 
 

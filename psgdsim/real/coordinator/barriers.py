@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+from bisect import insort
 from collections.abc import Collection, Mapping, Sequence
+from operator import itemgetter
 from typing import Any
 
 from psgdsim.base.errors import StrategyError
@@ -91,7 +93,7 @@ class Training:
     @property
     def evals(self) -> list[dict[str, Any]]:
         """The rows of all evaluations, in the order of their steps."""
-        return sorted(self._evals, key=lambda row: (row["step"], row["model"]))
+        return self._evals
 
     async def warm_up(self) -> None:
         """Wait until all ranks are ready; synchronous ranks pass a barrier after their single warm-up step."""
@@ -377,4 +379,5 @@ class Training:
     def take(self, evaluated: messages.Evaluated) -> None:
         """Record an evaluation."""
         start = {"time": self.time if evaluated.time is None else evaluated.time, "step": evaluated.step}
-        self._evals += [{**start, "model": model, **row} for model, row in enumerate(evaluated.rows)]
+        for model, row in enumerate(evaluated.rows):
+            insort(self._evals, {**start, "model": model, **row}, key=itemgetter("step", "model"))

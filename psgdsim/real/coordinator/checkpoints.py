@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import math
 import time
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +22,7 @@ from psgdsim.core.trace import Journal
 from psgdsim.real import last_steps
 from psgdsim.real.control.messages import PartKind
 from psgdsim.real.control.parcels import Entry, Read
+from psgdsim.real.coordinator.rows import StepRows
 from psgdsim.real.coordinator.spool import Spool
 from psgdsim.scenario.experiment import Experiment
 
@@ -32,7 +35,8 @@ class Saver:
 
     Args:
         journal: writes the checkpoint.
-        evals: returns the rows of all evaluations until now.
+        rows: the step rows, which the checkpoint refers to.
+        evals: returns the rows of all evaluations until now, in the order of their steps.
         counting: returns the ranks that end the steps together.
     """
 
@@ -40,10 +44,12 @@ class Saver:
         self,
         experiment: Experiment,
         journal: Journal | None,
+        rows: StepRows,
         evals: Callable[[], list[dict[str, Any]]],
         counting: Callable[[], Sequence[int]],
     ) -> None:
         self._journal = journal
+        self._rows = rows
         self._spool = None if journal is None else Spool(journal.run_folder / run_checkpoints.FOLDER)
         self._evals = evals
         self._counting = counting
@@ -81,6 +87,7 @@ class Saver:
         elif kind == "last":
             self._start(_write_last, self._journal.run_folder, rank, tree)
         else:
+            self._rows.link(rank, tree["log"])
             self._arrived.setdefault(tree["step"], {})[rank] = tree
             self.save_complete()
 
@@ -93,6 +100,7 @@ class Saver:
             self._num_saved_evals = len(state.evals)
             # A rank that was told too late about an earlier checkpoint step will never send that state.
             self._arrived = {later: ranks for later, ranks in self._arrived.items() if later > step}
+            self._rows.index()
             self._start(self._journal.save, state)
 
     def _is_complete(self, step: int) -> bool:
@@ -106,11 +114,11 @@ class Saver:
         if self._is_lock_step or not self._schedule.is_evaluation(step):
             return False
         evals = self._evals()
-        if any(row["step"] >= step for row in evals):
+        if evals and evals[-1]["step"] >= step:
             return False
         if self._schedule.evaluate_seconds is None:
             return True
-        evaluated_at = max((row["time"] for row in evals), default=0.0)
+        evaluated_at = evals[-1]["time"] if evals else 0.0
         ended_at = self._arrived[step][self._counting()[0]]["log"]["rows"][-1]["time"]
         return self._schedule.is_interval_over(evaluated_at, ended_at)
 
@@ -126,7 +134,8 @@ class Saver:
         task.add_done_callback(self._saving.discard)
 
     def _evals_until(self, step: int) -> list[dict[str, Any]]:
-        return [row for row in self._evals() if row["step"] <= step]
+        evals = self._evals()
+        return evals[: bisect_right(evals, step, key=itemgetter("step"))]
 
     def ask(self, step: int, now: float) -> int | None:
         """Return the step after which all ranks should send their state, if a checkpoint is due.

@@ -7,11 +7,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean, median
 from typing import Any, Final
 
+from psgdsim.base.io.row_series import RowSeries
 from psgdsim.core.process_group import status
 from psgdsim.real.control.messages import Heartbeat
 from psgdsim.real.coordinator.barriers import Training
 from psgdsim.real.coordinator.members import ABSENT, Member
 from psgdsim.real.coordinator.membership import Membership
+from psgdsim.real.coordinator.rows import StepRows
 
 SLOW: Final = 1.5
 """A rank is a straggler if its compute time per step exceeds the median of the others by this factor."""
@@ -23,9 +25,10 @@ NUM_RECENT: Final = 20
 class Findings:
     """The coordinator's results so far (see `trace.Findings`)."""
 
-    def __init__(self, membership: Membership, training: Training) -> None:
+    def __init__(self, membership: Membership, training: Training, rows: StepRows) -> None:
         self._membership, self._training = membership, training
-        self._num_told: dict[int, int] = {}  # the number of rows already returned, by rank
+        self._rows = rows
+        self._num_told: dict[RowSeries, int] = {}  # the number of rows already returned
 
     @property
     def sent_nbytes(self) -> int:
@@ -64,14 +67,14 @@ class Findings:
 
     def num_rows(self) -> int:
         """Return the number of step rows received since the last call of `rows`."""
-        return sum(len(member.rows) for member in self._membership.workers.values()) - sum(self._num_told.values())
+        return sum(map(len, self._rows.all_series)) - sum(self._num_told.values())
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Return the step rows received since the last call."""
-        for rank, member in self._membership.workers.items():
-            new = member.rows[self._num_told.get(rank, 0) :]
-            self._num_told[rank] = len(member.rows)
-            yield from (row for row in new if not row["step"] % every)
+        for series in self._rows.all_series:
+            start = self._num_told.get(series, 0)
+            self._num_told[series] = len(series)
+            yield from series.thinned(start, len(series), every)
 
 
 def computing_time(rows: Sequence[Mapping[str, Any]]) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
 
@@ -12,6 +12,7 @@ import msgspec
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import ProtocolError, RankFailed
+from psgdsim.base.io.row_series import BLOCK_ROWS, RowSeries, chained
 from psgdsim.base.types import Personal
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import RankReport
@@ -52,7 +53,10 @@ class Member:
         device: the device that it computes on, once it is ready.
         progress: its last heartbeat.
         last_heartbeat: when that arrived, or the process joined, by the monotonic clock [s].
-        rows: the step rows received with its heartbeats.
+        rows: its step rows.
+        saved_rows: the rows of its rank in the checkpoint, which it continues if it gets that rank's state.
+        former_rows: the rows of each earlier incarnation.
+        num_earlier_processes: the number of incarnations in earlier attempts, if its rows must be told from theirs.
         report: its final report.
         models: the final models, if it has them.
         personal: the workers' local parameters that belong to these models.
@@ -60,7 +64,6 @@ class Member:
         is_gone: whether its channel has ended.
         is_lost: whether it is gone and the run continues without it.
         incarnation: 1 for the first process with this rank, and one more for each restart.
-        num_before: the number of rows that came from earlier incarnations.
         nbytes_before: the total sent by earlier incarnations [byte].
         record: receives the next chunk of its replay record.
     """
@@ -78,7 +81,10 @@ class Member:
     device: str = ""
     progress: messages.Heartbeat = field(default_factory=messages.Heartbeat)
     last_heartbeat: float = field(default_factory=time.monotonic)
-    rows: list[dict[str, Any]] = field(default_factory=list)
+    rows: RowSeries = field(default_factory=RowSeries)
+    saved_rows: RowSeries | None = None
+    former_rows: Sequence[RowSeries] = ()
+    num_earlier_processes: int = 0
     report: RankReport | None = None
     models: list[Any] | None = None
     personal: Personal = field(default_factory=dict)
@@ -86,12 +92,12 @@ class Member:
     is_gone: bool = False
     is_lost: bool = False
     incarnation: int = 1
-    num_before: int = 0
     nbytes_before: int = 0
     record: Callable[[bytes], None] = lambda _data: None
 
     def __post_init__(self) -> None:
         self._report = messages.Joiner()
+        self._num_confirmed = 0
         self._parcels: Receiver | None = None
 
     @property
@@ -115,22 +121,41 @@ class Member:
         return self.incarnation > 1 and self.stage != "training"
 
     @property
-    def lost_rows(self) -> list[dict[str, Any]]:
+    def lost_rows(self) -> Sequence[dict[str, Any]]:
         """The rows that no report has."""
-        return self.rows if self.report is None else self.rows[: self.num_before]
+        return chained([*self.former_rows, self.rows] if self.report is None else self.former_rows)
 
     @property
     def lost_nbytes(self) -> int:
         """The amount sent in completed steps that no report counts [byte]."""
-        has_rows = self.report is None and len(self.rows) > self.num_before
+        has_rows = self.report is None and len(self.rows) > 0
         return self.nbytes_before + (int(self.rows[-1]["bytes"]) if has_rows else 0)
 
     def follow(self, former: Member) -> None:
         """Replace a lost process, and inherit its rows and byte count."""
         self.incarnation = former.incarnation + 1
-        self.rows = former.rows
-        self.num_before = len(former.rows)
+        self.former_rows = [series for series in (*former.former_rows, former.rows) if series]
         self.nbytes_before, self.device = former.lost_nbytes, former.device
+
+    def add_rows(self, rows: Sequence[dict[str, Any]]) -> None:
+        """Take the rows of its next steps."""
+        if self.num_earlier_processes:
+            rows = [row | {"incarnation": self.num_earlier_processes + self.incarnation} for row in rows]
+        if rows:
+            self.rows.extend(rows)
+            self._confirm_rows()
+
+    def store_rows(self) -> None:
+        """Write all its rows to disk."""
+        self.rows.flush()
+        self._confirm_rows()
+
+    def _confirm_rows(self) -> None:
+        """Let the process forget the rows on disk; it keeps the others, in case the coordinator is killed."""
+        link = self.rows.link
+        if link.num_rows >= self._num_confirmed + BLOCK_ROWS and not (self.is_gone or self.is_lost):
+            self._num_confirmed = link.num_rows
+            self.channel.post(messages.RowsStored(link))
 
     def accept_parcels(self, max_nbytes: int, keep: Callable[[int, PartKind, Any], None], fetch: Fetch) -> None:
         """Begin to take its parcels (see `parcels.Receiver`); `keep` gets its rank and those that are to be saved."""
@@ -169,6 +194,7 @@ class Member:
             self.report = msgspec.msgpack.decode(data, type=RankReport)
         except (msgspec.MsgspecError, RecursionError) as error:
             raise ProtocolError(f"its report: {error}") from None
+        self.report.rows = self.report.rows or chained([self.rows])
 
 
 class _NoChannel:
@@ -265,7 +291,12 @@ async def listen(member: Member, events: asyncio.Queue[Event]) -> None:
             message = await member.channel.receive()
             if isinstance(message, messages.Heartbeat):
                 member.progress, member.last_heartbeat = message, time.monotonic()
-                member.rows += message.rows
+                member.add_rows(message.rows)
+            if isinstance(message, messages.NewRows):
+                member.add_rows(message.rows)
+                continue
+            if isinstance(message, messages.Restored) and member.saved_rows is not None:
+                member.rows = member.saved_rows
             if isinstance(message, messages.Ready):
                 member.device = message.device
             if isinstance(message, messages.Failed) and message.lost_peer is None:

@@ -91,7 +91,7 @@ class Collector:
             member for member in membership.present if not (member.is_reported or member.is_gone or member.is_returning)
         ]
         # A process that has replaced another one has no models before its first step.
-        fresh = {member.rank for member in awaited if member.incarnation > 1 and len(member.rows) == member.num_before}
+        fresh = {member.rank for member in awaited if member.incarnation > 1 and not member.rows}
         heirs = sorted(self._heirs, key=lambda rank: (rank not in self._training.counting, rank in fresh))
         heir = next((member for rank in heirs for member in awaited if member.rank == rank), None)
         for member in membership.members:

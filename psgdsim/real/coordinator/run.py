@@ -10,10 +10,12 @@ import secrets
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
+from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
 from psgdsim.base.processes import module_command
 from psgdsim.base.signals import signals_to
@@ -30,6 +32,7 @@ from psgdsim.real.coordinator.members import Member, Signalled
 from psgdsim.real.coordinator.membership import Layout
 from psgdsim.real.coordinator.restarts import Restarts
 from psgdsim.real.coordinator.results import Collector
+from psgdsim.real.coordinator.rows import StepRows
 from psgdsim.real.coordinator.stall import StallDetector
 from psgdsim.real.inputs import Digests
 from psgdsim.real.launchers import launch
@@ -203,11 +206,16 @@ class Coordinator:
         self._membership = self._group.membership
         self._stall = StallDetector()
         self._inputs = inputs or {}
+        self._rows = StepRows(experiment, self._membership, journal)
+        if experiment.resumed is not None:
+            experiment = replace(experiment, resumed=self._rows.restore(experiment.resumed))
         self._training = Training(experiment, self._group.supervisor, inputs)
         if restarts is not None and (views := self._training.views) is not None:
             views.quorum.history = restarts.history = restarts.history or views.quorum.history
-        self._saver = Saver(experiment, journal, lambda: self._training.evals, lambda: self._training.counting)
-        self._findings = Findings(self._membership, self._training)
+        self._saver = Saver(
+            experiment, journal, self._rows, lambda: self._training.evals, lambda: self._training.counting
+        )
+        self._findings = Findings(self._membership, self._training, self._rows)
         heirs = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
         self._collector = Collector(self._group.supervisor, self._training, heirs)
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -252,6 +260,8 @@ class Coordinator:
             await self._group.stop(timeout=timeout, is_restart=is_restart and not self._signum)
         if self._signum and restarts is not None and restarts.is_due:
             error, restarts.is_due = Interrupted(self._signum), False
+        if self._training.has_begun:
+            self._rows.index()
         return self._outcome(error)
 
     async def _train(self, commands: Commands) -> None:
@@ -267,6 +277,7 @@ class Coordinator:
         if self._experiment.is_server_driven:
             membership.on_return = self._welcome
         self._enter("training")
+        self._rows.begin()
         outage = None if restarts is None else restarts.outage
         await self._training.run(None if restarts is None else restarts.begin(), outage.down if outage else ())
 
@@ -318,6 +329,7 @@ class Coordinator:
             return
         is_first = member is workers.get(self._training.first) and at.step > 0
         if is_first:
+            self._rows.index_if_due()
             self._ask_to_save(at.step)
         if is_first and self._progress is not None and not is_paused:
             loss = workers[0].progress.loss if member.is_server else at.loss  # a server has none
@@ -340,6 +352,7 @@ class Coordinator:
         timeout = scenario.real.heartbeat_timeout
         member.channel.timeout = timeout
         member.stage = "warm-up"
+        self._rows.attach(member)
         max_frame = _max_message(self._experiment)
         member.accept_parcels(max_frame * self._experiment.num_ranks, self._saver.keep, self._saver.fetch)
         if self._journal is not None:
@@ -397,7 +410,8 @@ class Coordinator:
             if any(member.device for member in workers)
             else [],
             is_exact=self._training.is_exact,
-            lost_rows=[row for member in workers for row in member.lost_rows],
+            lost_rows=chained(member.lost_rows for member in workers),
+            earlier_rows=self._rows.earlier,
             lost_nbytes={member.rank: member.lost_nbytes for member in workers},
             membership=None if self._training.views is None else self._training.views.quorum.history,
             personal=next((member.personal for member in workers if member.models), {}),

@@ -21,6 +21,7 @@ from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.parcels import Receiver, Sender
 from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, LastSteps, nbytes_of
 from psgdsim.real.worker.barriers import Rows
+from psgdsim.real.worker.heartbeat import send_rows
 from psgdsim.scenario.experiment import Experiment
 
 
@@ -129,6 +130,8 @@ class CheckpointSender:
             await self.finish()
         if is_end or step in self.asked or self._schedule.is_checkpoint(step):
             await self.finish()  # or the states of many steps would pile up
+            self.asked.discard(step)
+            send_rows(log, self._channel.post)
             plain, leaves = outline(state)  # the program may change its containers
             rank = {"step": step, "state": filled(plain, leaves), "log": log.snapshot(trees.numbers)}
             self._is_large = fingerprint.is_on_host() and nbytes_of(leaves) > LARGE_NBYTES

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from psgdsim.base import trees
 from psgdsim.base.types import Array
-from psgdsim.core.trace import plain_rows
+from psgdsim.core.trace import RankLog, plain_rows
 from psgdsim.real.control import messages
 from psgdsim.real.net.mesh import TRAINING
-from psgdsim.real.worker.node import RealNode
+
+if TYPE_CHECKING:
+    from psgdsim.real.worker.node import RealNode
 
 MAX_WAITS: Final = 5
 """The maximum number of pending receives listed in a heartbeat."""
 
 MAX_ROWS: Final = 256
-"""The maximum number of step rows in a heartbeat; a rank sends a few heartbeats per second."""
+"""The maximum number of step rows in a message."""
 
 
 def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
@@ -43,6 +46,12 @@ def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
         messages_received=node.messages_received,
         rows=rows,
     )
+
+
+def send_rows(log: RankLog, post: Callable[[messages.Message], None], num_left: int = 0) -> None:
+    """Send the coordinator the rows that it lacks, until at most `num_left` are left."""
+    while log.num_new_rows > num_left:
+        post(messages.NewRows(_read(log.new_rows(MAX_ROWS))))
 
 
 def _scalar(value: Array | float | None) -> float | None:

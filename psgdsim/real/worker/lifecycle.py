@@ -35,7 +35,7 @@ from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.deadline import Deadline
 from psgdsim.real.worker.engine_node import EngineNode
 from psgdsim.real.worker.evaluations import RankEvaluations
-from psgdsim.real.worker.heartbeat import heartbeat
+from psgdsim.real.worker.heartbeat import MAX_ROWS, heartbeat, send_rows
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.paced_node import PacedNode
 from psgdsim.real.worker.recorder import RecordingNode
@@ -194,6 +194,8 @@ class Participant:
                 self._deadline.on_message(message)
             case messages.Want():
                 self._parcels.on_want(message)
+            case messages.RowsStored() if self._node is not None:
+                self._node.log.release_stored(message.link)
             case messages.Stop() if isinstance(self._ends, AsyncStop):
                 self._ends.must_end = True
             case messages.Save() if self._checkpoints is not None:
@@ -498,6 +500,8 @@ class Participant:
 
     def heartbeat(self) -> messages.Heartbeat:
         """Return a heartbeat with this rank's progress."""
+        if self._node is not None:
+            send_rows(self._node.log, self._channel.post, num_left=MAX_ROWS)
         message = heartbeat(self._latest, is_running=self._is_running)
         message.has_notice = self._views.has_notice
         return message

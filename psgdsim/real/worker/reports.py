@@ -16,6 +16,7 @@ from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.messages import MAX_CAUSE
 from psgdsim.real.control.parcels import Sender
 from psgdsim.real.net.mesh import TRAINING, Mesh
+from psgdsim.real.worker.heartbeat import send_rows
 from psgdsim.real.worker.node import RealNode
 
 FLUSH_TIMEOUT: Final = 1.0
@@ -45,6 +46,8 @@ def report(node: RealNode, sent_nbytes: int, control_nbytes: int) -> list[messag
     found = node.log.report(trees.numbers, digest, len(node.mailbox.unread))
     found.sent_nbytes = node.log.nbytes_before + sent_nbytes + node.modelled_nbytes
     found.control_nbytes = control_nbytes
+    if node.log.keeps_rows:  # the coordinator has them
+        found.rows = []
     return messages.parts("report", msgspec.msgpack.encode(found))
 
 
@@ -67,6 +70,7 @@ async def send(
     if models_by is not None:
         await send_models(models_by, node)
     await evaluate()
+    send_rows(node.log, channel.post)
     control_nbytes = mesh.sent("control") + channel.sent_nbytes
     for part in await asyncio.to_thread(report, node, mesh.sent("data"), control_nbytes):
         await channel.send(part)

@@ -81,7 +81,8 @@ class FaultInjector(Supervisor):
             return None
         self._pacer.hold()
         late = {rank for fault in cluster.experiment.faults for rank in fault.latecomers}
-        here = [rank for rank, member in self.membership.workers.items() if member.rows or rank not in late]
+        workers = self.membership.workers
+        here = [rank for rank, member in workers.items() if member.rows or member.former_rows or rank not in late]
         num = min(layout.min_workers or layout.num_ranks, len(layout.groups.whole(here)))
         return Outage(cluster.run_until_up(now, num, here, layout.settings.join_timeout), cluster.down)
 

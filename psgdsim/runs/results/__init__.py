@@ -21,19 +21,21 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
 from psgdsim.base import trees
 from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.io.csv_files import plain_text, table_text
+from psgdsim.base.io.csv_files import plain_text, table_text, write_table
+from psgdsim.base.io.row_series import chained, sorted_table
 from psgdsim.base.lazy import np
 from psgdsim.base.meaning import FILE as MEANING
 from psgdsim.base.meaning import Meaning, Stage
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
 from psgdsim.core.views.rules import listed
-from psgdsim.runs.chrome_trace import chrome_trace
+from psgdsim.runs.chrome_trace import chrome_trace, json_pieces
 from psgdsim.runs.results import personal
 from psgdsim.runs.results.read import RunResult as RunResult
 from psgdsim.runs.results.read import load_run as load_run
@@ -96,14 +98,14 @@ def _writers(
         write_whole(path, lambda file: np.savez(file, **named))
 
     def write_steps(path: Path) -> None:
-        rows = sorted(outcome.rows, key=lambda row: (row["step"], row["rank"]))
-        write_text(path, table_text(STEP_COLUMNS, rows))
+        columns, rows = sorted_table(chained([*outcome.earlier_rows, outcome.rows]), itemgetter("step", "rank"))
+        write_table(path, list(dict.fromkeys([*STEP_COLUMNS, *columns])), rows)
 
     def write_timeline(path: Path) -> None:
         absences = () if outcome.membership is None else outcome.membership.absences(outcome.time)
         views = [Event("change", f"without {listed(ranks)}", start, end, 0) for start, end, ranks in absences]
         trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], summary["world_size"])
-        write_text(path, json.dumps(trace))
+        write_whole(path, lambda file: file.writelines(piece.encode() for piece in json_pieces(trace)))
 
     def write_workers(path: Path) -> None:
         write_text(path, table_text(WORKER_COLUMNS, of_workers))

@@ -19,6 +19,7 @@ from time import monotonic
 from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.row_file import HeldRowFile
 from psgdsim.base.log import logger
 from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params
@@ -44,6 +45,9 @@ FIRST_SECONDS: Final = 0.002
 ROW_SECONDS: Final = 5e-5
 """The initial estimate of the time to write one step's row [s]."""
 
+MAX_DENSE_STEPS: Final = 20_000
+"""Beyond this step, each doubling of the steps halves the share that is written, so the table stays quick to read."""
+
 
 class Live:
     """Writes `live/` during a run, and forwards messages to the user.
@@ -59,6 +63,7 @@ class Live:
         extras: returns further entries of `status.json`.
         spared: steps whose checkpoints are never removed and do not count towards `num_checkpoints`.
         best: the best model that has been saved.
+        row_file: the file of rows that checkpoints refer to.
         lines: all log lines so far.
         seconds: the time spent writing [s].
     """
@@ -91,6 +96,8 @@ class Live:
         self._next = self._begin + INTERVAL
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
         self._num_evals = 0
+        self.row_file = HeldRowFile(run_checkpoints.row_file(folder).path)
+        self._stored_evals = run_checkpoints.StoredEvaluations(self.row_file)
         self._has_warned = False
         self._has_restarted = False
         self._folder.mkdir()
@@ -108,6 +115,11 @@ class Live:
     def run_folder(self) -> Path:
         """The run folder."""
         return self._folder.parent
+
+    @property
+    def scratch_folder(self) -> Path:
+        """A folder for files that are not needed once the run has its results."""
+        return self._folder
 
     # --- during the run ---------------------------------------------------------------------------------------
 
@@ -179,7 +191,7 @@ class Live:
         if affordable < 1:
             return
         begin, every = monotonic(), 1
-        while num > every * affordable:
+        while num > every * affordable or self._facts["steps"] > every * MAX_DENSE_STEPS:
             every *= 2
         rows = list(findings.rows(every))
         self._steps.add_rows(rows)
@@ -191,7 +203,7 @@ class Live:
     def save(self, state: RunState) -> None:
         """Save a checkpoint; if that fails, warn and continue."""
         try:
-            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.spared)
+            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.spared, self._stored_evals)
             self.spared.discard(state.step)
             if self._has_restarted:  # or `resume` would prefer a checkpoint of the abandoned attempt
                 run_checkpoints.remove_after(self._folder.parent, state.step, self.spared)
@@ -245,6 +257,8 @@ class Live:
         for file in self._files.values():
             file.flush()
             file.close()
+        self.row_file.close()
+        run_checkpoints.remove_unused_rows(self.run_folder)
         has_summary = (self._folder.parent / "summary.json").exists()
         if not has_summary:
             self._facts["status"] = "failed"

@@ -7,6 +7,7 @@ import platform
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib import metadata
+from itertools import takewhile
 from typing import Any, Final, Literal
 
 from psgdsim._version import __version__
@@ -236,7 +237,7 @@ def _ended_by(experiment: Experiment, outcome: Outcome, steps: int) -> str:
 
 def _finals(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the rows of the last evaluation."""
-    return [row for row in evals if row["step"] == evals[-1]["step"]]
+    return list(takewhile(lambda row: row["step"] == evals[-1]["step"], reversed(evals)))[::-1]
 
 
 def final_metrics(evals: Sequence[dict[str, Any]]) -> dict[str, Any]:

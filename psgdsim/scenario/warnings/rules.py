@@ -370,10 +370,10 @@ def divergence(experiment: Experiment, outcome: Outcome) -> str | None:
     if where is None:
         return None
     rows = (row for report in outcome.reports for row in report.rows)
-    odd = [(row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))]
+    odd = min(((row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))), default=None)
     if where == _EVALUATION and not odd and experiment.task.model.has_shared_state:
         return "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed"
-    since = f", since step {min(odd)[0]} of rank {min(odd)[1]}" if odd else ""
+    since = f", since step {odd[0]} of rank {odd[1]}" if odd else ""
     advice = (
         "for on_nonfinite: skip leaves out what is not finite, but not what is only too large"
         if experiment.scenario.on_nonfinite == "skip"
@@ -487,7 +487,7 @@ def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
     """Say where the values are that a user-defined strategy has recorded under one of psgdsim's names."""
     if experiment.scenario.strategy.part.module.startswith("psgdsim."):  # spares reading millions of rows
         return None
-    columns = set[str]().union(*outcome.rows)
+    columns = {name for row in outcome.rows for name in row}
     moved = [f"{name} is in {RECORDED}{name}" for name in sorted({*RENAMED, "members"}) if RECORDED + name in columns]
     return f"steps.csv: the strategy records names that psgdsim uses too; its {', '.join(moved)}" if moved else None
 

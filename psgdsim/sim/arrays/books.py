@@ -170,8 +170,11 @@ class Books:
             report.samples = int(ended.samples[rank])
             report.staleness = {each: int(counts[rank]) for each, counts in ended.staleness.items() if counts[rank]}
         untraced = ended.last.at((ended.last.rank >= self._num_traced) & (ended.last.step > 0))
+        rows: list[list[dict[str, Any]]] = [[] for _ in reports]
         for row in self._plain(_joined([*self._kept, untraced])):
-            reports[row["rank"]].rows.append(row)
+            rows[row["rank"]].append(row)
+        for report, own in zip(reports, rows, strict=True):
+            report.rows = own
         return reports
 
 

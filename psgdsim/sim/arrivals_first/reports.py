@@ -8,6 +8,8 @@ from typing import Any
 
 import numpy as np
 
+from psgdsim.base.io.row_file import RowFile
+from psgdsim.base.io.row_series import RowSeries, chained
 from psgdsim.base.types import Array
 from psgdsim.core.columns import ACTIVITIES, Step, row_of
 from psgdsim.core.trace import RankReport
@@ -38,10 +40,13 @@ class WorkerRows:
         arrivals: the run's event loop.
         frames: the sizes of the messages.
         batch_size: the samples of one gradient.
+        file: takes the older rows of a long run.
         keeps_all: whether to keep the rows of all steps, or only each worker's last one.
     """
 
-    def __init__(self, arrivals: Arrivals, frames: Frames, batch_size: int, *, keeps_all: bool) -> None:
+    def __init__(
+        self, arrivals: Arrivals, frames: Frames, batch_size: int, file: RowFile | None, *, keeps_all: bool
+    ) -> None:
         self._batch_size = batch_size
         self._arrivals = arrivals
         self._frames = frames
@@ -54,6 +59,9 @@ class WorkerRows:
         self._staleness = [Counter[int | float]() for _ in range(num)]
         self._tables: list[dict[str, Array]] = []
         self._num_told = 0  # tables already returned by `new`
+        self._file = file
+        self._series: list[RowSeries] = []  # each worker's rows before those of the tables
+        self._told_of_series = np.zeros(num, np.int64)
 
     def settle(self, workers: Ints, losses: Array, marks: Array) -> None:
         """Make the rows of the steps that have ended since the last call.
@@ -81,6 +89,21 @@ class WorkerRows:
         has_new = latest >= 0
         self._losses[has_new] = losses[latest[has_new]]
         self._first_update += len(workers)
+
+    def store(self) -> None:
+        """Move the settled rows to the file, if all are kept."""
+        if not self._keeps_all:
+            return
+        self._series = self._series or [RowSeries(self._file) for _ in self._steps]
+        for table in self._tables[: self._num_told]:
+            self._told_of_series += np.bincount(table["rank"], minlength=len(self._steps))
+        for rank, series in enumerate(self._series):
+            for table in self._tables:
+                own = slice(*np.searchsorted(table["rank"], [rank, rank + 1]))
+                series.extend(_rows({name: column[own] for name, column in table.items()}))
+            series.flush()
+        self._tables = []
+        self._num_told = 0
 
     def mark(self, workers: Ints, marks: Array) -> None:
         """Count the updates that the codec has marked.
@@ -148,12 +171,16 @@ class WorkerRows:
         """The number of rows settled since the last call of `new`; 0 unless all rows are kept."""
         if not self._keeps_all:
             return 0
-        return sum(len(table["step"]) for table in self._tables[self._num_told :])
+        num_stored = sum(map(len, self._series)) - int(self._told_of_series.sum())
+        return num_stored + sum(len(table["step"]) for table in self._tables[self._num_told :])
 
     def new(self, every: int) -> Iterator[dict[str, Any]]:
         """Yield the rows settled since the last call, for the steps that are multiples of `every`."""
         if not self._keeps_all:
             return
+        for rank, series in enumerate(self._series):
+            yield from series.thinned(int(self._told_of_series[rank]), len(series), every)
+            self._told_of_series[rank] = len(series)
         tables = self._tables[self._num_told :]
         self._num_told += len(tables)
         for table in tables:
@@ -170,9 +197,10 @@ class WorkerRows:
         for table in self._tables:
             for row in _rows(table):
                 rows[row["rank"]].append(row)
-        return [self._report(rank, each, digest) for rank, each in enumerate(rows)]
+        whole = map(chained, zip(self._series, rows, strict=True)) if self._series else rows
+        return [self._report(rank, own, digest) for rank, own in enumerate(whole)]
 
-    def _report(self, rank: int, rows: list[dict[str, Any]], digest: str) -> RankReport:
+    def _report(self, rank: int, rows: Sequence[dict[str, Any]], digest: str) -> RankReport:
         num_pushed = int(self._steps[rank]) + self._arrivals.num_pushed_since(rank)
         sent = _total((1, self._frames.question), (num_pushed, self._frames.push))
         seconds = self._arrivals.seconds(rank)
@@ -189,13 +217,14 @@ class ServerRows:
         rank: the server's rank.
         arrivals: the run's event loop.
         frames: the sizes of the messages.
+        file: takes the older rows of a long run.
     """
 
-    def __init__(self, rank: int, arrivals: Arrivals, frames: Frames) -> None:
+    def __init__(self, rank: int, arrivals: Arrivals, frames: Frames, file: RowFile | None) -> None:
         self._rank = rank
         self._arrivals = arrivals
         self._frames = frames
-        self.rows: list[dict[str, Any]] = []
+        self.rows = RowSeries(file)
         self._since = 0.0  # when the current step began [s]
         self._idle = 0.0  # the server's total idle time until then [s]
 
@@ -209,7 +238,7 @@ class ServerRows:
         nbytes, _ = self._sent()
         row = row_of(Step(self._rank, len(self.rows) + 1, arrivals.now, nbytes, spent, 0, mean))
         row["version"] = arrivals.num_updates
-        self.rows.append(row)
+        self.rows.extend([row])
         self._since = arrivals.now
         self._idle = arrivals.idle
         return row
@@ -225,12 +254,12 @@ class ServerRows:
         spent = (0.0, 0.0, arrivals.now - arrivals.idle, arrivals.idle)
         seconds = dict(zip(ACTIVITIES, spent, strict=True))
         staleness = dict(Counter(row["staleness"] for row in self.rows))
-        return _report(self._rank, self.rows, seconds, self._sent(), digest, staleness, 0)
+        return _report(self._rank, chained([self.rows]), seconds, self._sent(), digest, staleness, 0)
 
 
 def _report(
     rank: int,
-    rows: list[dict[str, Any]],
+    rows: Sequence[dict[str, Any]],
     seconds: Mapping[Any, float],
     sent: FrameSize,
     digest: str,

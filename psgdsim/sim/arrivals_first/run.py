@@ -10,6 +10,7 @@ import numpy as np
 
 from psgdsim.base import rng
 from psgdsim.base.errors import Interrupted, Standstill
+from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.signals import signals_to
@@ -28,6 +29,7 @@ from psgdsim.sim.network.server_links import ServerLinks
 from psgdsim.sim.ranks.frame_sizes import FrameSizes
 from psgdsim.sim.ranks.standstill import PassingTime
 from psgdsim.sim.recovery.resuming import Resuming
+from psgdsim.sim.recovery.row_archive import INTERVAL
 from psgdsim.sim.values import Digests, numbers
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.handles import leaf_handle
@@ -92,10 +94,12 @@ class _Run:
         self._arrivals = Arrivals(
             self._draws(), self._frames, overhead, links, occupancy, self._accounts.series, self._timeline
         )
-        self._server = ServerRows(num, self._arrivals, self._frames)
+        # A resumed run makes all rows again from the losses in its checkpoint, so this file need not last.
+        file = None if journal is None else RowFile(journal.scratch_folder / "rows.bin")
+        self._server = ServerRows(num, self._arrivals, self._frames, file)
         self._keeps_all = experiment.trace != "off"
         batch_size = experiment.task.global_rows // num
-        self._workers = WorkerRows(self._arrivals, self._frames, batch_size, keeps_all=self._keeps_all)
+        self._workers = WorkerRows(self._arrivals, self._frames, batch_size, file, keeps_all=self._keeps_all)
         self._evaluations = Evaluations(experiment, journal, self._resuming.evals)
         self._timer = EvaluationTimer(experiment.task.schedule)
         self._evaluations.begin()
@@ -158,6 +162,9 @@ class _Run:
             self._journal.write(self)
         if not self._keeps_all and len(arrivals.columns) > MAX_OPEN:
             self._workers.settle(*self._values.take())
+        if self._journal is not None and step % INTERVAL == 0:
+            self._workers.settle(*self._values.take())
+            self._workers.store()
         return self._end_step(step)
 
     def _end_step(self, step: int) -> bool:
@@ -209,9 +216,8 @@ class _Run:
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Return the rows of steps since the last time."""
-        new = self._server.rows[self._num_told :]
-        self._num_told += len(new)
-        yield from (row for row in new if not row["step"] % every)
+        start, self._num_told = self._num_told, len(self._server.rows)
+        yield from self._server.rows.thinned(start, self._num_told, every)
         yield from self._workers.new(every)
 
     # --- the end ----------------------------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.recovery.row_archive import RowArchive, is_known
 from psgdsim.sim.values import Value
 from psgdsim.sim.values.evaluations import Evaluations
 
@@ -16,9 +17,16 @@ class Findings:
     """The results of a simulation so far (see `trace.Findings`)."""
 
     def __init__(
-        self, nodes: Sequence[Rank], evaluations: Evaluations, state: Callable[[], dict[str, Any]], *, is_untraced: bool
+        self,
+        nodes: Sequence[Rank],
+        archive: RowArchive,
+        evaluations: Evaluations,
+        state: Callable[[], dict[str, Any]],
+        *,
+        is_untraced: bool,
     ) -> None:
         self._nodes = nodes
+        self._archive = archive
         self._evaluations = evaluations
         self._is_untraced = is_untraced
         self._state = state
@@ -34,7 +42,7 @@ class Findings:
 
     def num_rows(self) -> int:
         """Return the number of step rows that have not been reported yet."""
-        return sum(max(0, len(node.log.rows) - self._seen.get(node, 0)) * len(ranks) for node, ranks in self._kept())
+        return sum(max(0, node.log.num_rows - self._seen.get(node, 0)) * len(ranks) for node, ranks in self._kept())
 
     def _kept(self) -> list[tuple[Rank, Sequence[int]]]:
         """Return the nodes that keep all step rows, each with the ranks that it keeps them for."""
@@ -46,17 +54,15 @@ class Findings:
         """Yield the step rows since the last call, as far as their values have been computed."""
         for node, ranks in self._kept():
             place = self._seen.get(node, 0)
-            for row in node.log.rows[place:]:
+            yield from self._archive.thinned(node, place, every)
+            place = max(place, node.log.num_released)
+            for row in node.log.rows[place - node.log.num_released :]:
                 if row["step"] % every == 0:
-                    if not _is_known(row):
+                    if not is_known(row):
                         break
                     yield from _of_each(row, ranks)
                 place += 1
             self._seen[node] = place
-
-
-def _is_known(row: Mapping[str, Any]) -> bool:
-    return all(value.is_ready for value in row.values() if isinstance(value, Value))
 
 
 def _numbers(value: Any) -> Any:

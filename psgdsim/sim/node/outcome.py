@@ -12,6 +12,7 @@ from psgdsim.sim import ways
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.services import Run
 from psgdsim.sim.recovery.restarts import Restarts
+from psgdsim.sim.recovery.resuming import Resuming
 from psgdsim.sim.values import Digests, Values, known, numbers
 from psgdsim.sim.values.ahead import Ahead, are_ready
 from psgdsim.sim.values.evaluations import Evaluations
@@ -24,6 +25,7 @@ class _Run(Run, Protocol):
     values: Values
     evaluations: Evaluations
     restarts: Restarts
+    resuming: Resuming
 
     @property
     def distinct_nodes(self) -> Sequence[Rank]: ...
@@ -96,4 +98,4 @@ def _ways_of(run: _Run) -> list[str]:
 def _reports(run: _Run, *, can_compute: bool) -> list[RankReport]:
     read = numbers if can_compute else known
     digests = Digests() if can_compute else None
-    return [report for node in run.distinct_nodes for report in node.reports(read, digests)]
+    return [report for node in run.distinct_nodes for report in run.resuming.archive.reports(node, read, digests)]

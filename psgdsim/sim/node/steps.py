@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any, Protocol
 
 from psgdsim.base.errors import Interrupted
@@ -13,6 +15,7 @@ from psgdsim.sim.node.findings import Findings
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.ranks.services import Run
+from psgdsim.sim.recovery.restarts import Restarts
 from psgdsim.sim.recovery.resuming import Resuming
 from psgdsim.sim.values import processes
 from psgdsim.sim.values.evaluations import Evaluations
@@ -24,6 +27,7 @@ Verdict = Callable[[int, float], Score]
 
 class _Run(Run, Protocol):
     resuming: Resuming
+    restarts: Restarts
     evaluations: Evaluations
 
     @property
@@ -40,7 +44,9 @@ class StepEnds:
         self._verdict = verdict
         experiment = run.experiment
         self._needs_replicas = run.has_values and experiment.task.measures.needs_replicas
-        self._findings = Findings(run.nodes, run.evaluations, self._state, is_untraced=experiment.trace == "off")
+        self._findings = Findings(
+            run.nodes, run.resuming.archive, run.evaluations, self._state, is_untraced=experiment.trace == "off"
+        )
 
     async def end(self, node: Rank) -> bool:
         """Return whether a node continues after the step that it has ended."""
@@ -52,6 +58,7 @@ class StepEnds:
         if node is run.members.reporter:
             self._report_progress(node)
             run.personal.end_step(run.nodes)
+            run.resuming.archive.collect(run.distinct_nodes, self._num_final_rows)
         continues = await self._decide(node)
         if node is run.members.first:
             run.resuming.end_step(node.step, run.distinct_nodes, run.evaluations.known, is_end=not continues)
@@ -60,6 +67,16 @@ class StepEnds:
             if node is run.members.leading_server:
                 run.cluster.link_stats.end_training(run.env.now)
         return continues
+
+    def _num_final_rows(self, node: Rank) -> int:
+        """Return how many of the rows in a node's log can no longer change."""
+        run = self._run
+        num = run.restarts.num_lasting_rows(node)
+        if run.experiment.large is not None:  # the small model adds its values only when a counting rank ends a step
+            last_two = run.members.first.log.rows[-2:]
+            replayed_until = last_two[0]["time"] if len(last_two) == 2 else 0.0
+            num = min(num, bisect_left(node.log.rows, replayed_until, key=itemgetter("time")))
+        return num
 
     async def _decide(self, node: Rank) -> bool:
         """Ask the barrier, and hand in the node's models if the step's evaluation needs those of all workers."""

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from psgdsim.base.io.row_file import Row
 from psgdsim.base.types import Params
 from psgdsim.core.node import Node
-from psgdsim.core.trace import RankReport
+from psgdsim.core.trace import RankReport, plain_rows
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.values import Digests
+from psgdsim.sim.values import Digests, known
 
 
 class Rank(Node):
@@ -62,6 +63,10 @@ class Rank(Node):
     def models_of_each(self) -> list[Sequence[Params]]:
         """Return the models of each of its ranks at the last checkpoint."""
         return [self.models]
+
+    def rows_of_each(self, rows: Sequence[Row]) -> Iterable[list[Row]]:
+        """Return older rows of its log, whose values are computed, as plain rows for each rank that keeps them."""
+        return [plain_rows(rows, known)]
 
     async def catch_up(self) -> None:
         """Wait until the clock reaches the latest time of any rank; a single rank is never ahead of the clock."""

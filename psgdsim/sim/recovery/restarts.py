@@ -14,6 +14,7 @@ from psgdsim.core.trace import READING
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.elastic import ElasticMembers
 from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.recovery.restart_log import RestartLog, start_known_at
 from psgdsim.sim.recovery.rewinding import Rewound, end_with, reconnect, rewind
 from psgdsim.sim.recovery.saving import Saving
@@ -73,6 +74,15 @@ class Restarts:
         if self.start_known_at is None:
             return False
         return self.is_pending or self._env.now <= self.start_known_at
+
+    def num_lasting_rows(self, node: Rank) -> int:
+        """Return how many of the rows in a node's log no restart will drop or continue from."""
+        run = self._run
+        rows = node.log.rows
+        is_rewound = run.experiment.strategy.is_lock_step or node.ranks[0] in run.experiment.counting_ranks
+        if not (self._is_possible and is_rewound):
+            return len(rows)
+        return next((place for place in reversed(range(len(rows))) if rows[place]["step"] <= run.saving.last.step), 0)
 
     def on_crash(self, node: Process) -> None:
         """Restart at once if the strategy needs all ranks; otherwise its programs decide whether to continue."""

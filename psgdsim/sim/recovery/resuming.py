@@ -21,6 +21,7 @@ from psgdsim.core.trace import Journal
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.rank import Rank
 from psgdsim.sim.recovery.rank_values import ASTRAY, RankValues, VectorizedRankValues
+from psgdsim.sim.recovery.row_archive import RowArchive
 from psgdsim.sim.values import Values
 from psgdsim.sim.values.shapes import Shapes
 from psgdsim.sim.values.side_by_side import SideBySide
@@ -98,6 +99,8 @@ class Resuming:
         self._schedule = experiment.task.schedule
         self._journal = journal
         self._values = values
+        # Without values, skipped steps copy earlier rows, and a retimed run fills its rows in afterwards.
+        self.archive = RowArchive(None if isinstance(values, Shapes) else journal, self._saved)
         self._shapes = Shapes()
         self._ranks: dict[int, RankValues] = {}
         self._changed: set[RankValues] = set()
@@ -177,6 +180,7 @@ class Resuming:
         ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}
         for rank, values in self._ranks.items():
             ranks[rank] |= values.state()
+        ranks[0] |= self.archive.state()
         self.save(step, ranks, evals())
 
     def is_due(self, step: int, *, is_end: bool) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
@@ -59,16 +60,19 @@ class Evaluations:
         self._experiment = experiment
         self._task = experiment.task
         self._journal = journal
-        self._last, self._saved = saved
+        self._last, saved_rows = saved
+        self._saved = defaultdict[int, list[dict[str, Any]]](list)
+        for row in saved_rows:
+            self._saved[row["step"]].append(row)
         if self._task.measures.needs_replicas:  # the checkpoint lacks evaluations that were still awaiting workers
-            self._last = max((row["step"] for row in self._saved), default=0)
+            self._last = max(self._saved, default=0)
         self._replicas: dict[int, dict[int, Sequence[Params]]] = {}
         self._kept: list[Snapshot] = []
         self._rows: list[dict[str, Any]] = []
 
     def begin(self) -> None:
         """Evaluate the initial models, if the scenario asks for it."""
-        self._rows += [row for row in self._saved if row["step"] == 0]
+        self._rows += self._saved.get(0, ())
         if self._task.schedule.evaluates_start and not self._rows:
             self._kept.append(Snapshot(0.0, 0, self._experiment.initial_models(), {}))
 
@@ -84,7 +88,7 @@ class Evaluations:
         needs_replicas = self._task.measures.needs_replicas
         if step <= self._last:
             # A run's last step is evaluated when all ranks have ended it, and other steps when the first rank has.
-            saved = [row | {"time": time} for row in self._saved if row["step"] == step]
+            saved = [row | {"time": time} for row in self._saved.get(step, ())]
             self._rows += saved
             return schedule.score(saved, self._rows)  # the checkpoint may be that of the run's last step
         replicas: dict[int, Sequence[Params]] = {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -17,7 +17,6 @@ def split_report(whole: RankReport, timeline: Timeline, *, is_untraced: bool) ->
     events = timeline.events()
     num = len(events)
     num_of_first = len(whole.rows) - 1 if is_untraced else 0
-    columns = [{name: _spread(value, num) for name, value in row.items()} for row in whole.rows[num_of_first:]]
     seconds = {name: _spread(value, num) for name, value in whole.seconds.items()}
     sent = _spread(whole.sent_nbytes, num)
     payload = _spread(whole.payload_nbytes, num)
@@ -26,7 +25,7 @@ def split_report(whole: RankReport, timeline: Timeline, *, is_untraced: bool) ->
         replace(
             whole,
             rank=rank,
-            rows=[_entries_of(rank, row) | {"rank": rank} for row in columns],
+            rows=rows,
             events=events[rank],
             dropped_events=timeline.num_dropped,
             seconds=_entries_of(rank, seconds),
@@ -35,10 +34,17 @@ def split_report(whole: RankReport, timeline: Timeline, *, is_untraced: bool) ->
             staleness=dict(whole.staleness),
             num_replaced=replaced[rank],
         )
-        for rank in range(num)
+        for rank, rows in enumerate(split_rows(whole.rows[num_of_first:], num))
     ]
-    reports[0].rows[:0] = whole.rows[:num_of_first]
+    reports[0].rows = [*whole.rows[:num_of_first], *reports[0].rows]
     return reports
+
+
+def split_rows(rows: Sequence[dict[str, Any]], num: int) -> Iterator[list[dict[str, Any]]]:
+    """Yield the rows of each of `num` workers."""
+    columns = [{name: _spread(value, num) for name, value in row.items()} for row in rows]
+    for rank in range(num):
+        yield [_entries_of(rank, row) | {"rank": rank} for row in columns]
 
 
 def _entries_of(rank: int, columns: dict[str, Sequence[Any]]) -> dict[str, Any]:

@@ -8,7 +8,7 @@ raised and the run restarts with the event-driven engine (`run_sim`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final, NoReturn, cast
 
 import numpy as np
@@ -23,7 +23,7 @@ from psgdsim.core.columns import Activity
 from psgdsim.core.fast_paths import Exchange, Pattern
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.task import Task
-from psgdsim.core.trace import RankReport
+from psgdsim.core.trace import RankReport, plain_rows
 from psgdsim.sim import ways
 from psgdsim.sim.collectives.frames import frames_of, part_lengths, sent_around, stages_of
 from psgdsim.sim.collectives.results import OF_STACKED
@@ -35,11 +35,11 @@ from psgdsim.sim.node.services import Services
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes
 from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.values import Digests
+from psgdsim.sim.values import Digests, known
 from psgdsim.sim.values.rows import Rows, row_of
 from psgdsim.sim.vectorized.burst import Burst
 from psgdsim.sim.vectorized.events import kernels_of, record_kernels, record_ring, record_stage
-from psgdsim.sim.vectorized.reports import split_report
+from psgdsim.sim.vectorized.reports import split_report, split_rows
 from psgdsim.sim.vectorized.server import ServerNode
 from psgdsim.sim.vectorized.timeline import Timeline
 from psgdsim.strategies.base import Program
@@ -313,6 +313,11 @@ class VectorizedNode(Rank):
         """Return the models of each rank at the last checkpoint."""
         models = list(self._all_models)
         return [jax.tree.map(lambda leaf, i=place: row_of(leaf, i), models) for place in range(len(self.ranks))]
+
+    def rows_of_each(self, rows: Sequence[dict[str, Any]]) -> Iterable[list[dict[str, Any]]]:
+        """Return older rows of the log as plain rows for each rank, or for the first alone without a trace."""
+        whole = plain_rows(rows, lambda value: _column(value, known))
+        return [whole] if self._is_untraced else split_rows(whole, len(self.ranks))
 
     async def is_last(self, step: int) -> bool:
         """Return whether time ends the run with a step."""

@@ -6,11 +6,12 @@ import contextlib
 import numpy as np
 import pytest
 
+from psgdsim.base.io.row_series import RowSeries
 from psgdsim.base.log import messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog
-from psgdsim.real.last_steps import LastSteps, gather
+from psgdsim.real.last_steps import LastSteps, gather, write
 
 BEFORE = RunState(2, {}, [{"step": 2}])
 
@@ -77,3 +78,22 @@ def test_a_damaged_file_is_named(tmp_path):
     with messages_to(said.append):
         assert gather(tmp_path, BEFORE) == (BEFORE, 5)
     assert "rank-1.safetensors" in said[0]
+
+
+@pytest.mark.parametrize("num_stored", [2, 5, 7])
+def test_the_rows_on_disk_and_those_of_a_rank_join_without_gap_or_overlap(tmp_path, num_stored):
+    file = run_checkpoints.row_file(tmp_path)
+    log, series = RankLog(0, lambda: 0.0), RowSeries(file)
+    steps = LastSteps(tmp_path, "run", 2, log)
+    for step in range(1, 9):
+        log.close_step(step)
+        steps.hold(step, {})
+        series.extend(log.new_rows(1))
+        series.flush()
+        if step == num_stored:  # the coordinator is killed before it confirms the later ones
+            log.release_stored(series.link)
+    assert log.rows[0]["step"] == num_stored
+    write(tmp_path, 0, steps.content())
+    leave(tmp_path, 1, 5)
+    state, _ = gather(tmp_path, BEFORE)
+    assert [row["step"] for row in RowSeries.restored(file, state.ranks[0]["log"])] == [1, 2, 3, 4, 5]

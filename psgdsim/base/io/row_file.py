@@ -1,0 +1,134 @@
+"""An append-only file of blocks of rows, in which each block points to the block before it in its series.
+
+No byte is ever changed, so a `Link` stays valid whatever is written later. A series that continues from an earlier link
+branches off there. The rows of the abandoned branch, and a block that a kill has cut short, are never read.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import struct
+import zlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, BinaryIO, Final, Literal, NamedTuple
+
+import msgspec
+
+from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.atomic import write_whole
+
+Row = dict[str, Any]
+Mode = Literal["rb", "r+b", "ab"]
+
+_HEADER: Final = struct.Struct("<QIQqqI")
+"""The link to the earlier rows, the block's lowest and highest step, and the size of its compressed rows."""
+
+
+class Link(NamedTuple):
+    """The first `num_rows` rows of the series that ends with the block at `offset`, whose CRC-32 is `checksum`."""
+
+    offset: int = 0
+    checksum: int = 0
+    num_rows: int = 0
+
+
+class Block(NamedTuple):
+    """A block's place and CRC-32, the number of rows before it in its series, and the range of its steps."""
+
+    offset: int
+    checksum: int
+    start: int
+    min_step: int
+    max_step: int
+
+
+class RowFile:
+    """A file of blocks; it is created, with its folder, by the first `append`."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def append(self, earlier: Link, rows: Sequence[Row]) -> Block:
+        """Write rows, each with a `step`, as the block that follows some earlier rows; or raise `OSError`."""
+        steps = [row["step"] for row in rows]
+        content = zlib.compress(msgspec.msgpack.encode(rows, enc_hook=lambda array: array.tolist()), level=1)
+        data = _HEADER.pack(*earlier, min(steps), max(steps), len(content)) + content
+        self.path.parent.mkdir(exist_ok=True)
+        with self._open("ab") as file:  # a single write, because another thread may append too
+            if file.write(data) < len(data):
+                raise OSError(f"{self.path}: no space for further rows")
+            return Block(file.tell() - len(data), zlib.crc32(data), earlier.num_rows, min(steps), max(steps))
+
+    def sync(self) -> None:
+        """Make all blocks survive a power loss, or raise `OSError`."""
+        with contextlib.suppress(FileNotFoundError), self._open("r+b") as file:
+            os.fsync(file.fileno())
+
+    def rows(self, block: Block) -> list[Row]:
+        """Return the rows of a block, or raise `CheckpointError`."""
+        with self._reading() as file:
+            data = _checked(file, block.offset, block.checksum)
+        rows: list[Row] = msgspec.msgpack.decode(zlib.decompress(data[_HEADER.size :]))
+        return rows
+
+    def blocks(self, link: Link) -> list[Block]:
+        """Return the blocks that hold the rows of a link, in order; raise `CheckpointError` if one is damaged."""
+        blocks: list[Block] = []
+        if not link.num_rows:
+            return blocks
+        with self._reading() as file:
+            while link.num_rows:
+                header = _HEADER.unpack_from(_checked(file, link.offset, link.checksum))
+                offset, checksum, start, min_step, max_step, _ = header
+                if start < link.num_rows:
+                    blocks.append(Block(link.offset, link.checksum, start, min_step, max_step))
+                link = Link(offset, checksum, min(start, link.num_rows))
+        return blocks[::-1]
+
+    def _open(self, mode: Mode) -> BinaryIO:
+        return self.path.open(mode, buffering=0)
+
+    @contextlib.contextmanager
+    def _reading(self) -> Iterator[BinaryIO]:
+        try:
+            with self._open("rb") as file:
+                yield file
+        except OSError as error:
+            raise CheckpointError(f"{self.path}: cannot be read: {error.strerror or error}") from None
+
+
+class HeldRowFile(RowFile):
+    """The file of an active run. It is held open, and written again if a user deletes it along with old checkpoints."""
+
+    _held: BinaryIO | None = None
+
+    def _open(self, mode: Mode) -> BinaryIO:
+        if (held := self._held) is not None and not self.path.exists():
+            self.path.parent.mkdir(exist_ok=True)
+            held.seek(0)
+            write_whole(self.path, lambda file: shutil.copyfileobj(held, file), is_lasting=False)
+            self.close()
+        file = super()._open(mode)
+        self._held = self._held or super()._open("rb")
+        return file
+
+    def close(self) -> None:
+        """Stop holding the file."""
+        if self._held is not None:
+            self._held.close()
+            self._held = None
+
+
+def _checked(file: BinaryIO, offset: int, checksum: int) -> bytes:
+    """Return the bytes of a block."""
+    size = file.seek(0, os.SEEK_END)
+    file.seek(offset)
+    data = file.read(_HEADER.size)
+    if len(data) == _HEADER.size:
+        data += file.read(min(_HEADER.unpack(data)[-1], size))
+    if len(data) < _HEADER.size or zlib.crc32(data) != checksum:
+        raise CheckpointError(f"{file.name}: the rows at byte {offset} are damaged or missing")
+    return data
