@@ -1,15 +1,19 @@
 """Run checkpoints in format 1, which releases up to 0.2 wrote. They differ from format 2 only in their keys.
 
 Simulations of releases up to 0.10 also made other calls, by whose numbers a checkpoint names its tensors.
+In real elastic runs of releases up to 0.18, only `steps.csv` has the rows of workers that a checkpoint lacks.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from psgdsim.base.io.row_file import Row
 from psgdsim.base.io.treedef import named_like
+from psgdsim.base.types import Array
 
 FORMER_FORMAT: Final = 1
 
@@ -89,3 +93,27 @@ def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:
     """
     former = {new: old for old, new in FORMER_KEYS.items()}
     return {former.get(key, key): value for key, value in entries.items()}
+
+
+def former_processes(steps: Mapping[str, Array], ranks: Mapping[int, Any]) -> list[list[Row]]:
+    """Return the rows of `steps.csv` that the states of a checkpoint's ranks lack, process by process."""
+    first_saved = {rank: saved["log"]["rows"][0]["step"] for rank, saved in ranks.items()}
+    by_place = {(row["rank"], row["step"]): row for row in _rows(steps)}
+    processes: list[list[Row]] = []
+    last = None
+    for (rank, step), row in sorted(by_place.items()):
+        if step < first_saved.get(rank, math.inf):
+            if last is None or last["rank"] != rank or row["bytes"] < last["bytes"]:  # each process counts from 0
+                processes.append([])
+            processes[-1].append(row)
+            last = row
+    return processes
+
+
+def _rows(steps: Mapping[str, Array]) -> Iterator[Row]:
+    for values in zip(*(column.tolist() for column in steps.values()), strict=True):
+        yield {
+            name: int(value) if name == "incarnation" else value
+            for name, value in zip(steps, values, strict=True)
+            if not (isinstance(value, float) and math.isnan(value))
+        }

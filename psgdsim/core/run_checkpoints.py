@@ -191,7 +191,7 @@ def loads(name: object, data: bytes) -> Any:
 
 
 def _tree_of(name: object, arrays: Mapping[str, Any], metadata: Mapping[str, str]) -> Any:
-    if metadata.get("run format") not in map(str, range(FORMER_FORMAT, FORMAT + 1)):
+    if metadata.get("run format") not in [str(number) for number in range(FORMER_FORMAT, FORMAT + 1)]:
         found = metadata.get("run format", "no run at all")
         raise CheckpointError(
             f"{name}: expected a run in format {FORMER_FORMAT} to {FORMAT}; got {found}: use the psgdsim that wrote it"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 import math
 import re
@@ -84,7 +83,7 @@ def _order(row: Mapping[str, Any]) -> tuple[float, bool]:
 def _counters(report: RankReport) -> Iterator[dict[str, Any]]:
     """Yield the counter events for a rank's loss, bytes and staleness; in a long run, for some steps only."""
     stride = len(report.rows) // _NUM_SAMPLES if len(report.rows) > LONG_RUN_STEPS else 1
-    for step in itertools.islice(report.rows, 0, None, stride):
+    for step in report.rows[::stride]:
         for column, (name, unit) in _COUNTERS.items():
             if (value := step.get(column)) is not None and math.isfinite(value):
                 time = _microseconds(round(step["time"] * 1e9))

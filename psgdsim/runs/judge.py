@@ -7,6 +7,7 @@ from array import array
 from typing import Final
 
 from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyError
+from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
 from psgdsim.core.metrics.base import PROBLEM
 from psgdsim.core.trace import Outcome
@@ -152,7 +153,7 @@ def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:
 def _early_end(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
     """Return an error if the programs ended although no stop rule says so."""
     schedule = experiment.task.schedule
-    steps = experiment.num_steps(row for report in outcome.reports for row in report.rows)
+    steps = experiment.num_steps(chained(report.rows for report in outcome.reports))
     if steps and (schedule.max_time is not None or schedule.is_stopped(outcome.evals)):
         return None
     if steps >= schedule.last_step:

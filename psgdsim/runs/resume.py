@@ -17,8 +17,8 @@ from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.io.row_series import STORED
 from psgdsim.base.log import logger
 from psgdsim.base.wording import for_caller
+from psgdsim.compat.checkpoints import former_processes
 from psgdsim.compat.folders import input_warnings
-from psgdsim.compat.rows import former_processes
 from psgdsim.compat.settings import continued_warnings, old_meanings, overridden_sections
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.core import run_checkpoints

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError, told
+from psgdsim.base.io.row_series import LazyRows
 from psgdsim.base.lazy import jax
 from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params, Personal
@@ -241,6 +242,8 @@ class Experiment:
 
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
         """Return the number of steps of a run: the highest step of any counting rank."""
+        if isinstance(rows, LazyRows):
+            rows = rows.highest()
         return max((row["step"] for row in rows if row["rank"] in self.counting_ranks), default=0)
 
     @property

@@ -29,6 +29,10 @@ class LazyRows(Sequence[Row]):
     def between(self, start: int, stop: int) -> Iterator[Row]:
         """Yield the rows from index `start` to before `stop`."""
 
+    @abstractmethod
+    def highest(self) -> Iterable[Row]:
+        """Return a few rows that include the one with the highest step of each `RowSeries`."""
+
     def __iter__(self) -> Iterator[Row]:
         return self.between(0, len(self))
 
@@ -115,6 +119,16 @@ class RowSeries(LazyRows):
         """Yield those rows of `between` whose step is a multiple of `every`; blocks without any are not read."""
         return (row for rows in self._pieces(start, stop, every) for row in rows if row["step"] % every == 0)
 
+    def highest(self) -> Iterable[Row]:
+        """Return a few rows that include the one with the highest step."""
+        blocks = map(self._block, range(self._num_blocks))
+        top = max(blocks, key=lambda block: block.max_step, default=None)
+        if top is None:
+            return self._recent
+        rows = self[top.start : top.start + BLOCK_ROWS]
+        is_whole = any(row["step"] >= top.max_step for row in rows)  # a branch may have left the block before that row
+        return [*rows, *self._recent] if is_whole else self
+
     def _pieces(self, start: int, stop: int, every: int) -> Iterator[list[Row]]:
         number = self._number_of(start)
         while start < min(stop, self._num_stored):
@@ -158,6 +172,11 @@ class _Chain(LazyRows):
         return itertools.chain.from_iterable(
             _between(self._parts[number], max(0, start - self._starts[number]), stop - self._starts[number])
             for number in numbers
+        )
+
+    def highest(self) -> Iterable[Row]:
+        return itertools.chain.from_iterable(
+            part.highest() if isinstance(part, LazyRows) else part for part in self._parts
         )
 
 

@@ -82,6 +82,13 @@ def test_thinning_keeps_the_multiples(file, every):
     assert list(thinned) == [row for row in rows(101, 1090) if row["step"] % every == 0]
 
 
+@pytest.mark.parametrize(("num", "highest"), [(3, 3), (300, 300), (1000, 600), (1300, 700)])
+def test_the_highest_step_is_found_in_any_block(file, num, highest):
+    series = series_of(file, rows(1, 600) + rows(1, 700))
+    series.truncate(num)
+    assert max(row["step"] for row in series.highest()) == highest
+
+
 def test_rows_on_disk_are_sorted_as_those_in_memory(file):
     parts = [rows(5, 400, late=1) + rows(3, 300, incarnation=2), rows(1, 500, version=0)]
     key = itemgetter("step")
