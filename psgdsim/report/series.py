@@ -72,7 +72,7 @@ def losses(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
         has_loss &= rows["time"] <= run.summary["time_s"]
     order = np.argsort(rows["time"][has_loss], kind="stable")
     times, values = (rows[name][has_loss][order].astype(float) for name in ("time", "loss"))
-    num = min(MAX_POINTS, len(np.unique(rows["step"][has_loss])))
+    num = min(MAX_POINTS, int(np.count_nonzero(np.bincount(rows["step"][has_loss]))))
     if not num:
         return times, values
     starts = np.arange(num) * len(times) // num

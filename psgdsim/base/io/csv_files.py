@@ -84,8 +84,8 @@ def _numbers_of(header: str, lines: Sequence[str]) -> list[np.ndarray]:
     except msgspec.MsgspecError:  # JSON has no NaN, for example
         columns = list(read_lines([header, *lines]).values())
     else:
-        numbers = (cells[place::width] for place in range(width))
-        columns = [np.array(column, float if None in column else None) for column in numbers]
+        numbers = (np.array(cells[place::width]) for place in range(width))
+        columns = [column.astype(float) if column.dtype == object else column for column in numbers]  # None to NaN
     return columns if all(column.dtype.kind in "if" for column in columns) else []
 
 

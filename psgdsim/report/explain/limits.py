@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -21,17 +20,21 @@ from psgdsim.report.explain.explanation import Bound, explain
 from psgdsim.report.explain.records import advisor_of, record_of
 from psgdsim.report.explain.timeline import FILE
 from psgdsim.report.metrics import worker_seconds
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.summary import redundancy_of
 
 MOSTLY: Final = 0.5
 """An estimate without a timeline names a bottleneck only above this fraction of the time."""
 
+MAX_CACHED: Final = 1024
+
+_limits: dict[tuple[Path, int, int], Bound | None] = {}
+
 
 def limit_of(run: RunResult) -> Bound | None:
     """Return a run's main bottleneck, from its critical path or, without a timeline, from its summary's totals."""
     with suppress(PsgdsimError, OSError):
-        return _on_critical_path(run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns)
+        return _on_critical_path(run)
     found = max(_estimates(run), key=lambda bound: bound.part)
     return found._replace(advice=_advice(run, found.advice)) if found.part > MOSTLY else None
 
@@ -42,9 +45,14 @@ def _advice(run: RunResult, goal: str) -> str:
     return advice_text(goal)
 
 
-@lru_cache(maxsize=1024)
-def _on_critical_path(folder: Path, _changed: int) -> Bound | None:
-    return explain(record_of(load_run(folder))).limit
+def _on_critical_path(run: RunResult) -> Bound | None:
+    """Return the bottleneck, cached; it uses the run's own tables, because those of a long run take seconds to read."""
+    key = run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns, run.summary["steps"]
+    with suppress(KeyError):
+        return _limits[key]
+    if len(_limits) >= MAX_CACHED:
+        _limits.clear()
+    return _limits.setdefault(key, explain(record_of(run)).limit)
 
 
 def _estimates(run: RunResult) -> list[Bound]:
