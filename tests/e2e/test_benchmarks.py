@@ -134,6 +134,10 @@ def small_models(rows):
         assert row["test_loss"][0] == pytest.approx(dense["test_loss"][0] * (1 + row["gap_percent"][0] / 100))
 
 
+def long_run(results):
+    assert results["sim"]["has_each_row_once"]
+
+
 def storm(results):
     for mode in ("sim", "real"):
         found = results[mode]
@@ -174,6 +178,7 @@ TINY = {
         pytorch_loop,
     ),
     "real/distant_coordinator.py": ("--cases 'all_reduce, drop' --steps 2", distant_coordinator),
+    "real/long_run.py": ("--steps 100 --light --modes sim", long_run),
     "real/notices.py": ("--workers 2", notices),
     # Nor does it install mpi4py.
     "real/run.py": ("--ranks 2 --turns 1 --rows perceptron,sums --mebibytes 1 --steps 3 --peers pytorch", real),
