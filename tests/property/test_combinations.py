@@ -291,7 +291,9 @@ def _check_python(case: Case) -> None:
     assert re.search(f">{run.summary['bytes']['total']:,}[ <]", run._repr_html_())
     assert run.plot().has_data()
     source = WithObjects(case.scenario, {})
-    [alone] = baseline._plan(source, [job_with(source, {}, "sim")], "sim", 2).values()
+    [alone] = baseline._plan(
+        lambda setting: job_with(source, setting, "sim"), [job_with(source, {}, "sim")], 2
+    ).values()
     one = psgdsim.run(alone.resolved, out=case.folder / "alone")
     batch_size = case.scenario.get("batch_size") or case.scenario["global_batch_size"]
     assert one.summary["samples"] == 2 * batch_size

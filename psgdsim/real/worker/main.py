@@ -190,7 +190,7 @@ def _exit_code(error: PsgdsimError, *, is_child: bool) -> int:
     return error.exit_code
 
 
-async def _work(joining: Coroutine[Any, Any, int], *, is_child: bool) -> int:
+async def _work(joining: Coroutine[Any, Any, int], *, is_child: bool = False) -> int:
     """Join the run, and return the process's exit code."""
     code = INTERRUPTED
     try:

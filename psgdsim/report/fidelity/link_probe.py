@@ -28,13 +28,13 @@ SECONDS: Final = 1.5
 ROUND_TRIPS: Final = 40
 """The shortest stream in round trips, so that TCP's window has opened."""
 
-MIN_CHUNKS: Final = 40
+MIN_CHUNKS: Final = 30
 """The shortest stream in chunks for each of up to four peers, which decides on very slow links."""
 
 WARM_UP: Final = 1 / 3
 """The share of a stream that does not count: queues fill, and shapers spend their bursts."""
 
-CHUNK_NBYTES: Final = (2**12, 2**22)
+CHUNK_NBYTES: Final = (2**13, 2**22)
 """The first and the largest size of a chunk [byte]."""
 
 IN_FLIGHT: Final = 4
@@ -144,6 +144,9 @@ async def _measure_own_link(node: Node) -> None:
     peers = [rank for rank in range(node.world_size) if rank != node.rank]
     round_trips = [await _round_trip(node, peer) for peer in peers]
     uplink = await _stream(node, peers, max(round_trips), is_upload=True)
+    if len(peers) > 1:  # many streams in one slow queue make TCP send packets twice, so a single one may get more
+        nearest = peers[round_trips.index(min(round_trips))]
+        uplink = max(uplink, await _stream(node, [nearest], min(round_trips), is_upload=True))
     downlink = await _stream(node, peers, max(round_trips), is_upload=False)
     send_buffer = await _send_buffer(node, peers[0]) if node.rank == 0 else 0
     node.record(**HostLink(uplink, downlink, statistics.median(round_trips), send_buffer)._asdict())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.report.plots.colours import method_styles
@@ -25,6 +25,7 @@ def plot_prediction(figure: Figure, simulated: _Curves, measured: _Curves, error
     upper, lower = figure.subplots(2, sharex=True, height_ratios=(3, 1))
     styles = method_styles(simulated)
     plot_speedup(simulated, measured=measured, styles=styles, ax=upper, title=title, has_legend=True)
+    _zoom(upper, [value for curves in (simulated, measured) for curve in curves.values() for value in curve.values()])
 
     lower.axhline(0, color="0.6", linewidth=1)
     for name, points in errors.items():
@@ -35,3 +36,16 @@ def plot_prediction(figure: Figure, simulated: _Curves, measured: _Curves, error
     finish(lower, None)
     merge_legends(figure)
     return figure.axes[0]
+
+
+def _zoom(axes: Axes, speedups: Sequence[float]) -> None:
+    """Leave out the ideal line if it is far above all curves, whose differences it would hide."""
+    ideal = axes.lines[0]
+    low, high = min(1, *speedups) / 1.1, max(1, *speedups) * 1.1
+    if 2 * high > axes.get_ylim()[1]:
+        return
+    for artist in (ideal, *axes.texts):
+        artist.remove()
+    if high < 8 * low:  # too few powers of two for a scale
+        axes.set_yscale("linear")
+    axes.set_ylim(low, high)

@@ -15,7 +15,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
 from psgdsim.core import run_checkpoints
 from psgdsim.runs import execute
 from psgdsim.runs.results import backup, liveness
-from psgdsim.runs.sweeps.run import _alone
+from psgdsim.runs.sweeps.run import locked
 
 SCENARIO = {
     "name": "kept", "world_size": 2, "batch_size": 2, "max_steps": 4, "checkpoint": {"every": "2 steps"},
@@ -126,5 +126,5 @@ def test_sweeps_take_turns_without_locks(tmp_path, monkeypatch):
     monkeypatch.setattr(liveness, "try_lock", lambda *_, **__: None)
     monkeypatch.setattr(liveness, "BEAT", 0.01)
     for _ in range(2):
-        with _alone(tmp_path), pytest.raises(PsgdsimError, match="another sweep is running"), _alone(tmp_path):
+        with locked(tmp_path), pytest.raises(PsgdsimError, match="another sweep is running"), locked(tmp_path):
             pass

@@ -15,6 +15,7 @@ from psgdsim.real.coordinator.members import Signalled
 from psgdsim.real.coordinator.run import Coordinator
 from psgdsim.scenario.schema import RealMode
 from psgdsim.strategies.base import Strategy
+from psgdsim.topologies.star import star
 
 
 def conductor(progress=None):
@@ -24,8 +25,8 @@ def conductor(progress=None):
         counting_ranks=range(2),
         strategy=Strategy(None),
         task=SimpleNamespace(schedule=Schedule(1, last_step=6)),
-        topology=SimpleNamespace(multicast="unicast"),
-        scenario=SimpleNamespace(real=RealMode()),
+        scenario=SimpleNamespace(real=RealMode(), topology=SimpleNamespace(build=lambda: star(None, 0.0))),
+        server_takes_workers_back=False,
         resumed=None,
         is_server_driven=False,
     )

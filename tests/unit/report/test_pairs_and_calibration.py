@@ -94,7 +94,13 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
         "multicast": "relay",
         "uplink": None,
     }
-    assert found.compute.document() == {"kind": "lognormal", "median": "30 ms", "sigma": 0.514, "rows": 8}
+    assert found.compute.document() == {
+        "kind": "lognormal",
+        "median": "30 ms",
+        "sigma": 0.514,
+        "overhead": None,
+        "rows": 8,
+    }
     assert (found.network.message_overhead.cpu, found.hosts.kinds[0].speed) == pytest.approx((3 * cpu, 0.5))
 
 

@@ -17,7 +17,7 @@ TOTALS = Totals(9.0, 1.0, 500, [Restart(3.0, 10, 5, 1.0, 1.0)], VIEWS)
 
 
 def test_the_status_of_a_killed_run_has_its_totals():
-    assert Totals.of({"wall_s": 9.0, STATUS_KEY: TOTALS.status()}) == TOTALS
+    assert Totals.of({"wall_s": 9.0, STATUS_KEY: TOTALS.status()}) == TOTALS._replace(downtimes=[])
 
 
 @pytest.mark.parametrize(("step", "worker_steps", "num_restarts"), [(20, 12 + 12 + 30, 1), (10, 24, 0), (2, 6, 0)])
