@@ -89,6 +89,38 @@ def assert_twins(folder):
     assert real["params_sha256"] == simulated["params_sha256"]
 
 
+@pytest.mark.parametrize(
+    ("hosts", "num_crossings", "remark"),
+    [
+        ("node1:2\nnode2\n", 4, "predicts this run with topology.multicast: unicast"),
+        ("node1:2\nnode2\nnode3 role=relay\n", 9, "crossed the link of the relay on node3"),
+        ("node2:2 role=worker,relay\nnode1\n", 3, "crossed the link of the relay on node2"),
+    ],
+    ids=["senders", "relay", "relay beside workers"],
+)
+def test_the_bytes_on_links_are_those_that_the_kernel_counts(cluster, hosts, num_crossings, remark, tmp_path):
+    """It comes before the tests that leave firewalls, with which the coordinator would forward messages."""
+    changes = {
+        "model": {"kind": "quadratic", "dim": 250_000},
+        "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
+        "topology": SCENARIO["topology"] | {"multicast": "native"},
+        "execution": "exact",
+    }
+    before = cluster.sent_nbytes()
+    run = Run(cluster, hosts, **changes)
+    said, code = run.wait()
+    assert code == 0, said
+    assert remark in said
+    real, simulated = psgdsim.load_run(run.folder), psgdsim.run(SCENARIO | changes, out=tmp_path).summary
+    counts = real.summary["bytes"]
+    assert real.summary["params_sha256"] == simulated["params_sha256"]
+    assert all(counts[key] == simulated["bytes"][key] for key in ("sent", "payload_total", "relay_total"))
+    assert counts["link_total"] == counts["total"] // 3 * num_crossings
+    with_warm_up = counts["link_total"] * 7 / 6
+    assert cluster.sent_nbytes() - before == pytest.approx(with_warm_up, rel=0.1)
+    assert any("copies of the relay on node" in bound.what for bound in real.explain().bounds) == ("role" in hosts)
+
+
 def test_ranks_live_where_the_hosts_file_says(cluster):
     hosts = """
 - {name: node3, ranks: [3]}
@@ -185,34 +217,3 @@ def test_ranks_that_cannot_reach_the_coordinator_go_through_ssh(cluster):
     said, code = Run(cluster, "node2:3\nnode3", max_steps=3).wait()
     assert code == 0, said
     assert re.search(r"\[node3\] cannot connect to 10.98.0.1:\d+: no answer.*; its ranks connect through ssh", said)
-
-
-@pytest.mark.parametrize(
-    ("hosts", "num_crossings", "remark"),
-    [
-        ("node1:2\nnode2\n", 4, "predicts this run with topology.multicast: unicast"),
-        ("node1:2\nnode2\nnode3 role=relay\n", 9, "crossed the link of the relay on node3"),
-        ("node2:2 role=worker,relay\nnode1\n", 3, "crossed the link of the relay on node2"),
-    ],
-    ids=["senders", "relay", "relay beside workers"],
-)
-def test_the_bytes_on_links_are_those_that_the_kernel_counts(cluster, hosts, num_crossings, remark, tmp_path):
-    changes = {
-        "model": {"kind": "quadratic", "dim": 250_000},
-        "strategy": {"kind": "all_reduce", "algorithm": "broadcast"},
-        "topology": SCENARIO["topology"] | {"multicast": "native"},
-        "execution": "exact",
-    }
-    before = cluster.sent_nbytes()
-    run = Run(cluster, hosts, **changes)
-    said, code = run.wait()
-    assert code == 0, said
-    assert remark in said
-    real, simulated = psgdsim.load_run(run.folder), psgdsim.run(SCENARIO | changes, out=tmp_path).summary
-    counts = real.summary["bytes"]
-    assert real.summary["params_sha256"] == simulated["params_sha256"]
-    assert all(counts[key] == simulated["bytes"][key] for key in ("sent", "payload_total", "relay_total"))
-    assert counts["link_total"] == counts["total"] // 3 * num_crossings
-    with_warm_up = counts["link_total"] * 7 / 6
-    assert cluster.sent_nbytes() - before == pytest.approx(with_warm_up, rel=0.1)
-    assert any("copies of the relay on node" in bound.what for bound in real.explain().bounds) == ("role" in hosts)

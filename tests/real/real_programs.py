@@ -156,6 +156,7 @@ def build(text):
     if program == "roams":
         schedule = dataclasses.replace(schedule, last_step=10**6, target_accuracy=0.5)
     real = SimpleNamespace(**dict(RealMode(heartbeat_timeout="60 s", join_timeout="60 s")), ports=range(1))
+    topology = SimpleNamespace(multicast=multicast)
     evaluator = SimpleNamespace(evaluate_all=_evaluate_all)
     return _record(
         world_size=int(world_size),
@@ -178,8 +179,9 @@ def build(text):
             first_step=1,
         ),
         strategy=Strategy(PROGRAMS[program], is_lock_step=program != "roams"),
-        topology=SimpleNamespace(multicast=multicast),
-        scenario=SimpleNamespace(name=program, real=real),
+        topology=topology,
+        server_takes_workers_back=False,
+        scenario=SimpleNamespace(name=program, real=real, topology=SimpleNamespace(build=lambda: topology)),
     )
 
 

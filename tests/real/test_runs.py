@@ -38,7 +38,7 @@ COMMANDS = {
 def start(program, world_size=2, multicast="unicast", way="forked", announce=None, log=None, **options):
     text = f"{program} {world_size} {multicast}"
     experiment = PROGRAMS["build"](text)
-    for name in ("processes", "host", "heartbeat_timeout"):
+    for name in ("processes", "relay", "host", "heartbeat_timeout"):
         if name in options:
             setattr(experiment.scenario.real, name, options.pop(name))
     with messages_to(announce), messages_to(log, logging.DEBUG):
@@ -282,7 +282,7 @@ def test_workers_find_each_other_and_the_relay_by_whatever_address_they_came(hos
                 command = [*COMMANDS["forked"][0], f"{caller}:{port[1]}"]
                 processes.append(subprocess.Popen(command, stdout=subprocess.DEVNULL))
 
-    outcome = start("exchange", 2, "relay", processes="manual", host=host, announce=join)
+    outcome = start("exchange", 2, "relay", processes="manual", relay="local", host=host, announce=join)
     assert outcome.error is None
     assert outcome.warnings == []
     assert {machine.split()[0] for machine in outcome.machines} == {caller.strip("[]") for caller in callers}

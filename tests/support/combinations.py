@@ -133,6 +133,7 @@ LARGE_JOBS: list[Settings] = [
 _OF_REAL_MODE = ("processes", "servers", "host", "port", "replicas", "adopt_every", "restarts", "emulate", "record")
 _OF_REAL_MODE += ("collectives", "max_message", "may_differ")
 NOT_DRAWN = {
+    "real.relay": "it only matters between machines",
     "execution": "the laws run each scenario with both values",
     "script": "a law of its own times a record on each drawn clock",
     "sweep": "a run ignores it",

@@ -21,7 +21,7 @@ from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.parcels import Receiver, Sender
 from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, LastSteps, nbytes_of
 from psgdsim.real.worker.barriers import Rows
-from psgdsim.real.worker.heartbeat import send_rows
+from psgdsim.real.worker.rows import send_rows
 from psgdsim.scenario.experiment import Experiment
 
 

@@ -35,12 +35,13 @@ from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.deadline import Deadline
 from psgdsim.real.worker.engine_node import EngineNode
 from psgdsim.real.worker.evaluations import RankEvaluations
-from psgdsim.real.worker.heartbeat import MAX_ROWS, heartbeat, send_rows
+from psgdsim.real.worker.heartbeat import heartbeat
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.paced_node import PacedNode
 from psgdsim.real.worker.reconnect import CoordinatorLost
 from psgdsim.real.worker.recorder import RecordingNode
 from psgdsim.real.worker.resync import Replica
+from psgdsim.real.worker.rows import MAX_ROWS, send_rows
 from psgdsim.real.worker.shaped_node import ShapedNode
 from psgdsim.real.worker.views import Consult, ViewRequests, warm_up_coordinator
 from psgdsim.scenario.experiment import Experiment

@@ -16,8 +16,8 @@ from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.messages import MAX_CAUSE
 from psgdsim.real.control.parcels import Sender
 from psgdsim.real.net.mesh import TRAINING, Mesh
-from psgdsim.real.worker.heartbeat import send_rows
 from psgdsim.real.worker.node import RealNode
+from psgdsim.real.worker.rows import send_rows
 
 FLUSH_TIMEOUT: Final = 1.0
 """How long a rank waits for outgoing messages to drain before it reports [s]."""
