@@ -186,7 +186,7 @@ def _trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str |
     rings = f"{summary['num_models']} rings" if "num_models" in summary else "a ring"
     if (scenario.get("codec") or {}).get("kind", "identity") != "identity":
         rings += " without a codec"
-    if "link_total" in summary["bytes"] and summary["bytes"]["relay_total"]:
+    if "link_total" in summary.get("bytes", ()) and summary["bytes"]["relay_total"]:
         rings += ", not counting those copies"
     factor = number_text(max(bytes_ratio, 1 / bytes_ratio), 2)
     computation = f"{number_text(ratios['computation_ratio'])} times the computation"
