@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
-from psgdsim.base.io.row_file import Link, RowFile
+from psgdsim.base.io.row_file import RowFile, RowLink
 from psgdsim.base.io.row_series import STORED, chained
 from psgdsim.core.columns import ACTIVITIES, Activity, Step, as_columns, row_of
 from psgdsim.core.run_checkpoints import RunState
@@ -183,7 +183,7 @@ class RankLog:
         self._open_samples = 0  # those of a gradient in several kernels, until it is finished
         self._share_left = 0.0
         self.num_released = 0
-        self.stored = Link()
+        self.stored = RowLink()
         self._num_told = 0  # rows already returned by `new_rows`, including released ones
 
     def _settle(self) -> None:
@@ -372,7 +372,7 @@ class RankLog:
         self.rows = self.rows[num:]
         self.num_released += num
 
-    def release_stored(self, link: Link) -> None:
+    def release_stored(self, link: RowLink) -> None:
         """Forget the rows that are in the run's file of rows, except the last row."""
         self.release_rows(min(link.num_rows, self.num_rows - 1) - self.num_released)
         self.stored = link._replace(num_rows=self.num_released)
@@ -394,7 +394,7 @@ class RankLog:
     def restore(self, snapshot: dict[str, Any]) -> None:
         """Resume from another process's `counters` and rows (see `RowSeries.saved_until`), which are not sent again."""
         self.step, self.rows = snapshot["step"], snapshot["rows"]
-        self.stored = Link(*snapshot.get(STORED, ()))
+        self.stored = RowLink(*snapshot.get(STORED, ()))
         self.num_released = self.stored.num_rows
         self._num_told = self.num_rows
         self.staleness = Counter(snapshot["staleness"])

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
-from psgdsim.base.io.row_file import Link, Row
+from psgdsim.base.io.row_file import Row, RowLink
 from psgdsim.base.io.row_series import STORED, RowSeries, saved_rows
 from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.log import logger
@@ -63,7 +63,7 @@ class LastSteps:
         self._log = log
         self._is_only_last = is_only_last or num_ranks == 1
         self._held: deque[tuple[int, Any]] = deque()
-        self._rows: tuple[Link, list[Row]] = Link(), []  # one attribute, because another thread reads both
+        self._rows: tuple[RowLink, list[Row]] = RowLink(), []  # one attribute, because another thread reads both
         self.evals: list[dict[str, Any]] = []
 
     def hold(self, step: int, state: Any, personal: Personal | None = None) -> None:
@@ -198,7 +198,7 @@ def _as_after(step: int, rank: Any) -> dict[str, Any]:
     held = rank["steps"][step]
     rows = [row for row in rank["rows"] if row["step"] < step] + held["log"]["rows"]
     log = dict(held["log"])
-    link = Link(*rank.get(STORED, ()))._replace(num_rows=log.pop("num_rows", len(rows)) - len(rows))
+    link = RowLink(*rank.get(STORED, ()))._replace(num_rows=log.pop("num_rows", len(rows)) - len(rows))
     return {"step": step, **held, "log": log | saved_rows(link, rows)}
 
 

@@ -1,6 +1,6 @@
 """An append-only file of blocks of rows, in which each block points to the block before it in its series.
 
-No byte is ever changed, so a `Link` stays valid whatever is written later. A series that continues from an earlier link
+No byte is ever changed, so a `RowLink` stays valid after later writes. A series that continues from an earlier link
 branches off there. The rows of the abandoned branch, and a block that a kill has cut short, are never read.
 """
 
@@ -27,7 +27,7 @@ _HEADER: Final = struct.Struct("<QIQqqI")
 """The link to the earlier rows, the block's lowest and highest step, and the size of its compressed rows."""
 
 
-class Link(NamedTuple):
+class RowLink(NamedTuple):
     """The first `num_rows` rows of the series that ends with the block at `offset`, whose CRC-32 is `checksum`."""
 
     offset: int = 0
@@ -35,7 +35,7 @@ class Link(NamedTuple):
     num_rows: int = 0
 
 
-class Block(NamedTuple):
+class RowBlock(NamedTuple):
     """A block's place and CRC-32, the number of rows before it in its series, and the range of its steps."""
 
     offset: int
@@ -51,7 +51,7 @@ class RowFile:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def append(self, earlier: Link, rows: Sequence[Row]) -> Block:
+    def append(self, earlier: RowLink, rows: Sequence[Row]) -> RowBlock:
         """Write rows, each with a `step`, as the block that follows some earlier rows; or raise `OSError`."""
         steps = [row["step"] for row in rows]
         content = zlib.compress(msgspec.msgpack.encode(rows, enc_hook=lambda array: array.tolist()), level=1)
@@ -60,23 +60,23 @@ class RowFile:
         with self._open("ab") as file:  # a single write, because another thread may append too
             if file.write(data) < len(data):
                 raise OSError(f"{self.path}: no space for further rows")
-            return Block(file.tell() - len(data), zlib.crc32(data), earlier.num_rows, min(steps), max(steps))
+            return RowBlock(file.tell() - len(data), zlib.crc32(data), earlier.num_rows, min(steps), max(steps))
 
     def sync(self) -> None:
         """Make all blocks survive a power loss, or raise `OSError`."""
         with contextlib.suppress(FileNotFoundError), self._open("r+b") as file:
             os.fsync(file.fileno())
 
-    def rows(self, block: Block) -> list[Row]:
+    def rows(self, block: RowBlock) -> list[Row]:
         """Return the rows of a block, or raise `CheckpointError`."""
         with self._reading() as file:
             data = _checked(file, block.offset, block.checksum)
         rows: list[Row] = msgspec.msgpack.decode(zlib.decompress(data[_HEADER.size :]))
         return rows
 
-    def blocks(self, link: Link) -> list[Block]:
+    def blocks(self, link: RowLink) -> list[RowBlock]:
         """Return the blocks that hold the rows of a link, in order; raise `CheckpointError` if one is damaged."""
-        blocks: list[Block] = []
+        blocks: list[RowBlock] = []
         if not link.num_rows:
             return blocks
         with self._reading() as file:
@@ -84,8 +84,8 @@ class RowFile:
                 header = _HEADER.unpack_from(_checked(file, link.offset, link.checksum))
                 offset, checksum, start, min_step, max_step, _ = header
                 if start < link.num_rows:
-                    blocks.append(Block(link.offset, link.checksum, start, min_step, max_step))
-                link = Link(offset, checksum, min(start, link.num_rows))
+                    blocks.append(RowBlock(link.offset, link.checksum, start, min_step, max_step))
+                link = RowLink(offset, checksum, min(start, link.num_rows))
         return blocks[::-1]
 
     def _open(self, mode: Mode) -> BinaryIO:

@@ -11,13 +11,13 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from psgdsim.base.io.row_file import Block, Link, Row, RowFile
+from psgdsim.base.io.row_file import Row, RowBlock, RowFile, RowLink
 
 BLOCK_ROWS: Final = 256
 """The most rows in a block."""
 
 STORED: Final = "stored"
-"""The key of the `Link` in a saved series. The rows that follow it are under `rows`; without a link, those are all."""
+"""The key of the `RowLink` in a saved series. Later rows are under `rows`; without a link, those are all."""
 
 _ENTRY: Final = struct.Struct("<QIQqq")
 
@@ -60,7 +60,7 @@ class RowSeries(LazyRows):
         series = cls(file)
         if STORED in saved:
             assert file is not None
-            link = Link(*saved[STORED])
+            link = RowLink(*saved[STORED])
             series._index = bytearray().join(_ENTRY.pack(*block) for block in file.blocks(link))
             series._num_stored = link.num_rows
         series._recent = list(saved["rows"])
@@ -72,12 +72,12 @@ class RowSeries(LazyRows):
     # --- writing ----------------------------------------------------------------------------------------------
 
     @property
-    def link(self) -> Link:
+    def link(self) -> RowLink:
         """The link to the rows that are in the file."""
         if not self._index:
-            return Link()
+            return RowLink()
         last = self._block(self._num_blocks - 1)
-        return Link(last.offset, last.checksum, self._num_stored)
+        return RowLink(last.offset, last.checksum, self._num_stored)
 
     def extend(self, rows: Iterable[Row]) -> None:
         """Add rows of plain data, each with a `step`."""
@@ -146,15 +146,15 @@ class RowSeries(LazyRows):
     def _num_blocks(self) -> int:
         return len(self._index) // _ENTRY.size
 
-    def _block(self, number: int) -> Block:
-        return Block._make(_ENTRY.unpack_from(self._index, number * _ENTRY.size))
+    def _block(self, number: int) -> RowBlock:
+        return RowBlock._make(_ENTRY.unpack_from(self._index, number * _ENTRY.size))
 
     def _number_of(self, place: int) -> int:
         """Return the number of the last block that begins at or before a row's index; -1 if there is none."""
         return bisect_right(range(self._num_blocks), place, key=lambda number: self._block(number).start) - 1
 
 
-def saved_rows(link: Link, rows: list[Row]) -> dict[str, Any]:
+def saved_rows(link: RowLink, rows: list[Row]) -> dict[str, Any]:
     """Return the saved form of the rows of a link and those that follow them; see `RowSeries.restored`."""
     return {STORED: tuple(link), "rows": rows} if link.num_rows else {"rows": rows}
 

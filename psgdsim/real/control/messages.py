@@ -10,7 +10,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from psgdsim.base.errors import ProtocolError
-from psgdsim.base.io.row_file import Link
+from psgdsim.base.io.row_file import RowLink
 from psgdsim.core.views.protocol import Request, View
 from psgdsim.real.control.emulation import Notice
 
@@ -356,7 +356,7 @@ class NewRows(Message):
 class RowsStored(Message):
     """The link to the rows of a rank that are on disk, so that the rank can forget them."""
 
-    link: Link
+    link: RowLink
 
 
 class Restored(Message):

@@ -64,7 +64,7 @@ def backend_use(scenario: Scenario | None, hosts: Hosts) -> BackendUse | None:
     return BackendUse(scenario.real.collectives, names)
 
 
-class Endpoint(msgspec.Struct):
+class BackendEndpoint(msgspec.Struct):
     """The place where a backend would listen on a machine.
 
     Attributes:
@@ -89,7 +89,7 @@ class BackendReport(msgspec.Struct):
         store: how it reaches the coordinator's store, if it must.
     """
 
-    endpoint: Endpoint
+    endpoint: BackendEndpoint
     ways: dict[int, Way] = {}
     store: Way | None = None
 
@@ -121,24 +121,24 @@ class BackendProbe:
         self._names = names
         self._receptions: list[Reception] = []
 
-    def listen(self, host: str) -> Endpoint:
+    def listen(self, host: str) -> BackendEndpoint:
         """Listen on some ports of an address."""
         for _ in range(NUM_SAMPLES):
             self._receptions.append(Reception(Listener(host, 0), self._number, self._secret))
-        return Endpoint(host, [reception.port for reception in self._receptions], ephemeral_ports())
+        return BackendEndpoint(host, [reception.port for reception in self._receptions], ephemeral_ports())
 
-    def listen_as_gloo(self, host: str) -> Endpoint:
+    def listen_as_gloo(self, host: str) -> BackendEndpoint:
         """Listen on an address, unless the environment names an interface."""
         interfaces = [name for name in os.environ.get(INTERFACE_VARIABLE, "").split(",") if name]
         known = interface_names()
         if unknown := [name for name in interfaces if name not in known]:
-            return Endpoint(trouble=f"{INTERFACE_VARIABLE} names {unknown[0]}; it has {', '.join(known)}")
+            return BackendEndpoint(trouble=f"{INTERFACE_VARIABLE} names {unknown[0]}; it has {', '.join(known)}")
         try:
             return self.listen(address_of(interfaces[0]) if interfaces else host)
         except PsgdsimError as error:
-            return Endpoint(trouble=str(error).removeprefix("real.host: "))
+            return BackendEndpoint(trouble=str(error).removeprefix("real.host: "))
 
-    async def visit(self, number: int, endpoint: Endpoint) -> Way:
+    async def visit(self, number: int, endpoint: BackendEndpoint) -> Way:
         """Try all ports of another machine's endpoint; return the first failure, if there is one."""
         ways: Sequence[Way] = await gather([self._try_port(number, endpoint.host, port) for port in endpoint.ports])
         return next((way for way in ways if way.trouble), ways[0])

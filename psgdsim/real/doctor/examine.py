@@ -15,7 +15,7 @@ import msgspec
 from psgdsim._version import __version__
 from psgdsim.real.control.messages import Address
 from psgdsim.real.doctor import probe
-from psgdsim.real.doctor.backend_ports import BackendProbe, BackendReport, BackendUse, Endpoint, is_caller
+from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe, BackendReport, BackendUse, is_caller
 from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Way
 from psgdsim.real.launchers import launch, ssh
@@ -289,7 +289,11 @@ class Examination:
         if use.store_machine is not None:  # a script's ranks use the network of ssh
             callers = (other.facts.caller for other in self.patients if other.facts is not None)
             host = patient.facts.own_address or next(filter(None, callers), "")
-        endpoint = await self._ask(number, probe.ListenAsBackend(host), Endpoint) if use.name == "gloo" else Endpoint()
+        endpoint = (
+            await self._ask(number, probe.ListenAsBackend(host), BackendEndpoint)
+            if use.name == "gloo"
+            else BackendEndpoint()
+        )
         patient.backend = None if endpoint is None else BackendReport(endpoint)
 
     async def _visit_backends(self, number: int, use: BackendUse, store_ports: list[int]) -> None:
@@ -304,7 +308,7 @@ class Examination:
             if peer.host.name == use.store_machine or is_caller(report.endpoint.host, peer.backend.endpoint.host):
                 endpoints[other] = peer.backend.endpoint
         if use.store_machine is None:
-            endpoints[len(self.patients)] = Endpoint(self._home_of(patient), store_ports)
+            endpoints[len(self.patients)] = BackendEndpoint(self._home_of(patient), store_ports)
         report.ways = await self._ask(number, probe.VisitBackends(endpoints), dict[int, Way]) or {}
         report.store = report.ways.pop(len(self.patients), None)
 

@@ -16,7 +16,7 @@ import msgspec
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.real.control.messages import Address
 from psgdsim.real.control.peering import listen_near
-from psgdsim.real.doctor.backend_ports import BackendProbe, Endpoint
+from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe
 from psgdsim.real.doctor.facts import look_around, what_is_missing
 from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Visitor, Way
 from psgdsim.real.launchers.launch import TOKEN_VARIABLE
@@ -72,7 +72,7 @@ class ListenAsBackend(msgspec.Struct, tag=True):
 class VisitBackends(msgspec.Struct, tag=True):
     """Asks to reach the endpoints of other machines, by their numbers."""
 
-    endpoints: dict[int, Endpoint]
+    endpoints: dict[int, BackendEndpoint]
 
 
 Order = Begin | Load | Visit | Measure | TellTime | ListenAsBackend | VisitBackends

@@ -22,7 +22,7 @@ from psgdsim.base.units import BANDWIDTH, SIZE, THROUGHPUT, TIME, Dimension
 from psgdsim.core.trace import Outcome
 from psgdsim.real.launchers.launch import some_template
 from psgdsim.real.launchers.ray_cluster import find_hosts
-from psgdsim.report.fidelity.cluster import Cluster, measure_cluster, rounded
+from psgdsim.report.fidelity.cluster import MeasuredCluster, measure_cluster, rounded
 from psgdsim.report.fidelity.job.timing import UNDISTURBED
 from psgdsim.report.fidelity.pairs import Source, folder_for
 from psgdsim.report.fidelity.probe import BURST, Spread, Timings, measure, measure_machines
@@ -99,7 +99,7 @@ class Calibration:
     codec_rate: Spread | None
     speeds: Sequence[float] = ()
     server_rate: Spread | None = None
-    cluster: Cluster | None = None
+    cluster: MeasuredCluster | None = None
 
     def __str__(self) -> str:
         found = self.scenario
@@ -192,7 +192,7 @@ def calibrate(
         return calibrate_on(resolved, machines, None if machines is None else measure_cluster(resolved, machines))
 
 
-def calibrate_on(given: Scenario, hosts: Hosts | None, cluster: Cluster | None) -> Calibration:
+def calibrate_on(given: Scenario, hosts: Hosts | None, cluster: MeasuredCluster | None) -> Calibration:
     """Time the work of a scenario on this machine or on some others; `cluster` has their links if there are several."""
     resolved = _undisturbed(given)
     if hosts is not None and resolved.real.emulate == "none":
@@ -209,7 +209,7 @@ def calibrate_on(given: Scenario, hosts: Hosts | None, cluster: Cluster | None) 
         return Calibration(resolved, where, timings, batch, codec_rate, speeds, fit_servers(short, real))
 
 
-def _of_cluster(resolved: Scenario, where: str, hosts: Hosts, cluster: Cluster, folder: Path) -> Calibration:
+def _of_cluster(resolved: Scenario, where: str, hosts: Hosts, cluster: MeasuredCluster, folder: Path) -> Calibration:
     """Time all machines, and a server even if the scenario has none, so that the result serves other runs too."""
     log_progress("timing gradients and updates")
     timings, cluster = measure_machines(resolved, cluster)

@@ -44,7 +44,7 @@ def rounded(dimension: Dimension, value: float) -> str:
 
 
 @dataclass(frozen=True)
-class Cluster:
+class MeasuredCluster:
     """Several machines with their links.
 
     Attributes:
@@ -140,7 +140,7 @@ class Cluster:
         return {**ranks, **{name: rounded(BANDWIDTH, rate) for name, rate in unusual.items()}}
 
 
-def measure_cluster(resolved: Scenario, hosts: Hosts) -> Cluster | None:
+def measure_cluster(resolved: Scenario, hosts: Hosts) -> MeasuredCluster | None:
     """Measure the links of a hosts file; None if no message would cross one, or if the scenario emulates its own."""
     if resolved.real.relay is not None:
         raise ScenarioError(
@@ -153,7 +153,7 @@ def measure_cluster(resolved: Scenario, hosts: Hosts) -> Cluster | None:
         return None
     log_progress(f"measuring the links of {len(distinct)} machines")
     links = measure_links(resolved, replace(hosts, hosts=tuple(distinct.values())))
-    return Cluster(ordered, links, measure_loopback(resolved, ordered))
+    return MeasuredCluster(ordered, links, measure_loopback(resolved, ordered))
 
 
 def _in_order_of_ranks(resolved: Scenario, hosts: Hosts) -> Hosts:

@@ -13,7 +13,7 @@ from psgdsim.base.log import log_progress, logger
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.report.fidelity.calibration import calibrate_on
-from psgdsim.report.fidelity.cluster import GUESS, Cluster, measure_cluster
+from psgdsim.report.fidelity.cluster import GUESS, MeasuredCluster, measure_cluster
 from psgdsim.report.fidelity.curve_errors import CurveComparison
 from psgdsim.runs import preflight
 from psgdsim.runs.console import console
@@ -169,7 +169,7 @@ class _Calibrations:
         return file
 
     @cached_property
-    def _cluster(self) -> Cluster | None:
+    def _cluster(self) -> MeasuredCluster | None:
         return measure_cluster(self._measurable[0], self._hosts)
 
 

@@ -22,7 +22,7 @@ from psgdsim import scenario
 from psgdsim.core import wire
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.report.fidelity.cluster import Cluster
+from psgdsim.report.fidelity.cluster import MeasuredCluster
 from psgdsim.report.fidelity.probing import run_probe, serve_probe, with_workers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
@@ -190,7 +190,7 @@ def measure(resolved: Scenario, hosts: Hosts | None) -> Timings:
     return _timings(run_probe(_program, [__name__], _plain(resolved, resolved.world_size), hosts)[0])
 
 
-def measure_machines(resolved: Scenario, cluster: Cluster) -> tuple[Timings, Cluster]:
+def measure_machines(resolved: Scenario, cluster: MeasuredCluster) -> tuple[Timings, MeasuredCluster]:
     """Time all ranks that some machines take; return the cluster with its speeds, burst and time per sample."""
     used = [host for host in cluster.hosts.hosts if host.role != (RELAY,)]
     used = [with_workers(host, host.room if len(used) > 1 else max(2, host.room)) for host in used]

@@ -1,4 +1,4 @@
-"""Send buffers: a rank goes on once its socket has taken a message, which is before that has arrived."""
+"""Send buffers: a send returns when the socket accepts the message, before the message arrives."""
 
 from __future__ import annotations
 

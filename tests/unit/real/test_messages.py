@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from psgdsim.base.errors import ProtocolError
-from psgdsim.base.io.row_file import Link
+from psgdsim.base.io.row_file import RowLink
 from psgdsim.core.views.protocol import Request, View
 from psgdsim.real.control import envelope, messages
 from psgdsim.real.control.emulation import Sending
@@ -48,7 +48,7 @@ MESSAGES = [
     messages.Want("rank", ["ab", "cd"]),
     messages.Restored(),
     messages.NewRows([{"step": 1, "loss": 0.5}]),
-    messages.RowsStored(Link(40, 7, 256)),
+    messages.RowsStored(RowLink(40, 7, 256)),
     messages.Inputs({"plugin mine": {"mine.py": "ab"}}),
     messages.RelayReport({0: 10, 3: 7}),
     messages.Failed("step 3", "ValueError: x", 2),

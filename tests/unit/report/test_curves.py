@@ -9,7 +9,7 @@ from psgdsim import scenario
 from psgdsim.errors import ScenarioError
 from psgdsim.fidelity import CurveComparison, compare_curves
 from psgdsim.report.fidelity.calibration import Calibration
-from psgdsim.report.fidelity.cluster import Cluster
+from psgdsim.report.fidelity.cluster import MeasuredCluster
 from psgdsim.report.fidelity.link_probe import HostLink
 from psgdsim.report.fidelity.probe import Spread, Timings
 from psgdsim.scenario.cluster.hosts import load_hosts
@@ -21,7 +21,7 @@ def calibrated(tiny, folder, hosts, rates, *changes):
     (folder / "hosts").write_text(hosts)
     links = {name: HostLink(up * 1e6, down * 1e6, 2e-3) for name, (up, down) in rates.items()}
     time = Spread.of([1e-3])
-    cluster = Cluster(load_hosts(folder / "hosts"), links)
+    cluster = MeasuredCluster(load_hosts(folder / "hosts"), links)
     text = str(Calibration(scenario.from_dict(tiny), "here", Timings(1, *[time] * 7), time, None, cluster=cluster))
     (folder / "machine.yaml").write_text(text)
     found = scenario.from_dict(tiny | {"include": folder / "machine.yaml"}, ["strategy={kind: ssgd}", *changes])
