@@ -19,6 +19,7 @@ from psgdsim.report.next_step import COMPUTE, next_step
 from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
 from psgdsim.report.units import bytes_text, number_text
+from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.stored import scenario_data
 
 MAX_SPANS: Final = 4
@@ -94,6 +95,7 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
         "bytes sent": _nbytes(sent.get("total")),
         "on hosts' links": _on_links(summary),
+        "besides": checkpoint_note(summary, scenario),
         "trade-off": _trade_off(summary, scenario),
     }
     return {name: value for name, value in rows.items() if value is not None}

@@ -43,6 +43,8 @@ def find_hosts(source: str | os.PathLike[str]) -> Hosts:
     Raises:
         ScenarioError: the file is not valid, or there is no such cluster.
     """
+    if not isinstance(source, str | os.PathLike):
+        raise ScenarioError(f"hosts: expected the path of a file with the machines; got {source!r}")
     if str(source) != NAME:
         return load_hosts(source)
     if importlib.util.find_spec("ray") is None:

@@ -139,12 +139,18 @@ def folders_in(given: Iterable[Source]) -> list[Folder]:
         if isinstance(each, HasSources):
             found += each.sources
         elif isinstance(each, str | os.PathLike):
-            found.append(each)
+            found += _sweeps_of_both_modes(Path(each)) or [each]
         elif isinstance(each, Iterable) and not isinstance(each, Mapping | bytes):
             found += folders_in(each)
         else:
             raise PsgdsimError(f"expected runs, sweeps or their folders; got {shown(each)}")
     return found
+
+
+def _sweeps_of_both_modes(folder: Path) -> list[Folder]:
+    """Return the two sweeps in a folder of `psgdsim fidelity`; none for any other folder."""
+    sweeps = [folder / mode for mode in ("sim", "real")]
+    return [*sweeps] if all((each / TABLE).exists() for each in sweeps) and not (folder / TABLE).exists() else []
 
 
 def read(folders: Iterable[Source]) -> Reading:

@@ -12,7 +12,7 @@ from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups
 from psgdsim.report.compare.statistics import Interval, interval, rate
 from psgdsim.runs.results import RunResult
-from psgdsim.runs.results.progress import is_emulated, num_models
+from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.stored import scenario_data
 
@@ -69,6 +69,8 @@ def is_scaling(runs: Sequence[Run]) -> bool:
 def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group]:
     """Return the baseline of each mode that has one. Emulated runs and simulations may share one: they have one clock.
 
+    Calibrated simulations take the measured one, so that two speed-ups differ only as their runs do.
+
     Raises:
         PsgdsimError: no mode has one.
     """
@@ -81,6 +83,8 @@ def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group
         except PsgdsimError:
             if all(map(is_emulated, real)):
                 found[mode] = shared
+    if "real" in found and all(map(is_calibrated, real)):
+        return dict.fromkeys(found, found["real"])
     return found
 
 

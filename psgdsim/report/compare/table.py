@@ -40,7 +40,7 @@ from psgdsim.report.metrics import (
 from psgdsim.report.personal import judging, personal_warnings
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.frames import data_frame
-from psgdsim.runs.results.progress import is_emulated, num_models
+from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.sweep import is_label
 from psgdsim.scenario.yaml.scalars import scalar
@@ -298,7 +298,8 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         )
     if ranking.metric is not None and any(num_models(run.result) > 1 for run in runs):
         yield "a run with several models has the metrics of its best one, and the throughput of one"
-    if of_mode(runs, "sim") and not all(is_emulated(run.result) for run in of_mode(runs, "real")):
+    real = [run.result for run in of_mode(runs, "real")]
+    if of_mode(runs, "sim") and not all(is_emulated(each) or is_calibrated(each) for each in real):
         yield (
             "the real runs have the speed of their machines, not the scenario's topology and compute; "
             f"{setting_advice('real.emulate', 'user')} gives them those"

@@ -19,9 +19,11 @@ from psgdsim.report.scripts import waits_of
 from psgdsim.report.units import number_text
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.read import objects_for
+from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Data
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
+from psgdsim.scenario.stored import scenario_data
 
 
 class WhatIf(NamedTuple):
@@ -98,6 +100,7 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
         found = Explanation(run.summary["time_s"], run.summary["steps"], (), ())
     else:
         found = explain_record(record_of(run))
+    found = replace(found, other_traffic=checkpoint_note(run.summary, scenario_data(run.folder)))
     return replace(found, folder=run.folder, subject=f"{run.summary['scenario']}, {how}", waits=waits)
 
 

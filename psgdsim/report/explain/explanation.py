@@ -173,6 +173,7 @@ class Explanation(Displayed):
         is_full: whether `trace: full` would explain no more rounds.
         waits: the lines of a script that the ranks have waited for, the longest first. If its run has no timeline,
             they are all there is, and there are no bounds.
+        other_traffic: a remark on traffic that is in no timeline, if there was much of it.
     """
 
     seconds: float
@@ -185,6 +186,7 @@ class Explanation(Displayed):
     later_seconds: float = 0.0
     is_full: bool = field(default=False, compare=False)
     waits: tuple[Wait, ...] = ()
+    other_traffic: str | None = None
 
     def __fspath__(self) -> str:
         if self.folder is None:
@@ -213,6 +215,8 @@ class Explanation(Displayed):
 
     def caveats(self) -> Iterator[str]:
         """Yield what the timeline lacks, and how to record it; nothing if all steps are explained."""
+        if self.other_traffic:
+            yield f"Besides, {self.other_traffic}. Try a longer checkpoint.every."
         if self.waits and not self.bounds:
             what_if = for_caller("--what-if", "what_if")
             yield f"The run has no timeline. To find the cause, try {what_if} with less latency or more bandwidth."

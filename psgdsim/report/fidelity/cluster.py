@@ -13,7 +13,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress
 from psgdsim.base.units import BANDWIDTH, SIZE, TIME, Dimension
 from psgdsim.core.network_model import ETHERNET
-from psgdsim.report.fidelity.link_probe import HostLink, measure_links, measure_loopback
+from psgdsim.report.fidelity.link_probe import MAX_BURST, HostLink, measure_links, measure_loopback
 from psgdsim.report.fidelity.probing import with_workers
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Host, Hosts
@@ -28,9 +28,6 @@ FULL: Final = 0.9
 """A stream with this share of all other machines' rates together was limited by them."""
 
 MAX_RECEIVERS: Final = 3
-
-MAX_BURST: Final = 2**16
-"""The most that Linux hands a link at once [byte]. Longer gaps are those of new connections, and do not last."""
 
 GUESS: Final = "# Guess: "
 """How a comment begins that tells of a value that could not be measured."""
@@ -115,10 +112,15 @@ class MeasuredCluster:
             yield f"    - {write_flow(self._kind(host))}"
         room = median_high(host.room for host in self.hosts.with_role(WORKER))
         further = {"count": None, **self._own_keys(room, {each: self.usual(each) for each in _OPPOSITE})}
-        yield "    # Further hosts are like the median of the workers' hosts."
+        yield "    # Further hosts are like the median of the workers' hosts; of two in the middle, the faster."
         yield f"    - {write_flow(further)}"
 
     def _guesses(self) -> Iterator[str]:
+        if names := [name for name, link in self.links.items() if link.has_stalled]:
+            yield (
+                f"{GUESS}the streams of {', '.join(names)} kept stalling, so the links may be faster than written. "
+                "Calibrate again when the machines are idle."
+            )
         for direction in _OPPOSITE:
             if names := [name for name in self.links if self._is_lower_bound(name, direction)]:
                 yield (

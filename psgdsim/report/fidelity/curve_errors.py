@@ -185,8 +185,7 @@ class CurveComparison(Displayed):
         yield Table(head, list(map(_row, [self.baseline, *self.points])), right=range(1, len(head)), num_keys=2)
         if self.measured:
             yield from self._verdict()
-        if len(self.measured) < len(self.points):
-            yield from (f"note: {guess}" for guess in self.guesses)
+        yield from (f"note: {guess}" for guess in self.guesses)
         yield from self.failures
         files = [("picture", self.folder / PICTURE), ("table", self.folder / TABLE)]
         files += [("calibration", file) for file in self.calibrations]
@@ -194,12 +193,18 @@ class CurveComparison(Displayed):
 
     def _verdict(self) -> Iterator[str]:
         worst = max(self.measured, key=lambda point: abs(point.error))
-        largest = f"largest {worst.error:+.1%} ({worst.method}, {worst.world_size} workers)"
-        yield f"{len(self.measured)} points measured: median error {self.median_error:.1%}, {largest}"
+        largest = f"largest {worst.error:+.1%} ({worst.method}, {_number(worst.world_size, 'worker')})"
+        yield f"{_number(len(self.measured), 'point')} measured: median error {self.median_error:.1%}, {largest}"
+        if abs(self.baseline.error) > abs(worst.error):
+            yield f"the single worker is {self.baseline.error:+.1%} off; both modes' speed-ups use its measured time"
         if num := len(self.ordered_pairs):
             yield f"right order in {num - len(self.wrong_pairs)} of {num} pairs of methods that differ by a fifth"
         for faster, slower in self.wrong_pairs:
             yield f"warning: {faster.method} beat {slower.method} on {faster.world_size} workers only in real mode"
+
+
+def _number(num: int, thing: str) -> str:
+    return f"{num} {thing}{'' if num == 1 else 's'}"
 
 
 def _alone(method: str, runs: _Runs) -> list[RunResult]:

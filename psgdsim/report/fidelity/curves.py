@@ -93,6 +93,7 @@ def compare_curves(
         wanted = [job_with(whole, setting, "sim", _AS_THEY_ARE) for setting in _without_measured_keys(planned)]
         measurable = _measurable(whole, wanted, machines)
         folder = Path("runs", f"{wanted[0].resolved.name}-fidelity") if out is None else Path(out)
+        log_progress(f"results go to {folder}; after an interruption, the same command continues")
         with locked(folder):
             calibrations = _Calibrations(whole, machines, folder, measurable)
             simulated = _sweep(calibrations, wanted, folder / "sim", None)
@@ -139,19 +140,27 @@ class _Calibrations:
         self._hosts = hosts
         self._folder = folder
         self._measurable = [job.resolved for job in measurable]
+        self._has_chunks = False
         self.files: list[Path] = []
 
     @property
     def guesses(self) -> list[str]:
-        """What the calibrations could not measure."""
+        """What the calibrations could not measure, or the simulation could not use."""
         lines = (line for file in self.files for line in file.read_text(encoding="utf-8").splitlines())
-        return list(dict.fromkeys(line.removeprefix(GUESS) for line in lines if line.startswith(GUESS)))
+        found = list(dict.fromkeys(line.removeprefix(GUESS) for line in lines if line.startswith(GUESS)))
+        if self._has_chunks:
+            found.append("rings in chunks are simulated without the calibrated cost of each message.")
+        return found
 
     def job(self, mode: str, setting: Setting) -> Job:
         """Return the job that has some settings, on the calibrated machines."""
-        file = self._file_for(job_with(self._source, setting, mode, _AS_THEY_ARE).resolved)
+        resolved = job_with(self._source, setting, mode, _AS_THEY_ARE).resolved
+        changes = [f"include={as_yaml(str(self._file_for(resolved)))}", *_AS_THEY_ARE]
+        if resolved.strategy.build().needs.plain_ring:
+            self._has_chunks = True
+            changes.append("network={}")
         own = {key: value for key, value in setting.items() if not _is_measured(key)}
-        return job_with(self._source, own, mode, [f"include={as_yaml(str(file))}", *_AS_THEY_ARE])
+        return job_with(self._source, own, mode, changes)
 
     def _file_for(self, resolved: Scenario) -> Path:
         identity = replace(

@@ -45,6 +45,15 @@ QUEUE: Final = 0.05
 
 PINGS: Final = 9
 
+MAX_BURST: Final = 2**16
+"""The most that Linux hands a link at once [byte]. Longer gaps are those of new connections, and do not last."""
+
+STALL: Final = 0.1
+"""A stream has stalled if nothing arrived for this share of its time, beyond the gaps between bursts."""
+
+TRIES: Final = 3
+"""The most streams for one rate."""
+
 _NO_TRAINING: Final = {
     "name": "links",
     "model": {"kind": "quadratic", "dim": 1},
@@ -68,12 +77,21 @@ class HostLink(NamedTuple):
         downlink: what it has received from them [bit/s].
         round_trip: the median over them [s].
         send_buffer: the largest message that its socket has taken at once [byte]; only the first machine tries.
+        has_stalled: whether every stream for one of its rates has stalled.
     """
 
     uplink: float
     downlink: float
     round_trip: float
     send_buffer: int = 0
+    has_stalled: bool = False
+
+
+class StreamRate(NamedTuple):
+    """The steady rate of a stream [bit/s], which is too low if the stream has stalled."""
+
+    rate: float
+    has_stalled: bool
 
 
 async def _ask(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
@@ -98,8 +116,17 @@ async def _round_trip(node: Node, peer: int) -> float:
     return statistics.median(times)
 
 
-async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> float:
-    """Return the steady rate to or from some peers together [bit/s]."""
+async def _rate(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
+    """Return the rate to or from some peers together; a stream that stalls is repeated."""
+    tries = []
+    for _ in range(TRIES):
+        tries.append(await _stream(node, peers, round_trip, is_upload=is_upload))
+        if not tries[-1].has_stalled:
+            return tries[-1]
+    return max(tries)
+
+
+async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
     end = node.now + max(SECONDS, ROUND_TRIPS * round_trip)
     arrivals: list[tuple[float, int]] = []
 
@@ -115,14 +142,19 @@ async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upl
                 size = min(2 * size, largest)
 
     await node.gather(*(keep_busy(peer) for peer in peers for _ in range(IN_FLIGHT)))
-    return _steady_rate(arrivals)
+    return steady_rate(arrivals)
 
 
-def _steady_rate(arrivals: Sequence[tuple[float, int]]) -> float:
-    """Return the slope of the bits over time, after the warm-up."""
+def steady_rate(arrivals: Sequence[tuple[float, int]]) -> StreamRate:
+    """Return the slope of the bits over time, after the warm-up, given the time and size of each chunk."""
     times, sizes = np.transpose(arrivals)
     first = min(int(np.searchsorted(times, times[0] + WARM_UP * np.ptp(times))), len(times) - MIN_CHUNKS // 2)
-    return float(np.polyfit(times[first:], 8 * np.cumsum(sizes)[first:], 1)[0])
+    times, sizes = times[first:], sizes[first:]
+    rate = np.polyfit(times, 8 * np.cumsum(sizes), 1)[0]
+    gap = np.diff(times).max()
+    flowing = np.ptp(times) - gap
+    usual_gap = flowing * max(MAX_BURST, IN_FLIGHT * sizes.max()) / sizes.sum()
+    return StreamRate(float(rate), bool(gap > usual_gap + STALL * flowing))
 
 
 async def _send_buffer(node: Node, peer: int) -> int:
@@ -143,13 +175,15 @@ async def _send_buffer(node: Node, peer: int) -> int:
 async def _measure_own_link(node: Node) -> None:
     peers = [rank for rank in range(node.world_size) if rank != node.rank]
     round_trips = [await _round_trip(node, peer) for peer in peers]
-    uplink = await _stream(node, peers, max(round_trips), is_upload=True)
+    uplink = await _rate(node, peers, max(round_trips), is_upload=True)
     if len(peers) > 1:  # many streams in one slow queue make TCP send packets twice, so a single one may get more
         nearest = peers[round_trips.index(min(round_trips))]
-        uplink = max(uplink, await _stream(node, [nearest], min(round_trips), is_upload=True))
-    downlink = await _stream(node, peers, max(round_trips), is_upload=False)
+        uplink = max(uplink, await _rate(node, [nearest], min(round_trips), is_upload=True))
+    downlink = await _rate(node, peers, max(round_trips), is_upload=False)
     send_buffer = await _send_buffer(node, peers[0]) if node.rank == 0 else 0
-    node.record(**HostLink(uplink, downlink, statistics.median(round_trips), send_buffer)._asdict())
+    has_stalled = uplink.has_stalled or downlink.has_stalled
+    link = HostLink(uplink.rate, downlink.rate, statistics.median(round_trips), send_buffer, has_stalled)
+    node.record(**link._asdict())
     await node.send_each(peers, None, tag="ask")
 
 

@@ -107,6 +107,12 @@ def is_emulated(run: RunResult) -> bool:
     return bool(scenario_data(run.folder).get("real", {}).get("emulate", "none") != "none")
 
 
+def is_calibrated(run: RunResult) -> bool:
+    """Whether a real run is in a sweep of `psgdsim fidelity`, whose scenario describes the machines as they are."""
+    sweep = run.folder.resolve().parent
+    return sweep.name == "real" and any(sweep.parent.glob("machine-????????.yaml"))
+
+
 def num_models(run: RunResult) -> int:
     """Return the number of models that a run trains at once."""
     return int(run.summary.get("num_models", former_num_models(run.summary)))

@@ -334,7 +334,7 @@ def load_run(folder: str | os.PathLike[str]) -> RunResult:
         return RunResult(path, summary if name == "summary.json" else _PartOfSummary(summary))
     one_run = for_caller("its runs", "its runs, such as psgdsim.load_sweep(folder).runs[0]")
     of_sweep = f"; it is a sweep: name one of {one_run}, or repeat the sweep to continue it"
-    hint = of_sweep if (path / "sweep.csv").exists() else ""
+    hint = of_sweep if any((path / each / "sweep.csv").exists() for each in ("", "real")) else ""
     if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BEFORE)):
         hint = f"; if a run was killed as it started, {for_caller('`psgdsim resume`', 'psgdsim.resume')} continues it"
     raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final, Literal
 
 from psgdsim.core.trace import Outcome
@@ -10,12 +11,26 @@ from psgdsim.scenario.experiment import Experiment
 COUNTS_LINKS_SINCE: Final = "0.19.0"
 """A real run that began with an earlier version has no `link_total`, because its checkpoints lack that count."""
 
+HEAVY_CONTROL: Final = 0.1
+"""Checkpoints slow a run if they add this share to the bytes on its links."""
+
 
 def traffic(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
     """Return the summary's `bytes`, and the machine of a relay that has copied between machines."""
     counts = _counts(experiment, mode, outcome)
     has_copied = outcome.relay is not None and counts["relay_total"] and "link_total" in counts
     return {"bytes": counts, **({"relay": outcome.relay} if has_copied else {})}
+
+
+def checkpoint_note(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str | None:
+    """Return a remark if the checkpoints of a real run took a notable share of its hosts' links."""
+    counts = summary.get("bytes") or {}
+    if summary.get("mode") != "real" or not scenario.get("checkpoint") or not counts.get("link_total"):
+        return None
+    share = counts["control_total"] / counts["link_total"]
+    if share < HEAVY_CONTROL:
+        return None
+    return f"checkpoints and other control traffic added {share:.0%} to the hosts' bytes, and delayed their messages"
 
 
 def _counts(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:

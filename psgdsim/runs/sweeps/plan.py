@@ -23,6 +23,9 @@ from psgdsim.scenario.reading.objects import WithObjects
 from psgdsim.scenario.sweep import MAX_SETTINGS, Setting, as_overrides, combinations, is_label, labels_of, telling_keys
 from psgdsim.scenario.sweep_section import Sweep
 
+ON_HOSTS: Final = "real on hosts"
+"""The mode in the key of a job that runs on the machines of a hosts file."""
+
 MAX_NAME: Final = 100
 """The maximum length of a folder's name [byte]."""
 
@@ -167,7 +170,7 @@ def check_seeds(seeds: object) -> None:
 
 def mode_in_key(mode: str, hosts: Hosts | None) -> str:
     """Return the mode as the key of a job has it: without the names of machines, so that one can be replaced."""
-    return mode if hosts is None else f"{mode} on hosts"
+    return mode if hosts is None else ON_HOSTS
 
 
 def _section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:

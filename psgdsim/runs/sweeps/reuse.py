@@ -18,7 +18,7 @@ from psgdsim.compat.sweeps import OldRun
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import Identity, device_kinds, identify, read_identity
 from psgdsim.runs.results.inputs import input_files
-from psgdsim.runs.sweeps.plan import Job, distinct
+from psgdsim.runs.sweeps.plan import ON_HOSTS, Job, distinct
 from psgdsim.runs.sweeps.table import RECORD, Record, read_records
 from psgdsim.scenario.reading.inputs import file_hash
 from psgdsim.scenario.stored import scenario_data
@@ -73,7 +73,9 @@ def _is_scrap(folder: Path, record: Record | None, keys: set[str]) -> bool:
         status = load_run(folder).summary["status"]
     except PsgdsimError:  # it had not begun
         return not (folder / backup.SUMMARY).exists() and not (folder / "params.npz").exists()
-    return status not in ("completed", "running") and identity is not None and identity.key in keys
+    if status in ("completed", "running") or identity is None:
+        return False
+    return identity.key in keys or (identity.mode == "real" and replace(identity, mode=ON_HOSTS).key in keys)
 
 
 def _key(record: Record, planned: Sequence[Job], mode: str, *, is_here: bool) -> str:

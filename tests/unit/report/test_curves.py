@@ -8,10 +8,12 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.errors import ScenarioError
 from psgdsim.fidelity import CurveComparison, compare_curves
+from psgdsim.report.compare.groups import folders_in
 from psgdsim.report.fidelity.calibration import Calibration
 from psgdsim.report.fidelity.cluster import MeasuredCluster
-from psgdsim.report.fidelity.link_probe import HostLink
+from psgdsim.report.fidelity.link_probe import HostLink, steady_rate
 from psgdsim.report.fidelity.probe import Spread, Timings
+from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.cluster.hosts import load_hosts
 from psgdsim.scenario.experiment import network
 
@@ -76,6 +78,13 @@ def test_errors_and_orders_by_hand(tmp_path):
     rows = list(csv.reader((tmp_path / "errors.csv").read_text().splitlines()))
     assert [rows[1][:4], rows[3][:4]] == [["plain SGD", "1", "8.0", "8.0"], ["a", "4", "3.0", ""]]
     assert (tmp_path / "speedup.png").read_bytes().startswith(b"\x89PNG")
+    assert folders_in([tmp_path]) == [tmp_path / "sim", tmp_path / "real"]
+
+
+def test_heavy_checkpoints_between_machines_are_named():
+    summary = {"mode": "real", "bytes": {"link_total": 1000, "control_total": 420}}
+    assert "added 42%" in checkpoint_note(summary, {"checkpoint": {"every": "5 steps"}})
+    assert checkpoint_note(summary, {"checkpoint": None}) is None
 
 
 @pytest.mark.parametrize(
@@ -87,3 +96,9 @@ def test_a_sweep_that_cannot_be_measured_is_refused_before_any_login(change, mes
     with pytest.raises(ScenarioError, match=message):
         compare_curves(tiny, {"world_size": [3, 4]}, hosts=tmp_path / "hosts", overrides=change, out=tmp_path / "out")
     assert not (tmp_path / "out").exists()
+
+
+def test_a_stall_is_told_from_the_gaps_between_bursts():
+    in_bursts = [(number // 4 * 0.04, 10_000) for number in range(200)]
+    assert steady_rate(in_bursts) == (pytest.approx(8e6, rel=0.01), False)
+    assert steady_rate([(time + 0.3 * (time > 1.5), nbytes) for time, nbytes in in_bursts]).has_stalled
