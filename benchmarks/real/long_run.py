@@ -38,6 +38,7 @@ SCENARIO: dict[str, Any] = {
     "optimizer": {"kind": "sgd", "learning_rate": 1e-5},
     "strategy": {"kind": "local_sgd", "period": 50},
     "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms"},
+    "evaluate": {"every": "100 steps"},
     "checkpoint": {"every": "1000 steps"},
 }
 LIGHT = """
@@ -191,6 +192,7 @@ def reading_times(folder: Path) -> dict[str, Any]:
             "plot": timed("plot", folder, "--out", Path(scratch, "plot.png")),
             "plot --y loss": timed("plot", folder, "--y", "loss", "--out", Path(scratch, "loss.png")),
             "report": timed("report", folder, "--out", Path(scratch, "report.html")),
+            "status": timed("status", folder),
         }
 
 

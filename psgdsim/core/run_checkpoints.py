@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -30,6 +30,12 @@ FOLDER: Final = "checkpoints"
 ROW_INDEX: Final = Path(FOLDER, "rows.index")
 """The links to the rows of all processes of a real run, if its checkpoints may lack some."""
 
+ROW_TAIL: Final = Path(FOLDER, "rows.tail")
+"""The rows that have arrived since that index was written."""
+
+EARLIER: Final = "earlier"
+"""The key of the link to the older numbers that a resumed simulation replays."""
+
 LOGS: Final = "logs"
 """The key, in the first rank's state, of the rows that a simulation has moved to disk, by rank."""
 
@@ -50,7 +56,7 @@ class RunState(NamedTuple):
 
     step: int
     ranks: dict[int, Any]
-    evals: list[dict[str, Any]]
+    evals: Sequence[dict[str, Any]]
 
     @property
     def time(self) -> float:
@@ -96,36 +102,22 @@ def row_file(folder: Path) -> RowFile:
     return RowFile(folder / FOLDER / "rows.bin")
 
 
+def row_tails(folder: Path) -> list[Path]:
+    """Return the coordinator's `ROW_TAIL`, and then those that ranks have left."""
+    return sorted(folder.glob(f"{ROW_TAIL}*"))
+
+
 def remove_unused_rows(folder: Path) -> None:
     """Remove the file of rows of a run that has ended, unless a checkpoint or a rank's last steps may refer to it."""
     if not (saved_steps(folder) or any((folder / FOLDER).glob("rank-*"))):
         with contextlib.suppress(OSError):
-            (folder / ROW_INDEX).unlink(missing_ok=True)
-            row_file(folder).path.unlink()
+            for path in (folder / ROW_INDEX, *row_tails(folder), row_file(folder).path):
+                path.unlink(missing_ok=True)
             (folder / FOLDER).rmdir()
 
 
-class StoredEvaluations:
-    """The evaluations that a run's checkpoints share."""
-
-    def __init__(self, file: RowFile) -> None:
-        self.file = file
-        self._series = RowSeries(file)
-        self._rows: list[dict[str, Any]] = []
-
-    def saved(self, evals: list[dict[str, Any]]) -> Any:
-        """Store the new rows, and return what a checkpoint holds: a few rows as they are, or else a saved series."""
-        if evals[: len(self._rows)] != self._rows:  # the run has gone back
-            pairs = enumerate(zip(evals, self._rows, strict=False))
-            self._series.truncate(next((place for place, (new, old) in pairs if new != old), len(evals)))
-        self._series.extend(evals[len(self._series) :])
-        self._rows = list(evals)
-        saved = self._series.saved()
-        return saved if STORED in saved else evals
-
-
 def save(
-    folder: Path, state: RunState, num_kept: int, spared: Collection[int] = (), evals: StoredEvaluations | None = None
+    folder: Path, state: RunState, num_kept: int, spared: Collection[int] = (), file: RowFile | None = None
 ) -> None:
     """Save a checkpoint in a run folder, and remove all but the last `num_kept` (for `spared`, see `prune`).
 
@@ -133,13 +125,13 @@ def save(
         CheckpointError: the state cannot be serialized, or the disk is full; earlier checkpoints are kept.
     """
     path = _path(folder, state.step)
-    evals = evals or StoredEvaluations(row_file(folder))
-    saved_evals = evals.saved(state.evals)
+    file = file or row_file(folder)
+    evals = RowSeries.of(file, state.evals).saved()
     try:
-        evals.file.sync()
+        file.sync()
     except OSError as error:
         raise CheckpointError(f"{path}: its rows cannot be written: {error.strerror or error}") from None
-    write(path, (state.step, state.ranks, saved_evals))
+    write(path, (state.step, state.ranks, evals if STORED in evals else evals["rows"]))
     prune(folder, state.step, num_kept, {*spared} - {state.step})
 
 
@@ -237,10 +229,11 @@ def _with_rows(folder: Path, step: int, ranks: dict[int, Any], evals: Any) -> Ru
     """Return a state with all its evaluations; raise `CheckpointError` if any rows that it refers to are damaged."""
     file = row_file(folder)
     for rank in (rank for rank in ranks.values() if isinstance(rank, dict)):
-        for log in (rank.get("log", {}), *rank.get(LOGS, {}).values()):
+        replayed = rank.get("updates", rank).get(EARLIER, {})
+        for log in (rank.get("log", {}), replayed, *rank.get(LOGS, {}).values()):
             if STORED in log:
                 RowSeries.restored(file, log)
-    return RunState(step, ranks, list(RowSeries.restored(file, evals)) if isinstance(evals, dict) else evals)
+    return RunState(step, ranks, RowSeries.restored(file, evals) if isinstance(evals, dict) else evals)
 
 
 def skim(path: Path) -> Any:

@@ -575,7 +575,7 @@ class Outcome:
 
     time: float
     reports: list[RankReport]
-    evals: list[dict[str, Any]]
+    evals: Sequence[dict[str, Any]]
     models: list[Any]
     error: Exception | None = None
     links: list[LinkReport] = field(default_factory=list)

@@ -50,7 +50,7 @@ class LastSteps:
         is_only_last: whether one step is enough.
 
     Attributes:
-        evals: the rows of the evaluations that this rank has made.
+        evals: the rows of the evaluations that this rank has made, as far as a checkpoint may lack them.
         folder: as given.
     """
 
@@ -82,20 +82,9 @@ class LastSteps:
             return 1
         return min(max(2, MAX_NBYTES // nbytes), MAX_STEPS)
 
-    @contextlib.asynccontextmanager
-    async def guarded(self, on_notice: Callable[[], None] | None = None) -> AsyncIterator[None]:
-        """Save if a block is interrupted: by an error, by cancellation, or by the end of the process.
-
-        See `lifetime.last_will` for `on_notice`.
-        """
-        import fcntl  # not on Windows, where this module is still imported
-
-        with contextlib.ExitStack() as stack:
-            with contextlib.suppress(OSError):  # not every file system has locks
-                if self.folder is not None:
-                    fcntl.flock(stack.enter_context(_opened(self.folder)), fcntl.LOCK_SH | fcntl.LOCK_NB)
-            async with lifetime.last_will(self._save, on_notice):
-                yield
+    def guarded(self, on_notice: Callable[[], None] | None = None) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context that saves the steps if its block is interrupted; see `saving_on_exit`."""
+        return saving_on_exit(self.folder, self._save, on_notice)
 
     def _save(self) -> None:
         with contextlib.suppress(CheckpointError):  # must not hide why the run ends; checkpoints remain
@@ -113,6 +102,24 @@ class LastSteps:
         who = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
         link, rows = self._rows
         return {**who, "steps": steps, **saved_rows(link, plain_rows(rows, trees.numbers)), "evals": self.evals}
+
+
+@contextlib.asynccontextmanager
+async def saving_on_exit(
+    folder: Path | None, save: Callable[[], None], on_notice: Callable[[], None] | None = None
+) -> AsyncIterator[None]:
+    """Save if a block is interrupted: by an error, by cancellation, or by the end of the process.
+
+    A resume of the run folder waits for that. See `lifetime.last_will` for `on_notice`.
+    """
+    import fcntl  # not on Windows, where this module is still imported
+
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # not every file system has locks
+            if folder is not None:
+                fcntl.flock(stack.enter_context(_opened(folder)), fcntl.LOCK_SH | fcntl.LOCK_NB)
+        async with lifetime.last_will(save, on_notice):
+            yield
 
 
 def write(folder: Path, rank: int, content: Any) -> None:
@@ -156,12 +163,13 @@ def gather(
     merged = {rank["rank"] for rank in ranks} if step > since else set()
     if merged:
         if evals is None:
-            first = 0 if before is None else since + 1
             attempt = [rank for rank in saved.values() if rank["run_id"] == ranks[0]["run_id"]]
-            own = sorted((row for rank in attempt for row in rank["evals"]), key=lambda row: row["step"])
-            evals = [*(() if before is None else before.evals), *(row for row in own if row["step"] >= first)]
+            evals = sorted((row for rank in attempt for row in rank["evals"]), key=lambda row: row["step"])
+        known = RowSeries.of(run_checkpoints.row_file(folder), () if before is None else before.evals)
+        first = known[-1]["step"] + 1 if known else 0
+        known.extend(row for row in evals if first <= row["step"] <= step)
         states = {rank["rank"]: _as_after(step, rank) for rank in sorted(ranks, key=lambda rank: rank["rank"])}
-        merger = RunState(step, states, [row for row in evals if row["step"] <= step])
+        merger = RunState(step, states, known)
         run_checkpoints.save(folder, merger, len(run_checkpoints.saved_steps(folder)) + 1)
         state = run_checkpoints.skim_step(folder, step)  # the arrays of `merger` are in the ranks' files
     for path, rank in saved.items():

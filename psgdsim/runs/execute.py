@@ -158,13 +158,14 @@ def execute_prepared(
             attempts = Attempts(experiment, live, start.losses, start.totals)
             outcome = _drive(experiment, mode, progress, live, machines, start, attempts)
             record_device(identity, outcome, live)
+            outcome.warnings += filter(None, [start.move])
             judge(experiment, mode, outcome)
             compiling = start.totals.compiling + compile_clock().seconds - compiled_before if mode == "sim" else None
             wall = start.totals.wall + time.perf_counter() - started
             summary = summarize(experiment, mode, outcome, wall, compiling)
             summary |= live.best.summary() | _origin(start, outcome)
             summary |= attempts.summary()
-            if is_before(identity.version, COUNTS_LINKS_SINCE):
+            if start.move or is_before(identity.version, COUNTS_LINKS_SINCE):
                 summary["bytes"].pop("link_total", None)
             live.enter("saving")
         write_results(live, summary, outcome)

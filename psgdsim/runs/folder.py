@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import shutil
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -40,6 +41,7 @@ class Start(NamedTuple):
         losses: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
         totals: the totals of a resumed run's earlier commands.
+        move: the warning for a real run that began on other machines, and continues on this one.
     """
 
     written: str
@@ -51,6 +53,7 @@ class Start(NamedTuple):
     losses: tuple[Any, ...] = ()
     cache: TaskCache | None = None
     totals: Totals = Totals()
+    move: str = ""
 
 
 def create(
@@ -123,7 +126,7 @@ def record_device(identity: Identity, outcome: Outcome, live: Live) -> None:
 
 def write_results(live: Live, summary: dict[str, Any], outcome: Outcome) -> None:
     """Write the final files of a run; mark the outcome as failed if some cannot be written."""
-    folder, lines = live.run_folder, [*live.lines, *_eval_lines(outcome), *_traceback(outcome.error)]
+    folder, lines = live.run_folder, chain(live.lines, _eval_lines(outcome), _traceback(outcome.error))
     missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning)
     if not missing:
         return
@@ -142,9 +145,9 @@ def _traceback(error: Exception | None) -> list[str]:
     return "".join(traceback.format_exception(error.__cause__)).splitlines()
 
 
-def _eval_lines(outcome: Outcome) -> list[str]:
-    return [
+def _eval_lines(outcome: Outcome) -> Iterator[str]:
+    return (
         f"{row['time']:.6f} s  step {row['step']}  model {row['model']}  "
         + "  ".join(f"{name} {value:.6g}" for name, value in values_of(row).items() if value is not None)
         for row in outcome.evals
-    ]
+    )

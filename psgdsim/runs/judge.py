@@ -12,7 +12,7 @@ from psgdsim.base.log import logger
 from psgdsim.core.metrics.base import PROBLEM
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.preflight import Mode
-from psgdsim.runs.results.summary import scored_rank
+from psgdsim.runs.results.summary import last_evaluation, scored_rank
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.warnings.rules import divergence
 
@@ -49,7 +49,7 @@ def judge(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
 
 def _failed_metric(outcome: Outcome) -> PsgdsimError | None:
     """Return an error if a metric failed in the last evaluation."""
-    problems = [row[PROBLEM] for row in outcome.evals if PROBLEM in row and row["step"] == outcome.evals[-1]["step"]]
+    problems = [row[PROBLEM] for row in last_evaluation(outcome.evals) if PROBLEM in row]
     return PsgdsimError(problems[0]) if problems else None
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
@@ -148,6 +150,9 @@ def _resume(
     if mode == "real":
         loss = describe_loss(before.summary["status"], state, reached, resolved.num_ranks)
         start = start._replace(losses=(*earlier_losses(path), loss))
+        if machines is None and (move := _move(before, resolved)):
+            logger.info(move)
+            start = start._replace(move=move)
         _index_former_workers(before, state)
 
     def attempt(first: RunState | None) -> RunResult:
@@ -156,6 +161,17 @@ def _resume(
         return replace(_attempt(path, begin, execute), _objects=objects_of(resolved))
 
     return _under_corrections(attempt, state, before)
+
+
+def _move(run: RunResult, resolved: Scenario) -> str:
+    """Return a warning if a run from several machines continues with processes on this one; otherwise nothing."""
+    names = dict.fromkeys(re.findall(r"\((\S+), process", " ".join(run.summary.get("machines", ()))))
+    if len(names) < 2 or resolved.real.processes != "local":
+        return ""
+    return (
+        f"the run was on {len(names)} machines, and continues on this one alone, so its times mix both; "
+        f"{for_caller('--hosts FILE', 'hosts=')} resumes a run on its machines"
+    )
 
 
 def _under_corrections(
@@ -252,8 +268,11 @@ def _starting_state(
 
 def _is_past_end(state: RunState, schedule: Schedule) -> bool:
     """Whether a schedule ends a run before the step of a checkpoint."""
-    earlier = [row for row in state.evals if row["step"] < state.step]
-    return state.step > schedule.last_step or schedule.is_stopped(earlier)
+
+    def earlier() -> Iterator[dict[str, Any]]:
+        return (row for row in state.evals if row["step"] < state.step)
+
+    return state.step > schedule.last_step or schedule.is_target_met(earlier()) or schedule.is_stalled(earlier())
 
 
 def _earlier_totals(run: RunResult, step: int) -> Totals:
@@ -267,7 +286,7 @@ def _earlier_totals(run: RunResult, step: int) -> Totals:
 
 def _index_former_workers(run: RunResult, state: RunState | None) -> None:
     """Take the rows of an elastic run's former workers from `steps.csv`, if its release wrote no index of them."""
-    from psgdsim.real.coordinator.rows import create_index
+    from psgdsim.real.coordinator.row_index import create_index
 
     if state is None or (run.folder / run_checkpoints.ROW_INDEX).exists():
         return

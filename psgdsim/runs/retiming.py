@@ -12,7 +12,7 @@ from psgdsim.base.io import checkpoint
 from psgdsim.base.lazy import jax
 from psgdsim.compat.summaries import engine_of
 from psgdsim.core.metrics.base import WORKERS, Best
-from psgdsim.core.stop_rules import Score
+from psgdsim.core.stop_rules import EvaluationLog, Score
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
 from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
@@ -54,12 +54,13 @@ def retime(
         if is_vectorized or "skipped_updates" in run.summary:  # with many ranks, that engine beats the clock alone
             return None
         times = {0: 0.0}
+        log = EvaluationLog(experiment.task.schedule, None)
 
         def verdict(step: int, time: float) -> Score:
+            if step not in times:
+                log.add(evals.get(step, ()))
             times[step] = time
-            return experiment.task.schedule.score(
-                evals.get(step, ()), (row for at in times for row in evals.get(at, ()))
-            )
+            return experiment.task.schedule.score(evals.get(step, ()), log.since_best)
 
         outcome = Simulation(experiment, values=shapes, verdict=verdict, may_skip=may_skip).run()
         if isinstance(outcome.error, Interrupted):

@@ -175,6 +175,11 @@ class Experiment:
         is_unlimited = self.scenario.trace is None and self.timeline_steps == math.inf
         return is_unlimited and self.expected_steps > LONG_RUN_STEPS
 
+    @property
+    def has_ranks_outside_checkpoints(self) -> bool:
+        """Whether a real run may continue from a state without some workers: elastic ones, or those of a server."""
+        return self.strategy.recovery.elasticity is not None or (self.is_server_driven and self.task.schedule.is_saved)
+
     def keeps_rows(self, rank: int) -> bool:
         """Return whether the rows of all steps of a rank are kept, and not only the last."""
         return self.trace != "off" or rank == self.counting_ranks[0]

@@ -163,6 +163,7 @@ def build(text):
         num_ranks=int(world_size),
         counting_ranks=range(int(world_size)),
         is_server_driven=False,
+        has_ranks_outside_checkpoints=False,
         may_server_lead=False,
         initial_models=list,
         keeps_local=False,

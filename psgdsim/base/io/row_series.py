@@ -36,6 +36,10 @@ class LazyRows(Sequence[Row]):
     def __iter__(self) -> Iterator[Row]:
         return self.between(0, len(self))
 
+    def __reversed__(self) -> Iterator[Row]:
+        for stop in range(len(self), 0, -BLOCK_ROWS):
+            yield from reversed(self[max(0, stop - BLOCK_ROWS) : stop])
+
     def __getitem__(self, index: Any) -> Any:
         places = range(len(self))[index]
         if isinstance(places, int):
@@ -49,7 +53,7 @@ class RowSeries(LazyRows):
     """A growing sequence of rows, which go to a file block by block; without a file or space they stay in memory."""
 
     def __init__(self, file: RowFile | None = None) -> None:
-        self._file = file
+        self.file = file
         self._index = bytearray()  # packed, because a run that is saved after each step has a block for each
         self._num_stored = 0
         self._recent: list[Row] = []
@@ -64,6 +68,26 @@ class RowSeries(LazyRows):
             series._index = bytearray().join(_ENTRY.pack(*block) for block in file.blocks(link))
             series._num_stored = link.num_rows
         series._recent = list(saved["rows"])
+        return series
+
+    @classmethod
+    def of(cls, file: RowFile | None, rows: Sequence[Row]) -> RowSeries:
+        """Return a new series with some rows; those that the file has already are not written again."""
+        if isinstance(rows, RowSeries) and rows.file is not None and file is not None and rows.file.path == file.path:
+            series = rows.copy()
+            series.file = file
+            return series
+        series = cls(file)
+        for start in range(0, len(rows), BLOCK_ROWS):
+            series.extend(rows[start : start + BLOCK_ROWS])
+        return series
+
+    def copy(self, further: Iterable[Row] = ()) -> RowSeries:
+        """Return a series with the same rows, and some further ones; this reads and writes nothing."""
+        series = RowSeries(self.file)
+        series._index = self._index[:]
+        series._num_stored = self._num_stored
+        series._recent = [*self._recent, *further]
         return series
 
     def __len__(self) -> int:
@@ -87,9 +111,9 @@ class RowSeries(LazyRows):
     def flush(self, min_rows: int = 1) -> None:
         """Write blocks while at least `min_rows` rows are in memory."""
         with contextlib.suppress(OSError):  # checkpoints and results report a full disk
-            while self._file is not None and len(self._recent) >= min_rows:
+            while self.file is not None and len(self._recent) >= min_rows:
                 rows = self._recent[:BLOCK_ROWS]
-                self._index += _ENTRY.pack(*self._file.append(self.link, rows))
+                self._index += _ENTRY.pack(*self.file.append(self.link, rows))
                 self._num_stored += len(rows)
                 del self._recent[:BLOCK_ROWS]
 
@@ -132,12 +156,12 @@ class RowSeries(LazyRows):
     def _pieces(self, start: int, stop: int, every: int) -> Iterator[list[Row]]:
         number = self._number_of(start)
         while start < min(stop, self._num_stored):
-            assert self._file is not None
+            assert self.file is not None
             block = self._block(number)
             number += 1
             end = self._block(number).start if number < self._num_blocks else self._num_stored
             if block.max_step // every * every >= block.min_step:
-                yield self._file.rows(block)[start - block.start : min(end, stop) - block.start]
+                yield self.file.rows(block)[start - block.start : min(end, stop) - block.start]
             start = end
         if start < stop:
             yield self._recent[start - self._num_stored : stop - self._num_stored]

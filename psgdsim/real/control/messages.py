@@ -359,6 +359,12 @@ class RowsStored(Message):
     link: RowLink
 
 
+class EvaluationsStored(Message):
+    """The step up to which every checkpoint on disk has the evaluations, so that the rank can forget them."""
+
+    step: int
+
+
 class Restored(Message):
     """A rank has received its saved state."""
 

@@ -163,7 +163,6 @@ class Links:
             raise ProtocolError(
                 f"rank {request.peer} at {where} cannot be reached; on the way round: {error}"
             ) from None
-        connection.is_local = False  # only its first leg may be
         self._add(request.peer, connection)
 
     async def _admit(self, connection: Connection, claim: Claim) -> None:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import time
-from bisect import insort
 from collections.abc import Collection, Mapping, Sequence
-from operator import itemgetter
-from typing import Any
 
 from psgdsim.base.errors import StrategyError
+from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.log import logger
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import EvaluationTimer, Score, ServerVerdict
+from psgdsim.core.stop_rules import EvaluationLog, EvaluationTimer, Score, ServerVerdict
 from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages
@@ -34,18 +32,26 @@ class Training:
         time: the finish time of the last rank, as far as it is known [s].
         has_begun: whether the warm-up is over, and the clock has started.
         is_exact: whether identical computations give identical bits on all ranks.
+        evaluations: their results so far.
         views: decides the members, if workers may leave and join.
         downtimes: the absences of lost workers in a run without views.
     """
 
-    def __init__(self, experiment: Experiment, supervisor: Supervisor, inputs: Digests | None = None) -> None:
+    def __init__(
+        self,
+        experiment: Experiment,
+        supervisor: Supervisor,
+        inputs: Digests | None = None,
+        row_file: RowFile | None = None,
+    ) -> None:
         self._experiment = experiment
         self._supervisor = supervisor
         self._membership = supervisor.membership
         self._inputs = InputCheck(inputs or {}, self._membership)
         self._schedule, self._strategy = experiment.task.schedule, experiment.strategy
         self._counting_ranks = experiment.counting_ranks
-        self._evals: list[dict[str, Any]] = [] if experiment.resumed is None else list(experiment.resumed.evals)
+        earlier = () if experiment.resumed is None else experiment.resumed.evals
+        self.evaluations = EvaluationLog(self._schedule, row_file, earlier)
         self._arrived: dict[int, messages.Barrier] = {}
         self._finished: dict[int, float] = {}
         self._verdict = ServerVerdict()
@@ -92,11 +98,6 @@ class Training:
             return self._membership.status().is_timed_out
         state = self.views.quorum.state
         return state.paused_since is not None and self._clock() >= state.paused_since + state.timeout
-
-    @property
-    def evals(self) -> list[dict[str, Any]]:
-        """The rows of all evaluations, in the order of their steps."""
-        return self._evals
 
     async def warm_up(self) -> None:
         """Wait until all ranks are ready; synchronous ranks pass a barrier after their single warm-up step."""
@@ -230,7 +231,7 @@ class Training:
             self._early += await hand_out(self._supervisor, first, states_of(saved, self._counting_ranks[0], heirs))
         if begin is None:
             begin = 0.0 if saved is None else saved.time
-        membership.send_all(first, messages.Start(begin, self._is_mixed, self._since_best))
+        membership.send_all(first, messages.Start(begin, self._is_mixed, self.evaluations.since_best))
         self._clock.start(begin)
         self.downtimes.restart(begin)
         self._timer = EvaluationTimer(self._schedule, begin)
@@ -307,7 +308,7 @@ class Training:
         member.stage = "training"
         self.downtimes.take_back(member.rank, self._clock())
         self._compare_newcomer(member, ready.arithmetic)
-        start = messages.Start(self._clock(), since_best=self._since_best, is_late=self._deadline.is_late)
+        start = messages.Start(self._clock(), since_best=self.evaluations.since_best, is_late=self._deadline.is_late)
         self._membership.send_all([member], start)
 
     def _note_cuts(self, member: Member, lost: Mapping[int, str]) -> None:
@@ -319,10 +320,6 @@ class Training:
                 self._membership.warnings.append(
                     f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}"
                 )
-
-    @property
-    def _since_best(self) -> list[dict[str, Any]]:
-        return self._schedule.since_best(self.evals)
 
     @property
     def _at_barrier(self) -> list[Member]:
@@ -378,7 +375,7 @@ class Training:
             event = await self._supervisor.next()
             if isinstance(event, Said) and isinstance(event.message, messages.Evaluated):
                 self.take(event.message)
-                return self._schedule.score(event.message.rows, self.evals)
+                return self._schedule.score(event.message.rows, self.evaluations.since_best)
             if self.views is None:
                 raise event.unexpected()
             await self._handle(event)
@@ -386,5 +383,4 @@ class Training:
     def take(self, evaluated: messages.Evaluated) -> None:
         """Record an evaluation."""
         start = {"time": self.time if evaluated.time is None else evaluated.time, "step": evaluated.step}
-        for model, row in enumerate(evaluated.rows):
-            insort(self._evals, {**start, "model": model, **row}, key=itemgetter("step", "model"))
+        self.evaluations.add([{**start, "model": model, **row} for model, row in enumerate(evaluated.rows)])

@@ -6,18 +6,18 @@ import asyncio
 import contextlib
 import math
 import time
-from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.row_series import BLOCK_ROWS
 from psgdsim.base.io.stored import Stored
 from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.core.metrics.base import Best
 from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.stop_rules import EvaluationLog
 from psgdsim.core.trace import Journal
 from psgdsim.real import last_steps
 from psgdsim.real.control.messages import PartKind
@@ -36,8 +36,9 @@ class Saver:
     Args:
         journal: writes the checkpoint.
         rows: the step rows, which the checkpoint refers to.
-        evals: returns the rows of all evaluations until now, in the order of their steps.
+        evaluations: their results so far.
         counting: returns the ranks that end the steps together.
+        on_saved: called with the step of the oldest checkpoint on disk, if the run has many evaluations.
     """
 
     def __init__(
@@ -45,13 +46,15 @@ class Saver:
         experiment: Experiment,
         journal: Journal | None,
         rows: StepRows,
-        evals: Callable[[], list[dict[str, Any]]],
+        evaluations: EvaluationLog,
         counting: Callable[[], Sequence[int]],
+        on_saved: Callable[[int], None],
     ) -> None:
         self._journal = journal
         self._rows = rows
         self._spool = None if journal is None else Spool(journal.run_folder / run_checkpoints.FOLDER)
-        self._evals = evals
+        self._evaluations = evaluations
+        self._on_saved = on_saved
         self._counting = counting
         self._is_elastic = experiment.strategy.recovery.elasticity is not None
         self._schedule = experiment.task.schedule
@@ -95,12 +98,14 @@ class Saver:
         """Write the latest checkpoint that lacks no rank, if any; the loss of a worker may complete one, too."""
         step = max(filter(self._is_complete, self._arrived), default=None)
         if step is not None and self._journal is not None:
-            state = RunState(step, self._arrived.pop(step), self._evals_until(step))
+            state = RunState(step, self._arrived.pop(step), self._evaluations.until(step))
             self._saved_step = step
             self._num_saved_evals = len(state.evals)
             # A rank that was told too late about an earlier checkpoint step will never send that state.
             self._arrived = {later: ranks for later, ranks in self._arrived.items() if later > step}
             self._rows.index()
+            if len(state.evals) > BLOCK_ROWS:
+                self._on_saved(min(run_checkpoints.saved_steps(self._journal.run_folder), default=0))
             self._start(self._journal.save, state)
 
     def _is_complete(self, step: int) -> bool:
@@ -113,7 +118,7 @@ class Saver:
         """Whether the evaluation of a step is still queued; without a barrier, the states may overtake it."""
         if self._is_lock_step or not self._schedule.is_evaluation(step):
             return False
-        evals = self._evals()
+        evals = self._evaluations.rows
         if evals and evals[-1]["step"] >= step:
             return False
         if self._schedule.evaluate_seconds is None:
@@ -132,10 +137,6 @@ class Saver:
         task = asyncio.create_task(in_turn())
         self._saving.add(task)
         task.add_done_callback(self._saving.discard)
-
-    def _evals_until(self, step: int) -> list[dict[str, Any]]:
-        evals = self._evals()
-        return evals[: bisect_right(evals, step, key=itemgetter("step"))]
 
     def ask(self, step: int, now: float) -> int | None:
         """Return the step after which all ranks should send their state, if a checkpoint is due.
@@ -156,7 +157,7 @@ class Saver:
         self.save_complete()
         self._arrived.clear()
         await asyncio.gather(*self._saving)
-        evals = self._evals_until(self._saved_step)
+        evals = self._evaluations.until(self._saved_step)
         if self._journal is not None and self._saved_step and len(evals) > self._num_saved_evals:
             await asyncio.to_thread(_save_again, self._journal, self._saved_step, evals)
 
@@ -166,7 +167,7 @@ class Saver:
         await asyncio.gather(*self._saving, return_exceptions=True)
 
 
-def _save_again(journal: Journal, step: int, evals: list[dict[str, Any]]) -> None:
+def _save_again(journal: Journal, step: int, evals: Sequence[dict[str, Any]]) -> None:
     with contextlib.suppress(CheckpointError):  # the log says why it could not be saved
         state = run_checkpoints.skim_step(journal.run_folder, step)
         journal.save(state._replace(evals=evals))

@@ -63,7 +63,7 @@ class Findings:
 
     def evals(self) -> Sequence[dict[str, Any]]:
         """Return the rows of all evaluations."""
-        return self._training.evals
+        return self._training.evaluations.rows
 
     def num_rows(self) -> int:
         """Return the number of step rows received since the last call of `rows`."""

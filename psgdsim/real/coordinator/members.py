@@ -68,6 +68,7 @@ class Member:
         is_lost: whether it is gone and the run continues without it.
         incarnation: 1 for the first process with this rank, and one more for each restart.
         nbytes_before: the total sent by earlier incarnations [byte].
+        on_rows: called with `rows` and the new ones among them.
         record: receives the next chunk of its replay record.
     """
 
@@ -98,6 +99,7 @@ class Member:
     is_lost: bool = False
     incarnation: int = 1
     nbytes_before: int = 0
+    on_rows: Callable[[RowSeries, Sequence[dict[str, Any]]], None] = lambda _series, _new: None
     record: Callable[[bytes], None] = lambda _data: None
 
     def __post_init__(self) -> None:
@@ -154,6 +156,7 @@ class Member:
             rows = [row | {"incarnation": self.num_earlier_processes + self.incarnation} for row in rows]
         if rows:
             self.rows.extend(rows)
+            self.on_rows(self.rows, rows)
             self._confirm_rows()
 
     def store_rows(self) -> None:

@@ -101,6 +101,7 @@ class Membership:
         awaited: the losses of the ranks that the run waits for.
         num_restarts: the restarts that count towards `real.restarts`.
         warnings: warnings for the summary of the run.
+        has_proxies: whether the coordinator has forwarded the messages of some processes.
         on_join: called with each new member before its first message is read.
         on_return: called with a member that replaces a lost one; None while no rank may be replaced.
         on_send: called with each message of `send_all`.
@@ -116,6 +117,7 @@ class Membership:
         self.awaited: dict[int, Left] = {}
         self.num_restarts = 0
         self.warnings: list[str] = []
+        self.has_proxies = False
         self.on_join: Callable[[Member], None] = lambda _: None
         self.on_return: Callable[[Member], None] | None = None
         self.on_send: Callable[[messages.Message], None] = lambda _: None

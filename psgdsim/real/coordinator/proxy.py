@@ -78,6 +78,7 @@ class ProxyNotices:
         """Add a warning about a proxied pair; only the first pair is named."""
         membership = self._membership
         names = {member.rank: member.name for member in membership.members}
+        membership.has_proxies = True
         self._num_pairs += 1
         if self._num_pairs == 1:
             membership.warnings.append(

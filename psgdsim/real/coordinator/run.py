@@ -218,13 +218,20 @@ class Coordinator:
         self._rows = StepRows(experiment, self._membership, journal)
         if experiment.resumed is not None:
             experiment = replace(experiment, resumed=self._rows.restore(experiment.resumed))
-        self._training = Training(experiment, self._group.supervisor, inputs)
+        self._training = Training(
+            experiment, self._group.supervisor, inputs, None if journal is None else journal.row_file
+        )
         if restarts is not None and (views := self._training.views) is not None:
             views.quorum.history = restarts.history = restarts.history or views.quorum.history
         if restarts is not None:
             self._training.downtimes = restarts.downtimes
         self._saver = Saver(
-            experiment, journal, self._rows, lambda: self._training.evals, lambda: self._training.counting
+            experiment,
+            journal,
+            self._rows,
+            self._training.evaluations,
+            lambda: self._training.counting,
+            self._confirm_saved,
         )
         self._findings = Findings(self._membership, self._training, self._rows)
         heirs = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
@@ -398,6 +405,11 @@ class Coordinator:
         )
         membership.send_all([member], welcome)
 
+    def _confirm_saved(self, step: int) -> None:
+        training = (member for member in self._membership.present if member.stage == "training")
+        evaluating = [member for member in training if member.rank == self._training.first]
+        self._membership.send_all(evaluating, messages.EvaluationsStored(step))
+
     def _outcome(self, error: PsgdsimError | None) -> Outcome:
         workers = [member for _, member in sorted(self._membership.workers.items())]
         copied = self._collector.copied
@@ -407,13 +419,15 @@ class Coordinator:
                 continue
             member.report.host = member.host
             member.report.control_nbytes += member.channel.sent_nbytes
+            if self._membership.has_proxies:  # a rank does not see the second leg, so the summary gives no total
+                member.report.remote_nbytes = 0
             if copied is not None:
                 member.report.relay_nbytes = copied.get(member.rank, 0)
             reports.append(member.report)
         return Outcome(
             time=max(self._training.time, self._experiment.end_time(reports)),
             reports=reports,
-            evals=self._training.evals,
+            evals=chained([self._training.evaluations.rows]),
             models=next((member.models for member in workers if member.models), []),
             error=error,
             warnings=self._membership.warnings,

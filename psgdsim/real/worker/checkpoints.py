@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,8 @@ from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.parcels import Receiver, Sender
-from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, LastSteps, nbytes_of
+from psgdsim.real.coordinator.row_index import leave_tail
+from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, LastSteps, nbytes_of, saving_on_exit
 from psgdsim.real.worker.barriers import Rows
 from psgdsim.real.worker.rows import send_rows
 from psgdsim.scenario.experiment import Experiment
@@ -77,16 +79,21 @@ class CheckpointSender:
     ) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context that saves this rank's last steps on an interruption, if it can access the run folder.
 
-        In an elastic run, the first SIGTERM is no interruption, and calls `on_notice`.
+        A rank that is in no checkpoint saves only its rows. In an elastic run, the first SIGTERM is no interruption,
+        and calls `on_notice`.
         """
         is_saved = self._schedule.is_saved and log.rank in self._counting_ranks
-        if not (is_saved or self._is_elastic):
-            return contextlib.nullcontext()
         folder = None
-        if is_saved and welcome.folder is not None and os.access(welcome.folder, os.R_OK | os.W_OK):
+        if self._schedule.is_saved and welcome.folder is not None and os.access(welcome.folder, os.R_OK | os.W_OK):
             folder = Path(os.fsdecode(welcome.folder))
+        if not (is_saved or self._is_elastic):
+            if folder is None:
+                return contextlib.nullcontext()
+            return saving_on_exit(folder, partial(leave_tail, folder, log))
         num_needed = None if self._is_elastic else len(self._counting_ranks)
-        self._last_steps = LastSteps(folder, welcome.run_id, num_needed, log, is_only_last=not is_saved)
+        self._last_steps = LastSteps(
+            folder if is_saved else None, welcome.run_id, num_needed, log, is_only_last=not is_saved
+        )
         if self._is_elastic:
             return self._last_steps.guarded(on_notice)
         return self._last_steps.guarded(None)
@@ -114,6 +121,13 @@ class CheckpointSender:
         """Keep an evaluation's results in case the coordinator cannot save them."""
         if self._last_steps is not None:
             self._last_steps.evals += [{"time": time, "step": step, "model": i, **row} for i, row in enumerate(rows)]
+
+    def on_message(self, message: messages.Save | messages.EvaluationsStored) -> None:
+        """Note a step to save, or forget the evaluations that are on disk."""
+        if isinstance(message, messages.Save):
+            self.asked.add(message.step)
+        elif self._last_steps is not None:
+            self._last_steps.evals = [row for row in self._last_steps.evals if row["step"] > message.step]
 
     async def keep(self, log: RankLog, step: int, state: PyTree, personal: Personal, *, is_end: bool) -> None:
         """Send this rank's state in the background if the step is to be checkpointed."""

@@ -209,8 +209,8 @@ class Participant:
                 self._node.log.release_stored(message.link)
             case messages.Stop() if isinstance(self._ends, AsyncStop):
                 self._ends.must_end = True
-            case messages.Save() if self._checkpoints is not None:
-                self._checkpoints.asked.add(message.step)
+            case messages.Save() | messages.EvaluationsStored() if self._checkpoints is not None:
+                self._checkpoints.on_message(message)
             case _:
                 self._queue(message)
 
@@ -289,6 +289,8 @@ class Participant:
         self._ends = self._choose_ends(experiment, welcome.rank)
         node = self._training_node(experiment)
         self._node = node
+        if experiment.has_ranks_outside_checkpoints:  # a kill would take the rows that wait for a heartbeat
+            node.on_row = lambda: send_rows(node.log, self._channel.post)
         recording = None
         if experiment.scenario.real.record is not None:
             recording = RecordingNode(node, experiment, self._channel.post)

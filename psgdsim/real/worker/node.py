@@ -72,6 +72,7 @@ class RealNode(Node):
         modelled_nbytes: what they have sent, which no socket of psgdsim has counted [byte].
         on_message: called with each arriving message and its frame's header.
         on_first_message: called when the first message arrives.
+        on_row: called when the row of a step is complete.
         after_step: awaited with the view and the step, when a step has ended and the run continues.
     """
 
@@ -119,6 +120,7 @@ class RealNode(Node):
         self.modelled_nbytes = 0
         self.on_message: Callable[[Message, wire.Header], None] = lambda _message, _header: None
         self.on_first_message: Callable[[], None] = lambda: None
+        self.on_row: Callable[[], None] = lambda: None
         self.after_step: Callable[[View, int], Awaitable[None]] | None = None
         self._num_busy = 0  # the calls that will end without a peer's help, such as sleeps and receives with a timeout
         self._consult = consult
@@ -479,6 +481,7 @@ class RealNode(Node):
         if self.incarnation > 1:
             self.log.record_incarnation(self.incarnation)
         self.step_time = self.log.close_step(step, moment)["time"]
+        self.on_row()
         BLOCKS.release_idle()
 
     @contextmanager

@@ -20,14 +20,15 @@ live/           partial results while the run is active
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
 from psgdsim.base import trees
 from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.io.csv_files import plain_text, table_text, write_table
+from psgdsim.base.io.csv_files import plain_text, write_table
 from psgdsim.base.io.row_series import chained, sorted_table
 from psgdsim.base.lazy import np
 from psgdsim.base.meaning import FILE as MEANING
@@ -51,7 +52,7 @@ def write_outcome(
     folder: Path,
     summary: dict[str, Any],
     outcome: Outcome,
-    log: Sequence[str],
+    log: Iterable[str],
     written: Callable[[str], None] = lambda _: None,
     meaning: Meaning | None = None,
 ) -> dict[str, OSError]:
@@ -89,7 +90,7 @@ def write_outcome(
 
 
 def _writers(
-    summary: dict[str, Any], outcome: Outcome, log: Sequence[str], before: Meaning
+    summary: dict[str, Any], outcome: Outcome, log: Iterable[str], before: Meaning
 ) -> dict[str, Callable[[Path], None]]:
     """Return a writer for each file except the summary, in writing order."""
 
@@ -107,23 +108,30 @@ def _writers(
         trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], summary["world_size"])
         write_whole(path, lambda file: file.writelines(piece.encode() for piece in json_pieces(trace)))
 
-    def write_workers(path: Path) -> None:
-        write_text(path, table_text(WORKER_COLUMNS, of_workers))
+    def write_log(path: Path) -> None:
+        write_whole(path, lambda file: file.writelines(f"{line}\n".encode() for line in log))
 
-    of_workers = list(worker_rows(outcome.evals, before.client_names))
+    of_models = partial(eval_rows, outcome.evals)
+    of_workers = partial(worker_rows, outcome.evals, before.client_names)
     meaning = before.after(Stage.of_run(summary))
     return {
         **({} if meaning.is_plain else {MEANING: lambda path: write_text(path, meaning.as_json())}),
         **({"params.npz": write_params} if outcome.models else {}),
         **({personal.FILE: lambda path: personal.write(path, outcome.personal)} if outcome.personal else {}),
-        "evals.csv": lambda path: write_text(path, table_text(EVAL_COLUMNS, eval_rows(outcome.evals))),
-        **({"worker_evals.csv": write_workers} if of_workers else {}),
+        "evals.csv": partial(_write_rows, EVAL_COLUMNS, of_models),
+        **({"worker_evals.csv": partial(_write_rows, WORKER_COLUMNS, of_workers)} if any(of_workers()) else {}),
         "links.csv": lambda path: write_text(path, plain_text(LinkReport._fields, outcome.links)),
         "steps.csv": write_steps,
         "link_series.csv": lambda path: write_text(path, plain_text(LinkBin._fields, outcome.link_bins)),
         "trace.json": write_timeline,
-        "log.txt": lambda path: write_text(path, "".join(f"{line}\n" for line in log)),
+        "log.txt": write_log,
     }
+
+
+def _write_rows(columns: Sequence[str], rows: Callable[[], Iterable[dict[str, Any]]], path: Path) -> None:
+    """Write some columns and then all others; the rows are read twice, and never held in memory together."""
+    names = dict.fromkeys(columns) | dict.fromkeys(name for row in rows() for name in row)
+    write_table(path, list(names), rows())
 
 
 def named_params(models: Sequence[Any]) -> list[tuple[str, Any]]:

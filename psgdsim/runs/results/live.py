@@ -48,6 +48,9 @@ ROW_SECONDS: Final = 5e-5
 MAX_DENSE_STEPS: Final = 20_000
 """Beyond this step, each doubling of the steps halves the share that is written, so the table stays quick to read."""
 
+MAX_EVALS: Final = 10_000
+"""The most rows of evaluations in one write; a long run that resumes catches up between its heartbeats."""
+
 
 class Live:
     """Writes `live/` during a run, and forwards messages to the user.
@@ -97,7 +100,6 @@ class Live:
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
         self._num_evals = 0
         self.row_file = HeldRowFile(run_checkpoints.row_file(folder).path)
-        self._stored_evals = run_checkpoints.StoredEvaluations(self.row_file)
         self._has_warned = False
         self._has_restarted = False
         self._folder.mkdir()
@@ -162,8 +164,9 @@ class Live:
         """Write the results that are new since the last call."""
         evals, num_rows = findings.evals(), findings.num_rows()  # may compute, which does not count as writing
         with self._counted():
-            self._write_evals(evals[self._num_evals :])
-            self._num_evals = len(evals)
+            new = evals[self._num_evals : self._num_evals + MAX_EVALS]
+            self._write_evals(new)
+            self._num_evals = min(len(evals), self._num_evals + len(new))
             self._write_steps(findings, num_rows)
             for file in self._files.values():
                 file.flush()
@@ -176,7 +179,7 @@ class Live:
         self._next = monotonic() + INTERVAL
 
     def _write_evals(self, evals: Sequence[dict[str, Any]]) -> None:
-        self._evals.add_rows(eval_rows(evals))
+        self._evals.add_rows(list(eval_rows(evals)))
         if rows := list(worker_rows(evals, self.meaning.client_names if evals else ())):
             table = self._files.get("worker_evals.csv")
             if not isinstance(table, GrowingTable):
@@ -203,7 +206,7 @@ class Live:
     def save(self, state: RunState) -> None:
         """Save a checkpoint; if that fails, warn and continue."""
         try:
-            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.spared, self._stored_evals)
+            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.spared, self.row_file)
             self.spared.discard(state.step)
             if self._has_restarted:  # or `resume` would prefer a checkpoint of the abandoned attempt
                 run_checkpoints.remove_after(self._folder.parent, state.step, self.spared)

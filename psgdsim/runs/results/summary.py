@@ -101,7 +101,7 @@ def summarize(
     scenario = experiment.scenario
     rows = outcome.rows
     steps = experiment.num_steps(rows)
-    finals = _finals(outcome.evals)
+    finals = last_evaluation(outcome.evals)
     samples = count_samples(experiment, outcome, steps, max(1, len(finals), len(outcome.models)))
     staleness: Counter[int | float] = Counter()
     for report in outcome.reports:
@@ -238,19 +238,20 @@ def _ended_by(experiment: Experiment, outcome: Outcome, steps: int) -> str:
     return limit_key(experiment.scenario, schedule)
 
 
-def _finals(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def last_evaluation(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the rows of the last evaluation."""
-    return list(takewhile(lambda row: row["step"] == evals[-1]["step"], reversed(evals)))[::-1]
+    last_step = evals[-1]["step"] if evals else None
+    return list(takewhile(lambda row: row["step"] == last_step, reversed(evals)))[::-1]
 
 
 def final_metrics(evals: Sequence[dict[str, Any]]) -> dict[str, Any]:
     """Return the metrics of the last evaluation, for the best model if there are several."""
-    return values_of(max(_finals(evals), key=_merit, default=dict.fromkeys(FINAL)))
+    return values_of(max(last_evaluation(evals), key=_merit, default=dict.fromkeys(FINAL)))
 
 
-def eval_rows(evals: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+def eval_rows(evals: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     """Return the rows of `evals.csv`."""
-    return [{name: value for name, value in row.items() if name not in (WORKERS, PROBLEM)} for row in evals]
+    return ({name: value for name, value in row.items() if name not in (WORKERS, PROBLEM)} for row in evals)
 
 
 def worker_rows(evals: Iterable[dict[str, Any]], clients: Sequence[str] = ()) -> Iterator[dict[str, Any]]:

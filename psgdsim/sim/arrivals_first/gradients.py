@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import numpy as np
 
 from psgdsim.base import trees
+from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.task import Task, TrainState
+from psgdsim.sim.arrivals_first.losses import SavedLosses
 from psgdsim.sim.network.max_min import Ints
 from psgdsim.sim.values.handles import TreeDef
 from psgdsim.sim.values.tracing import forwards
@@ -77,11 +79,16 @@ class Values:
 
     `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked any of the
     updates whose results have been read. A resumed run passes `saved`, the result of `state`; the gradients up to that
-    checkpoint are not computed again.
+    checkpoint are not computed again. `file` takes the older losses of a long run.
     """
 
     def __init__(
-        self, task: Task, rule: AsyncUpdates, num_workers: int, saved: Mapping[str, Any] | None = None
+        self,
+        task: Task,
+        rule: AsyncUpdates,
+        num_workers: int,
+        saved: Mapping[str, Any] | None = None,
+        file: RowFile | None = None,
     ) -> None:
         self._task = task
         self._rule = rule
@@ -92,8 +99,9 @@ class Values:
         self._done: list[Batch] = []  # applied since the last `take`
         self._unsaved: list[Batch] = []  # applied since the last checkpoint
         self._num_done = 0
-        self._losses = np.zeros(0, np.float32)  # of all updates that are saved
-        self._marks = np.zeros(0, np.int32)  # likewise
+        self._saved = SavedLosses(file, saved or {})
+        self._losses = self._saved.column("losses")  # of the updates that a resumed run replays
+        self._marks = self._saved.column("marks")  # likewise
         self.has_marked = False
 
         self._state: TrainState = task.init.function(0, None)
@@ -117,21 +125,18 @@ class Values:
         return Kept(params, codec, codec, compensator)
 
     def _restore(self, saved: Mapping[str, Any]) -> None:
-        self._losses = saved["losses"]
-        self._marks = saved["marks"]
         copies = [jnp.array(leaf) for leaf in saved["tensors"]]  # they are donated, and may be one array
         structure = jax.tree.structure((self._state, self._kept))
         self._state, self._kept = jax.tree.unflatten(structure, copies)
 
     def state(self) -> dict[str, Any]:
-        """Return the state needed to resume. It has a loss per update, because a resumed run writes all rows again."""
+        """Return the state needed to resume."""
         self._apply(len(self._todo))
         _, losses, marks = _joined(self._unsaved)
         self._unsaved = []
         self._note(marks)
-        self._losses = np.append(self._losses, losses)
-        self._marks = np.append(self._marks, marks)
-        return {"tensors": jax.tree.leaves((self._state, self._kept)), "losses": self._losses, "marks": self._marks}
+        self._saved.add(losses=losses, marks=marks)
+        return {"tensors": jax.tree.leaves((self._state, self._kept)), **self._saved.state()}
 
     # --- what has been computed -------------------------------------------------------------------------------
 

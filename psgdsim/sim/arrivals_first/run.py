@@ -84,7 +84,7 @@ class _Run:
         saved = experiment.resumed
         updates = None if saved is None else saved.ranks[0]["updates"]
         self._resuming = Resuming(experiment, Shapes(), journal)
-        self._values = Values(experiment.task, rule, num, updates)
+        self._values = Values(experiment.task, rule, num, updates, None if journal is None else journal.row_file)
         self._first_step = 1 if saved is None else saved.step  # the model is that of the checkpoint until then
         self._frames = self._measured(rule)
         overhead = experiment.scenario.network.message_overhead.nbytes

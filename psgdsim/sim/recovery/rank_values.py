@@ -12,11 +12,13 @@ from weakref import WeakValueDictionary
 import numpy as np
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.io.treedef import filled, named_like, outline
 from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Each, PerRank
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
+from psgdsim.sim.recovery.decisions import DecisionLog
 from psgdsim.sim.values import Value, Values, numbers
 from psgdsim.sim.values.rows import Rows
 from psgdsim.sim.values.shapes import Blank, Shapes
@@ -44,7 +46,12 @@ class RankValues:
     """
 
     def __init__(
-        self, values: Values, shapes: Shapes, saved: Mapping[str, Any] | None, changed: set[RankValues]
+        self,
+        values: Values,
+        shapes: Shapes,
+        saved: Mapping[str, Any] | None,
+        changed: set[RankValues],
+        file: RowFile | None,
     ) -> None:
         self._values = values
         self._shapes = shapes
@@ -54,17 +61,14 @@ class RankValues:
         self._scalars: dict[Place, Array] = {}  # the numbers of those in use
         self._num_calls = 0
         self._course = 0  # a checksum of the calls
-        self._decisions: list[Any] = []  # the numbers that were read, and the shapes that depended on numbers
-        self._first_notes: dict[str, int] = {}
+        self._decisions = DecisionLog(file, saved)
         self._num_known = 0
         self._known_course = None
         self._known: dict[Place, Array] = {}
         if saved is not None:
-            self._decisions = list(saved["decisions"])
             self._num_known = saved["num_calls"]
             self._known_course = saved["course"]
             self._known = _tensors(saved)
-        self._decided = iter(self._decisions[:])
         self.has_caught_up = not self._num_known
         self.obstacle = ""
         self._num_large_reads = 0
@@ -99,20 +103,16 @@ class RankValues:
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         result = self._values.call(kernel, arguments)
         if not self.obstacle and self._shapes.of(kernel, arguments) is None:
-            self._note_shapes(_noted(result, lambda _: None))
+            self._decisions.add_recurring(_noted(result, lambda _: None))
         return result
-
-    def _note_shapes(self, noted: Any) -> None:
-        """Keep the shapes of a result; those that recur, as a model's do, only as the place of their first note."""
-        first = self._first_notes.setdefault(repr(noted), len(self._decisions))
-        self._decisions.append(noted if first == len(self._decisions) else first)
 
     def _recall(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
         """Return blank values for a call that the run has made before it was saved."""
         if self._shapes.of(kernel, arguments) is not None:
             return self._shapes.call(kernel, arguments)
-        noted = next(self._decided)
-        noted = self._decisions[noted] if isinstance(noted, int) else noted
+        noted = self._decisions.recall()
+        if noted is None:
+            raise ScenarioError(ASTRAY)
         found = _read(noted, lambda dtype, _, shape: Blank(shape, dtype))
         state = arguments[1] if kernel.kind == "codec" else None  # the one part of a result with named tuples in it
         like: PyTree = (None, state)
@@ -125,12 +125,12 @@ class RankValues:
         self._num_large_reads += _is_large(value)
         if self._num_large_reads > MAX_LARGE_READS and not self.obstacle:
             self.obstacle = "the strategy reads whole arrays, which a simulation's checkpoints do not keep"
-        noted = next(self._decided, None)
+        noted = self._decisions.recall()
         if noted is not None:
             return _read(noted, lambda dtype, data, shape: np.frombuffer(bytes.fromhex(data), dtype).reshape(shape))
         found = numbers(value)
         if not self.obstacle:
-            self._decisions.append(_noted(found, lambda leaf: leaf.tobytes().hex()))
+            self._decisions.add(_noted(found, lambda leaf: leaf.tobytes().hex()))
         return found
 
     def hold(self) -> None:
@@ -158,7 +158,7 @@ class RankValues:
         return {
             "num_calls": self._num_calls,
             "course": self._course,
-            "decisions": self._decisions[:],
+            **self._decisions.state(),
             "tensors": tensors,
             "scalars": columns,
         }
@@ -174,9 +174,14 @@ class VectorizedRankValues(RankValues):
     _values: VectorizedValues
 
     def __init__(
-        self, values: VectorizedValues, shapes: Shapes, saved: Mapping[str, Any] | None, changed: set[RankValues]
+        self,
+        values: VectorizedValues,
+        shapes: Shapes,
+        saved: Mapping[str, Any] | None,
+        changed: set[RankValues],
+        file: RowFile | None,
     ) -> None:
-        super().__init__(values, shapes, saved, changed)
+        super().__init__(values, shapes, saved, changed, file)
         self._deferred = set() if saved is None else {tuple(place) for place in saved["deferred"]}
 
     def _compute(self, kernel: Kernel, arguments: tuple[Any, ...]) -> Any:

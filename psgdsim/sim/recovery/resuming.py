@@ -9,7 +9,7 @@ they have ever read. Such a checkpoint holds no values, and the run is computed 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
 from typing import Any, Final
 
@@ -146,7 +146,7 @@ class Resuming:
             raise ScenarioError(self._why)
 
     @property
-    def evals(self) -> tuple[int, list[dict[str, Any]]]:
+    def evals(self) -> tuple[int, Sequence[dict[str, Any]]]:
         """The step after which the run was saved, and the rows of all evaluations until then."""
         return (0, []) if self._saved is None else (self._saved.step, self._saved.evals)
 
@@ -161,14 +161,15 @@ class Resuming:
         saved = None if self._saved is None else self._saved.ranks[rank]
         if saved is not None:
             node.log.num_replaced = saved["num_replaced"]
+        file = None if self._journal is None else self._journal.row_file
         if not isinstance(self._values, VectorizedValues):
-            self._ranks[rank] = RankValues(values, self._shapes, saved, self._changed)
+            self._ranks[rank] = RankValues(values, self._shapes, saved, self._changed, file)
         elif rank == 0:
-            self._ranks[rank] = VectorizedRankValues(self._values, self._shapes, saved, self._changed)
+            self._ranks[rank] = VectorizedRankValues(self._values, self._shapes, saved, self._changed, file)
         return self._ranks.get(rank) or self._ranks[0]
 
     def end_step(
-        self, step: int, nodes: Iterable[Rank], evals: Callable[[], list[dict[str, Any]]], *, is_end: bool
+        self, step: int, nodes: Iterable[Rank], evals: Callable[[], Sequence[dict[str, Any]]], *, is_end: bool
     ) -> None:
         """Save a checkpoint if one is due, after the counting rank has ended a step, possibly the last."""
         if not self.is_due(step, is_end=is_end):
@@ -202,7 +203,7 @@ class Resuming:
         if self._journal is not None and not self._has_file:
             self._journal.save(without_state(step))
 
-    def save(self, step: int, ranks: dict[int, dict[str, Any]], evals: list[dict[str, Any]]) -> None:
+    def save(self, step: int, ranks: dict[int, dict[str, Any]], evals: Sequence[dict[str, Any]]) -> None:
         """Write the checkpoint of a step."""
         assert self._journal is not None
         self._last_step = step

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.io.row_series import chained
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
 from psgdsim.core.metrics.base import Best
-from psgdsim.core.stop_rules import Score
+from psgdsim.core.stop_rules import EvaluationLog, Score
 from psgdsim.core.trace import Journal
 from psgdsim.sim.values import Value, processes, unwrap
 
@@ -48,6 +48,31 @@ class Snapshot:
         return self.is_complete and all(leaf.is_ready for leaf in leaves if isinstance(leaf, Value))
 
 
+class _RowsByStep:
+    """Reads rows that are in the order of their steps, and may be on disk, in one pass unless the run goes back."""
+
+    def __init__(self, rows: Sequence[dict[str, Any]]) -> None:
+        self._rows = rows
+        self._start()
+
+    def _start(self) -> None:
+        self._step = -1
+        self._unread = iter(self._rows)
+        self._next = next(self._unread, None)
+
+    def at(self, step: int) -> list[dict[str, Any]]:
+        """Return the rows of a step."""
+        if step <= self._step:
+            self._start()
+        self._step = step
+        found = []
+        while self._next is not None and self._next["step"] <= step:
+            if self._next["step"] == step:
+                found.append(self._next)
+            self._next = next(self._unread, None)
+        return found
+
+
 class Evaluations:
     """Evaluate models immediately if the result may end the run, otherwise later, when more can be batched.
 
@@ -61,19 +86,17 @@ class Evaluations:
         self._task = experiment.task
         self._journal = journal
         self._last, saved_rows = saved
-        self._saved = defaultdict[int, list[dict[str, Any]]](list)
-        for row in saved_rows:
-            self._saved[row["step"]].append(row)
+        self._saved = _RowsByStep(saved_rows)
         if self._task.measures.needs_replicas:  # the checkpoint lacks evaluations that were still awaiting workers
-            self._last = max(self._saved, default=0)
+            self._last = saved_rows[-1]["step"] if saved_rows else 0
         self._replicas: dict[int, dict[int, Sequence[Params]]] = {}
         self._kept: list[Snapshot] = []
-        self._rows: list[dict[str, Any]] = []
+        self._log = EvaluationLog(self._task.schedule, None if journal is None else journal.row_file)
 
     def begin(self) -> None:
         """Evaluate the initial models, if the scenario asks for it."""
-        self._rows += self._saved.get(0, ())
-        if self._task.schedule.evaluates_start and not self._rows:
+        self._log.add(self._saved.at(0))
+        if self._task.schedule.evaluates_start and not self._log.rows:
             self._kept.append(Snapshot(0.0, 0, self._experiment.initial_models(), {}))
 
     def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Params]]) -> None:
@@ -88,23 +111,23 @@ class Evaluations:
         needs_replicas = self._task.measures.needs_replicas
         if step <= self._last:
             # A run's last step is evaluated when all ranks have ended it, and other steps when the first rank has.
-            saved = [row | {"time": time} for row in self._saved.get(step, ())]
-            self._rows += saved
-            return schedule.score(saved, self._rows)  # the checkpoint may be that of the run's last step
+            saved = [row | {"time": time} for row in self._saved.at(step)]
+            self._log.add(saved)
+            return schedule.score(saved, self._log.since_best)  # the checkpoint may be that of the run's last step
         replicas: dict[int, Sequence[Params]] = {}
         if needs_replicas:  # the snapshot shares this dict with `add_replicas`, which may fill it later
             replicas = self._replicas.setdefault(step, {})
         self._kept.append(Snapshot(time, step, models, replicas, num_awaited))
         if schedule.has_target or needs_replicas:
             settled = self._settle(len(self._kept))
-            return schedule.score([row for row in settled if row["step"] == step], self._rows)
+            return schedule.score([row for row in settled if row["step"] == step], self._log.since_best)
         if len(self._kept) > MAX_KEPT or processes.are_several():
             self._settle(MAX_KEPT // 2)
         return None
 
     def rewind(self, step: int, *, has_caught_up: bool) -> None:
         """Drop the evaluations after a step; those of a resumed run's checkpoint too, once it has passed that."""
-        self._rows = [row for row in self._rows if row["step"] <= step]
+        self._log.rewind(step)
         self._kept = [snapshot for snapshot in self._kept if snapshot.step <= step]
         self._replicas = {at: models for at, models in self._replicas.items() if at <= step}
         if has_caught_up:
@@ -114,7 +137,7 @@ class Evaluations:
         self, time: float, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]
     ) -> None:
         """Evaluate the models of the step that a run has gone back to for good, unless that has been done."""
-        is_evaluated = any(row["step"] == step for row in self._rows)
+        is_evaluated = any(row["step"] == step for row in self._log.until(step)[-1:])
         is_deferred = any(snapshot.step == step for snapshot in self._kept)
         if not (is_evaluated or is_deferred):
             self._kept.append(Snapshot(time, step, models, replicas))
@@ -125,9 +148,8 @@ class Evaluations:
         self._kept = self._kept[len(todo) :]
         for snapshot in todo:
             self._replicas.pop(snapshot.step, None)
-        rows = [row for snapshot in todo for row in self._evaluate(snapshot)]
-        self._rows += rows
-        return rows
+            self._log.add(self._evaluate(snapshot))
+        return [row for snapshot in todo for row in snapshot.rows or ()]
 
     def _evaluate(self, snapshot: Snapshot) -> list[dict[str, Any]]:
         if snapshot.rows is not None:
@@ -146,22 +168,18 @@ class Evaluations:
                 self._journal.keep_best(best, models[best.model])
         return snapshot.rows
 
-    def known(self) -> list[dict[str, Any]]:
+    def known(self) -> Sequence[dict[str, Any]]:
         """Return, in order, the rows of all evaluations whose models are ready, without computing other values.
 
         This call does not release the models early: batching, and therefore rounding, must not depend on when it is
         made.
         """
-        rows = self._rows[:]
-        for snapshot in self._kept:
-            if not snapshot.is_ready:
-                break
-            rows += self._evaluate(snapshot)
-        return rows
+        ready = takewhile(lambda snapshot: snapshot.is_ready, self._kept)
+        return self._log.rows.copy(row for snapshot in ready for row in self._evaluate(snapshot))
 
-    def rows(self, *, has_failed: bool = False) -> list[dict[str, Any]]:
+    def rows(self, *, has_failed: bool = False) -> Sequence[dict[str, Any]]:
         """Return one row per evaluation and model, in order; a failed run drops its deferred evaluations."""
         if has_failed:
-            return [*self._rows, *(row for snapshot in self._kept for row in snapshot.rows or [])]
+            return chained([self._log.rows, *(snapshot.rows or [] for snapshot in self._kept)])
         self._settle(len(self._kept), is_end=True)
-        return self._rows
+        return chained([self._log.rows])

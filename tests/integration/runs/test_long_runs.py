@@ -10,12 +10,15 @@ import psgdsim
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import csv_files, row_series
 from psgdsim.core import run_checkpoints
-from psgdsim.core.run_checkpoints import RunState, StoredEvaluations
+from psgdsim.core.metrics.base import Criterion
+from psgdsim.core.run_checkpoints import RunState
+from psgdsim.core.stop_rules import EvaluationLog, Schedule, Target
 from psgdsim.runs.execute import continued
 from psgdsim.runs.folder import Start
 from psgdsim.runs.head_start import HeadStart
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
+from psgdsim.sim.arrivals_first import losses
 from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.recovery import row_archive
 
@@ -29,6 +32,7 @@ SCENARIO = churn.scenario({"kind": "all_reduce"}) | {
 }
 SERVER = {"kind": "parameter_server"}
 ASYNC = SERVER | {"sync": "async"}
+READING = {"kind": "lag"}
 CRASH = [{"kind": "crash", "rank": 1, "at_step": 28, "restart_after": "20 ms"}]
 CASES = {
     "ring": ("event-driven", {}),
@@ -36,6 +40,8 @@ CASES = {
     "elastic": ("event-driven", {"faults": CRASH, "strategy": churn.spec("all_reduce")}),
     "worker counts again": ("event-driven", {"faults": CRASH, "strategy": ASYNC}),
     "timed as": ("event-driven", {"strategy": ASYNC, "timed_as": {"parameters": 1000}}),
+    "reads numbers": ("event-driven", {"strategy": READING}),
+    "patience": ("event-driven", {"faults": CRASH, "target": {"metric": "train_loss", "patience": 30}}),
     "vectorized": ("vectorized", {"strategy": SERVER}),
     "untraced": ("vectorized", {"strategy": SERVER, "trace": "off"}),
     "arrivals first": ("arrivals first", {"strategy": ASYNC}),
@@ -45,6 +51,7 @@ CASES = {
 def store_early(monkeypatch):
     monkeypatch.setattr(row_series, "BLOCK_ROWS", 3)
     monkeypatch.setattr(row_archive, "NUM_KEPT", 2)
+    monkeypatch.setattr(losses, "MAX_HELD", 25)
     for module in (row_archive, arrivals_first):
         monkeypatch.setattr(module, "INTERVAL", 5)
 
@@ -67,13 +74,19 @@ def test_rows_on_disk_change_no_result(case, tmp_path, monkeypatch):
     run = psgdsim.run(SCENARIO | changes, out=tmp_path / "disk")
     assert (run.summary["engine"], tables(run)) == (engine, expected)
     assert engine == "arrivals first" or run_checkpoints.load(run.folder, 30).ranks[0]["logs"]
+    assert len(run_checkpoints.load(run.folder, 30).ranks[0].get("decisions", ())) < 3
     lose_end(run.folder)
     assert tables(psgdsim.resume(run.folder)) == expected
 
 
-def test_checkpoints_keep_their_size_and_need_their_rows(tmp_path, monkeypatch):
+@pytest.mark.parametrize("case", ["ring", "arrivals first"])
+def test_checkpoints_keep_their_size_and_need_their_rows(case, tmp_path, monkeypatch):
+    engine, changes = CASES[case]
+    monkeypatch.setattr(engines, "pays_off", lambda *_: engine != "event-driven")
     store_early(monkeypatch)
-    psgdsim.run(SCENARIO | {"evaluate": {"every": None}}, out=tmp_path)
+    monkeypatch.setattr(row_series, "BLOCK_ROWS", 1)
+    monkeypatch.setattr(losses, "MAX_HELD", 5)
+    psgdsim.run(SCENARIO | changes | {"evaluate": {"every": None}}, out=tmp_path)
     early, late = ((tmp_path / "checkpoints" / f"step-{step}.safetensors").stat().st_size for step in (10, 30))
     assert late < 1.05 * early
     run_checkpoints.row_file(tmp_path).path.unlink()
@@ -112,10 +125,26 @@ def test_a_run_without_checkpoints_leaves_no_file_of_rows(tmp_path, monkeypatch)
 def test_checkpoints_share_only_the_evaluations_that_they_have_in_common(tmp_path):
     first = [{"step": step, "loss": 1.0} for step in range(600)]
     second = first[:300] + [{"step": step, "loss": 2.0} for step in range(300, 700)]
-    stored = StoredEvaluations(run_checkpoints.row_file(tmp_path))
-    for evals in (first, second):
-        run_checkpoints.save(tmp_path, RunState(len(evals), {}, evals), 2, evals=stored)
-    assert [run_checkpoints.load(tmp_path, step).evals for step in (600, 700)] == [first, second]
+    log = EvaluationLog(Schedule(1, 700), run_checkpoints.row_file(tmp_path), first)
+    run_checkpoints.save(tmp_path, RunState(600, {}, log.until(600)), 2)
+    log.rewind(299)
+    for row in second[300:]:
+        log.add([row])
+    size = log.rows.file.path.stat().st_size
+    run_checkpoints.save(tmp_path, RunState(700, {}, log.until(700)), 2)
+    assert log.rows.file.path.stat().st_size == size
+    assert [list(run_checkpoints.load(tmp_path, step).evals) for step in (600, 700)] == [first, second]
+    assert list(reversed(log.rows)) == second[::-1]
+
+
+def test_the_patience_counts_evaluations_in_the_order_of_their_steps():
+    log = EvaluationLog(Schedule(1, 9, 1, target=Target(Criterion("loss", "min"), None, 3)), None)
+    for step, loss in [(1, 5.0), (3, 4.0), (4, 4.5), (2, 3.0)]:
+        log.add([{"step": step, "loss": loss}])
+    assert [row["step"] for row in log.rows] == [1, 2, 3, 4]
+    assert [row["step"] for row in log.since_best] == [2, 3, 4]
+    log.rewind(1)
+    assert log.since_best == [{"step": 1, "loss": 5.0}]
 
 
 @pytest.mark.parametrize(

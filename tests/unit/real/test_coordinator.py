@@ -29,6 +29,7 @@ def conductor(progress=None):
         server_takes_workers_back=False,
         resumed=None,
         is_server_driven=False,
+        has_ranks_outside_checkpoints=False,
     )
     return Coordinator(experiment, "", token="", progress=progress)
 

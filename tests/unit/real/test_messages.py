@@ -48,6 +48,7 @@ MESSAGES = [
     messages.Want("rank", ["ab", "cd"]),
     messages.Restored(),
     messages.NewRows([{"step": 1, "loss": 0.5}]),
+    messages.EvaluationsStored(40),
     messages.RowsStored(RowLink(40, 7, 256)),
     messages.Inputs({"plugin mine": {"mine.py": "ab"}}),
     messages.RelayReport({0: 10, 3: 7}),

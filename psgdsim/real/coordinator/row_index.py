@@ -1,0 +1,107 @@
+"""The rows of all processes of a real run, for runs whose checkpoints lack some of them.
+
+The index links to each process's series. The rows that have arrived since it was written are lines in its tail. A
+server's worker that loses the coordinator leaves a tail of its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from psgdsim.base import trees
+from psgdsim.base.errors import CheckpointError
+from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.row_file import Row, RowFile
+from psgdsim.base.io.row_series import RowSeries
+from psgdsim.base.log import logger
+from psgdsim.core import run_checkpoints
+from psgdsim.core.run_checkpoints import ROW_INDEX, ROW_TAIL
+from psgdsim.core.trace import RankLog, plain_rows
+
+SeriesOrigin = tuple[int, int, float]
+
+
+def origin(series: Sequence[Row]) -> SeriesOrigin:
+    """Return the rank, step and time of the first row, which all versions of a series share."""
+    first = series[0]
+    return first["rank"], first["step"], first["time"]
+
+
+class RowIndex:
+    """The index in a run folder. It ignores a full disk, which checkpoints and results report."""
+
+    def __init__(self, folder: Path, file: RowFile) -> None:
+        self._path = folder / ROW_INDEX
+        self._folder = folder
+        self._file = file
+
+    def write(self, all_series: Sequence[RowSeries]) -> None:
+        """Replace the index and its tails."""
+        for series in all_series:
+            series.flush()
+        data = msgspec.msgpack.encode([series.saved() for series in all_series if series])
+        with contextlib.suppress(OSError):
+            self._path.parent.mkdir(exist_ok=True)
+            write_whole(self._path, lambda file: file.write(data), is_lasting=False)
+            for tail in run_checkpoints.row_tails(self._folder):
+                tail.unlink()
+
+    def append(self, series: RowSeries, rows: Sequence[Row]) -> None:
+        """Record the rows that a series has just got."""
+        _add_line(self._folder / ROW_TAIL, len(series) - len(rows), rows)
+
+    def read(self) -> list[RowSeries]:
+        """Return all series."""
+        if not self._path.exists():
+            return []
+        try:
+            linked = [RowSeries.restored(self._file, each) for each in msgspec.msgpack.decode(self._path.read_bytes())]
+        except (OSError, CheckpointError, msgspec.MsgspecError, KeyError, TypeError, ValueError) as error:
+            logger.info(f"{self._path}: {error}; the earlier rows of workers that are not in the checkpoint are lost")
+            return []
+        found = {origin(series): series for series in linked}
+        for tail in run_checkpoints.row_tails(self._folder):
+            for start, rows in _lines(tail):
+                if not start:
+                    found.setdefault(origin(rows), RowSeries(self._file))
+                _continue(found, start, rows)
+        return list(found.values())
+
+
+def _continue(found: Mapping[SeriesOrigin, RowSeries], start: int, rows: Sequence[Row]) -> None:
+    """Add what a series lacks of its rows from an index on; it is the last one that their rank began before them."""
+    rank, _, time = origin(rows)
+    begun = {since: series for (owner, _, since), series in found.items() if owner == rank and since <= time}
+    if begun and start <= len(series := begun[max(begun)]):
+        # Only the coordinator counts the processes of earlier attempts.
+        process = {key: last[key] for last in series[-1:] for key in last.keys() & {"incarnation"}}
+        series.extend(row | process for row in rows[len(series) - start :])
+
+
+def _add_line(tail: Path, start: int, rows: Sequence[Row]) -> None:
+    with contextlib.suppress(OSError), tail.open("a", encoding="utf-8") as file:
+        file.write(f"{json.dumps([start, rows])}\n")
+
+
+def _lines(tail: Path) -> Iterator[tuple[int, list[Row]]]:
+    """Yield the lines of a tail, up to one that a kill has cut short."""
+    with contextlib.suppress(OSError, ValueError):
+        yield from map(json.loads, tail.read_bytes().splitlines())
+
+
+def leave_tail(folder: Path, log: RankLog) -> None:
+    """Save the rows that a rank still holds, because the coordinator may lack them."""
+    start, rows = log.num_released, log.rows[:]
+    if rows and log.keeps_rows:
+        _add_line(folder / f"{ROW_TAIL}-{log.rank}", start, plain_rows(rows, trees.numbers))
+
+
+def create_index(folder: Path, processes: Iterable[Sequence[Row]]) -> None:
+    """Write the index of a run that has none, given the rows of each process."""
+    file = run_checkpoints.row_file(folder)
+    RowIndex(folder, file).write([RowSeries.of(file, rows) for rows in processes])
