@@ -281,7 +281,7 @@ class Connection:
         """Close immediately, aborting writes in flight."""
         self._is_closed = True
         await cancel(*self._writes)
-        self._sock.close()
+        self._pipe.close()
 
 
 def _host(address: tuple[Any, ...]) -> str:

@@ -36,3 +36,9 @@ class Pipe:
         """Read exactly as many bytes as there is room for."""
         while view:
             view = view[await self.receive_into(view) :]
+
+    def close(self) -> None:
+        """Close the socket; a read in progress waits until it is cancelled."""
+        if self._sock.fileno() >= 0:  # or the loop would not watch the next socket that gets this descriptor
+            self._loop.remove_reader(self._sock)
+        self._sock.close()
