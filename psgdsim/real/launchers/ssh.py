@@ -119,8 +119,8 @@ class Machine:
         return self._is_known and not self._python and bool(self._pending)
 
     def is_cut_off(self, number: int) -> bool:
-        """Return whether ssh has started a lost rank, and its process is not known to have ended of its own accord."""
-        if not (self._has_ssh and self._python):
+        """Return whether a lost rank has started on another machine, and is not known to have ended by itself."""
+        if self._is_here or not self._python:
             return False
         return number in self._disconnected or self.forks[number].returncode in (None, launch.CUT_OFF)
 

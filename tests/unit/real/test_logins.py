@@ -7,8 +7,9 @@ import sys
 
 import pytest
 
+from psgdsim import __version__
 from psgdsim.real.doctor.examine import Examination
-from psgdsim.real.launchers import reboots, ssh
+from psgdsim.real.launchers import agent, launch, reboots, ssh
 from psgdsim.scenario.cluster.hosts import Host
 
 SSH = """#!/bin/sh
@@ -131,3 +132,20 @@ def test_the_end_of_a_run_does_not_wait_for_a_login(home):
         return machine
 
     assert not asyncio.run(stop()).is_given_up
+
+
+@pytest.mark.parametrize(("exit_code", "is_cut_off"), [(None, True), (launch.CUT_OFF, True), (1, False)])
+def test_a_lost_rank_on_a_node_of_ray_is_cut_off_unless_it_has_crashed(exit_code, is_cut_off, monkeypatch):
+    monkeypatch.setattr(ssh.Machine, "_lead", lambda _: asyncio.sleep(0))
+
+    async def main():
+        host = HOST.model_copy(update={"ray_node": "1"})
+        machine = ssh.Machine(host, [0], [0], [], address=str, is_here=False, token="", ports=range(1))
+        assert not machine.is_cut_off(0)
+        machine._begin(agent.Here(__version__, "python", ""))
+        if exit_code is not None:
+            machine.forks[0].end(exit_code, "")
+        assert machine.is_cut_off(0) == is_cut_off
+        await machine.close()
+
+    asyncio.run(main())
