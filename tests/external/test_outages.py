@@ -45,7 +45,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[machine
     if why := machines.missing():
         pytest.skip(why)
     monkeypatch.setenv("PSGDSIM_TOKEN", "the token of this test's run")
-    with machines.Machines(tmp_path, 2) as cluster:
+    with machines.Machines(tmp_path, 3) as cluster:
         yield cluster
 
 
@@ -81,6 +81,16 @@ def test_an_elastic_worker_comes_back(cluster: machines.Machines, by_hand: tuple
 def test_a_client_reconnects_although_its_program_ends_without_a_server(cluster: machines.Machines) -> None:
     processes = start(cluster, {**ENDLESS, "strategy": FEDERATED}, 1, 2, 1)
     with cluster.unplugged(2):
+        read_until(processes[2], "reconnecting")
+    read_until(processes[2], "rank 1 of 3")
+    (loss,) = stop(cluster, processes)
+    assert loss["ranks"] == [1]
+    assert loss["missed_rounds"] > 0
+
+
+def test_a_client_that_loses_only_its_server_comes_back(cluster: machines.Machines) -> None:
+    processes = start(cluster, {**ENDLESS, "strategy": FEDERATED}, 1, 2, 3)
+    with cluster.parted(2, 3):
         read_until(processes[2], "reconnecting")
     read_until(processes[2], "rank 1 of 3")
     (loss,) = stop(cluster, processes)

@@ -204,6 +204,18 @@ class Machines:
         yield
         _ip("-n", self._names[0], "link", "set", f"port{i}", "up")
 
+    @contextlib.contextmanager
+    def parted(self, i: int, other: int) -> Iterator[None]:
+        """Cut two machines off from each other for a while; both still reach the rest."""
+
+        def isolate(state: str) -> None:
+            for port in (f"port{i}", f"port{other}"):
+                _ip("-n", self._names[0], "link", "set", port, "type", "bridge_slave", "isolated", state)
+
+        isolate("on")
+        yield
+        isolate("off")
+
 
 def _ip(*arguments: str) -> None:
     subprocess.run(["ip", *arguments], check=True)

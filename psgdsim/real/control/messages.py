@@ -382,11 +382,13 @@ class Failed(Message):
         where: its stage or step.
         cause: the reason.
         lost_peer: the rank that it lost, if that is what happened; the reason then lies with that rank.
+        silence: how long it has not heard from that rank [s].
     """
 
     where: str
     cause: str
     lost_peer: int | None = None
+    silence: float = 0.0
 
 
 class Abort(Message):

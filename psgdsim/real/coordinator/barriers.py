@@ -254,7 +254,7 @@ class Training:
         self._deadline.forget(member)
         if member.rank not in self._finished:
             if self.views is None:
-                self.downtimes.lose(member.rank, self._clock() - member.silence)
+                self.downtimes.lose(member.rank, self._clock() - member.absence)
             comeback = self._supervisor.recover(event, is_needed=self._strategy.recovery.awaits_lost)
         if self.views is not None:
             self.views.lose(event, comeback)

@@ -49,9 +49,17 @@ async def loss(event: Event, expendable: Sequence[Member], members: Sequence[Mem
     elif isinstance(event, Said) and event.member in expendable and isinstance(event.message, messages.Failed):
         peer = next((member for member in members if member.rank == event.message.lost_peer), None)
         if peer is not None:
-            await asyncio.sleep(ROOT_CAUSE_TIMEOUT)  # the peer may have died without the coordinator knowing yet
+            await _wait_until_gone(peer, ROOT_CAUSE_TIMEOUT - event.member.time_since_failure)
             left = None if peer.is_gone else Left(event.member, event.message.cause)
     return left if left is not None and left.member in expendable else None
+
+
+async def _wait_until_gone(peer: Member, timeout: float) -> None:
+    """Wait for at most `timeout` [s], because a peer may have died without the coordinator knowing yet."""
+    clock = asyncio.get_running_loop().time
+    end = clock() + timeout
+    while clock() < end and not peer.is_gone:
+        await asyncio.sleep(_POLL_SECONDS)
 
 
 async def is_common(failed: Member, present: Sequence[Member], former: Sequence[Member]) -> bool:

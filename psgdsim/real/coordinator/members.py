@@ -64,6 +64,8 @@ class Member:
         models: the final models, if it has them.
         personal: the workers' local parameters that belong to these models.
         failure: the error that its own code has raised, as opposed to the loss of a peer; empty if there is none.
+        failed_at: when it reported an error or the loss of a peer, by the monotonic clock [s].
+        peer_silence: how long that peer had been silent by then [s].
         is_gone: whether its channel has ended.
         is_lost: whether it is gone and the run continues without it.
         incarnation: 1 for the first process with this rank, and one more for each restart.
@@ -95,6 +97,8 @@ class Member:
     models: list[Any] | None = None
     personal: Personal = field(default_factory=dict)
     failure: str = ""
+    failed_at: float | None = None
+    peer_silence: float = 0.0
     is_gone: bool = False
     is_lost: bool = False
     incarnation: int = 1
@@ -129,6 +133,16 @@ class Member:
         return seconds if seconds > SILENT_SECONDS else 0.0
 
     @property
+    def time_since_failure(self) -> float:
+        """The time since it reported an error or the loss of a peer; 0 if it has not [s]."""
+        return 0.0 if self.failed_at is None else time.monotonic() - self.failed_at
+
+    @property
+    def absence(self) -> float:
+        """How long it has taken no part in training, because it is silent or has lost a peer [s]."""
+        return max(self.silence, self.peer_silence + self.time_since_failure)
+
+    @property
     def is_returning(self) -> bool:
         """Whether it has replaced a lost process and is not training yet."""
         return self.incarnation > 1 and self.stage != "training"
@@ -149,6 +163,13 @@ class Member:
         self.incarnation = former.incarnation + 1
         self.former_rows = [series for series in (*former.former_rows, former.rows) if series]
         self.nbytes_before, self.device = former.lost_nbytes, former.device
+
+    def note_failure(self, failed: messages.Failed) -> None:
+        """Record that its program has failed."""
+        self.failed_at = time.monotonic()
+        self.peer_silence = failed.silence
+        if failed.lost_peer is None:
+            self.failure = failed.cause
 
     def add_rows(self, rows: Sequence[dict[str, Any]]) -> None:
         """Take the rows of its next steps."""
@@ -313,8 +334,8 @@ async def listen(member: Member, events: asyncio.Queue[Event]) -> None:
                 member.rows = member.saved_rows
             if isinstance(message, messages.Ready):
                 member.device = message.device
-            if isinstance(message, messages.Failed) and message.lost_peer is None:
-                member.failure = message.cause
+            if isinstance(message, messages.Failed):
+                member.note_failure(message)
             if isinstance(message, messages.Part) and message.kind in ("rank", "best"):
                 member.take_part(message)
                 await asyncio.sleep(0)  # a slow disk must not keep the other channels from being read

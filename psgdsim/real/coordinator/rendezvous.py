@@ -131,6 +131,7 @@ class Rendezvous:
             return
         channel = Channel(connection, max(self._layout.settings.heartbeat_timeout, members.HELLO_TIMEOUT))
         member: Member | None = None
+        remote = channel.remote  # a connection that was reset has no address
         try:
             hello = await members.greet(channel)
             if hello.ticket is not None:
@@ -141,10 +142,10 @@ class Rendezvous:
                 await self._keep_as_spare(channel, hello)
             member = self._add(claim, hello, channel)
         except ConnectionEnded as error:
-            logger.info(f"the spare at {channel.remote[0]} has left: {error}")
+            logger.info(f"the spare at {remote[0]} has left: {error}")
             return
         except PsgdsimError as error:
-            logger.log(self._layout.log_level, f"refused {format_address(*channel.remote)}: {error}")
+            logger.log(self._layout.log_level, f"refused {format_address(*remote)}: {error}")
             with contextlib.suppress(ConnectionEnded):
                 await channel.send(messages.Refused(str(error)))
             return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol
 
@@ -98,6 +99,8 @@ class Mesh:
         self.max_frame = max_frame
         self._peers: dict[int, Connection] = {}
         self._former: list[Connection] = []
+        self._returning: set[int] = set()  # lost ranks whose new processes have not connected yet
+        self._last_heard: dict[int | None, float] = {}  # of connections that have ended, by the monotonic clock
         self._readers: dict[int, list[asyncio.Task[None]]] = {}
         self._relay: Connection | None = None
         self._relay_neighbours = frozenset(relay_neighbours)
@@ -109,6 +112,9 @@ class Mesh:
 
     def take(self, peer: int, connection: Connection) -> None:
         """Take the connection to a rank, or to the relay, whose number is the one after the last rank."""
+        if peer in self._returning:
+            self._returning.remove(peer)
+            del self.lost[peer]
         if peer < self.num_ranks:
             self._peers[peer] = connection
             reading = asyncio.create_task(self._read(peer, connection))
@@ -119,9 +125,10 @@ class Mesh:
             self._tasks.append(asyncio.create_task(self._read(None, connection)))
 
     def renew(self, peer: int) -> None:
-        """Stop reading from a rank's old process, which a new one has replaced."""
+        """Stop reading from a rank's old process; the rank is lost until its new one has connected."""
         self._lose(peer, "another process has taken its place")
-        del self.lost[peer]
+        self._returning.add(peer)
+        self._last_heard.pop(peer, None)
         for reading in self._readers.pop(peer, []):
             reading.cancel()
         if peer in self._peers:
@@ -240,6 +247,7 @@ class Mesh:
                 await self._take(header, connection)
         except (ConnectionEnded, ProtocolError, MemoryError) as error:
             if connection in self._connections():  # and none has taken its place
+                self._last_heard[peer] = time.monotonic() - connection.silence(0.0)
                 self._lose(peer, str(error))
 
     async def _take(self, header: wire.Header, connection: Connection) -> None:
@@ -271,8 +279,14 @@ class Mesh:
             for receiver in list(self._receivers.values()):
                 receiver.lose(rank, self.lost[rank])
 
+    def silence(self, peer: int) -> float:
+        """Return the time since data last came from a peer whose connection has ended; otherwise 0 [s]."""
+        now = time.monotonic()
+        return now - self._last_heard.get(peer, now)
+
     def drop(self, peer: int, cause: str) -> None:
         """Mark a peer as lost, even if its connection is still open."""
+        self._returning.discard(peer)
         self._lose(peer, cause)
         if peer in self._peers:
             self._peers[peer].abort()

@@ -127,7 +127,8 @@ class Participant:
             error = main.exception() if main.done() else None
             if error is not None:
                 await self._report_failure(error)
-                await asyncio.wait({listening}, timeout=_LAST_WORD_TIMEOUT)
+                may_return = self.ticket is not None and isinstance(error, PeerLost)
+                await asyncio.wait({listening}, timeout=None if may_return else _LAST_WORD_TIMEOUT)
             elif main.done():
                 await listening
             await cancel(main)
@@ -171,10 +172,9 @@ class Participant:
         await asyncio.wait({reporting, dismissed}, return_when=asyncio.FIRST_COMPLETED)
         if reporting.done():
             reporting.result()
-        # Without this wait, the process might join the attempt that is ending, or close the connection before its
-        # last data has been read.
-        if self.is_invited or is_left:
-            await asyncio.wait({dismissed})
+        # A closed socket answers the next heartbeat with a reset, which discards the data that it has not sent yet.
+        # An invited process might also join the attempt that is ending.
+        await asyncio.wait({dismissed})
         await cancel(reporting, dismissed)
         return 0 if is_left else 1
 
@@ -306,6 +306,7 @@ class Participant:
                 await self._send_evaluation(0, 0.0, initial)
             await self._run_program(node, recording)
         await self._checkpoints.finish()
+        self._check_servers(experiment)
         await self._finish(node)
 
     async def _connect_and_build(self, welcome: messages.Welcome) -> Experiment:
@@ -365,13 +366,20 @@ class Participant:
         self._clock.start(start.time)
         return initial
 
+    def _check_servers(self, experiment: Experiment) -> None:
+        """Raise `PeerLost` if the program has ended only for lack of a server that would take this worker back."""
+        assert self._mesh is not None
+        for peer, cause in self._mesh.lost.items():
+            if peer >= experiment.world_size and experiment.server_takes_workers_back:
+                raise PeerLost(self._mesh.rank, peer, cause)
+
     async def _finish(self, node: RealNode) -> None:
         """Tell the coordinator that the program has ended, and send the results when it collects them."""
         assert self._mesh is not None
         await self._channel.send(messages.Finished(self._clock(), self._mesh.lost, node.num_engine_calls))
         self._stage = "reporting"
         collect = await self._expect(messages.Collect)
-        self.ticket = None  # only now is the run over: a program may also end because it has lost its server
+        self.ticket = None  # the run is over
         await self._report(is_first=collect.owner == node.rank)
         # A second request comes only if the owner of the models is lost before they have arrived.
         await self._expect(messages.Collect)
@@ -537,7 +545,7 @@ class Participant:
             traceback.print_exception(error)
         if not isinstance(error, PeerLost | ProtocolError | ConnectionEnded):  # no outage explains it
             self.ticket = None
-        await self._channel.send(reports.failure(where, error))
+        await self._channel.send(reports.failure(where, error, self._mesh))
 
     async def _report_partial(self, abort: messages.Abort) -> None:
         if self._checkpoints is not None:

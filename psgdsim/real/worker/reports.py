@@ -23,15 +23,17 @@ FLUSH_TIMEOUT: Final = 1.0
 """How long a rank waits for outgoing messages to drain before it reports [s]."""
 
 
-def failure(where: str, error: BaseException) -> messages.Failed:
+def failure(where: str, error: BaseException, mesh: Mesh | None) -> messages.Failed:
     """Return the failure message for an error; errors from outside psgdsim include the line that raised them.
 
     Args:
         where: the rank's stage or step.
         error: the error that stopped it.
+        mesh: its connections, once it has any.
     """
     lost_peer = error.peer if isinstance(error, PeerLost) else None
-    return messages.Failed(where, told(error)[:MAX_CAUSE], lost_peer)
+    silence = 0.0 if mesh is None or lost_peer is None else mesh.silence(lost_peer)
+    return messages.Failed(where, told(error)[:MAX_CAUSE], lost_peer, silence)
 
 
 def report(node: RealNode, sent_nbytes: int, control_nbytes: int) -> list[messages.Part]:

@@ -151,3 +151,18 @@ def test_a_rank_that_the_run_needs_is_awaited_until_the_timeout():
         assert loop.time() == pytest.approx(5.0 + 60.0)
 
     no_waiting.run(main())
+
+
+def test_workers_that_lose_their_server_together_are_lost_together_and_since_its_silence(monkeypatch):
+    async def main():
+        clock = asyncio.get_running_loop().time
+        monkeypatch.setattr("psgdsim.real.coordinator.members.time", SimpleNamespace(monotonic=clock))
+        group = quiet_group.group(3, num_servers=1)
+        group.membership.expendable = {0, 1, 2}
+        failed = messages.Failed("step 3", "silence", lost_peer=3, silence=10.0)
+        for worker in group.membership.present[:2]:
+            worker.note_failure(failed)
+            group.membership.events.put_nowait(Said(worker, failed))
+        return [(await group.supervisor.next()).member.absence for _ in range(2)]
+
+    assert no_waiting.run(main()) == pytest.approx([12.0, 12.0], abs=0.1)
