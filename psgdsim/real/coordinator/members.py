@@ -167,7 +167,7 @@ class Member:
     def note_failure(self, failed: messages.Failed) -> None:
         """Record that its program has failed."""
         self.failed_at = time.monotonic()
-        self.peer_silence = failed.silence
+        self.peer_silence = max(self.peer_silence, failed.silence)
         if failed.lost_peer is None:
             self.failure = failed.cause
 

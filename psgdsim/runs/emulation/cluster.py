@@ -138,6 +138,7 @@ class SimulatedCluster(Simulation):
         super().__init__(idle, make_node=lambda _, rank: StandIn(self, rank))
         self._listener: OnNotice = lambda _rank, _notice, _due: None
         self.restarts.start_known_at = None  # only the real coordinator restarts a run
+        self.faults.takes_workers_back = experiment.server_takes_workers_back  # the idle strategy does not say so
         self.finished: set[int] = set()
 
     def notify(self, rank: int, notice: emulation.Notice) -> None:

@@ -38,6 +38,8 @@ class FaultInjector(Supervisor):
         member = self.membership.workers[rank]
         is_up = not (member.is_lost or member.is_returning or member in self.killed)
         self._has_struck |= isinstance(notice, emulation.Crash | emulation.Freeze)
+        if is_up and isinstance(notice, emulation.Parted) and self.membership.workers[notice.peer].is_server:
+            member.peer_silence = self.membership.layout.settings.heartbeat_timeout  # its sockets have not noticed
         match notice:
             case emulation.Restart():
                 self._let_return(rank)

@@ -73,6 +73,7 @@ class Faults:
         self._evicted: set[int] = set()
         self._due: dict[Callable[[], None], _Due] = {}
         self._cut_for_good: set[int] = set()  # links
+        self.takes_workers_back = cluster.experiment.server_takes_workers_back
         cluster.partitions.on_part = self._note_parting
 
     def start(self) -> None:
@@ -227,7 +228,7 @@ class Faults:
             return
         cluster.downtimes.lose(rank, since)
         may_heal = all(map(self._cut_for_good.isdisjoint, cluster.partitions.routes(rank, other)))
-        if may_heal and experiment.server_takes_workers_back and rank not in self._evicted:
+        if may_heal and self.takes_workers_back and rank not in self._evicted:
             self.evict(rank, other)
 
     def _take_down(self, rank: int, name: str, fate: str, back_at: float, at_step: int | None = None) -> None:
