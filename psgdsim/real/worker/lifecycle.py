@@ -305,8 +305,8 @@ class Participant:
             if initial is not None:
                 await self._send_evaluation(0, 0.0, initial)
             await self._run_program(node, recording)
+            self._check_servers(experiment)
         await self._checkpoints.finish()
-        self._check_servers(experiment)
         await self._finish(node)
 
     async def _connect_and_build(self, welcome: messages.Welcome) -> Experiment:
