@@ -39,7 +39,7 @@ class ProgressLine:
         self._stage, self._since = "starting", self._start
         self._line = ""  # empty until this stage reports progress
         self._has_clock = False  # whether the line on a screen begins with the time since the start
-        self._step = self._first_step = 0  # the latest step, and that when the stage began
+        self._first: tuple[int, float] | None = None  # the first step that this stage has reported, and when
         self._accuracy: float | None = None
         self._trouble: Mapping[str, str] = {}
         self._has_ended = threading.Event()
@@ -71,7 +71,7 @@ class ProgressLine:
     def enter(self, stage: str) -> None:
         """Record the current stage, and show it on a terminal."""
         self._stage, self._since, self._line, self._trouble = stage, clock.monotonic(), "", {}
-        self._first_step = self._step
+        self._first = None
         self._has_clock = False
         self._show()
 
@@ -80,10 +80,16 @@ class ProgressLine:
         now = clock.monotonic()
         if now - self._shown < REFRESH_SECONDS:
             return
-        self._step, self._first_step = step, min(step, self._first_step)  # a restart goes back
-        left = (now - self._since) * (last_step - step) / max(step - self._first_step, 1)
+        left = self._time_left(step, last_step, now)
         self._line = progress_line(time, step, loss, nbytes, last_step=last_step, left=left, accuracy=self._accuracy)
         self._show()
+
+    def _time_left(self, step: int, last_step: float, now: float) -> float:
+        """Return the wall time to the end at the pace since the first report [s]; infinite while that is unknown."""
+        if self._first is None or step < self._first[0]:  # a resumed run begins late, and a restart goes back
+            self._first = step, now
+        first_step, since = self._first
+        return (now - since) * (last_step - step) / (step - first_step) if step > first_step else math.inf
 
     def note(self, state: Mapping[str, Any]) -> None:
         """Record the accuracy and the rank problems to show next to the progress."""

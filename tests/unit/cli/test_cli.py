@@ -460,7 +460,7 @@ def test_a_file_says_what_a_run_does(tmp_path: Path, monkeypatch: pytest.MonkeyP
             sleep(0.002)
             progress(1.0, 1, 10, 0.5, 2_000_000)
             assert appears(" s  time 1.000 s  step 1/10  loss 0.5000  accuracy 0.2500  2.0 MB sent")
-            assert appears(" s left  rank 3 lost  rank 5 silent for 4 s\n")
+            assert appears(" sent  rank 3 lost  rank 5 silent for 4 s\n")
 
 
 @pytest.mark.parametrize("closed", ["0<&-", "1>&-", "2>&-", "0<&- 1>&- 2>&-"])
