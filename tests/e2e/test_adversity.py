@@ -91,6 +91,7 @@ def test_a_full_disk_costs_only_the_files_that_find_no_room(too_large, tmp_path,
         write(path, content)
 
     monkeypatch.setattr(results, "write_whole", write_if_there_is_room)
+    monkeypatch.setattr("psgdsim.base.io.csv_files.write_whole", write_if_there_is_room)
     reason = rf"run: cannot write the run's results: No space left on device \(missing: {too_large}\)"
     with pytest.raises(PsgdsimError, match=reason):
         psgdsim.run("scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides="max_steps=1")
