@@ -145,3 +145,10 @@ def test_a_hosts_file_with_impossible_roles_is_refused(text, message, tmp_path):
     (tmp_path / "hosts").write_text(text)
     with pytest.raises(ScenarioError, match=message):
         load_hosts(tmp_path / "hosts")
+
+
+def test_a_link_with_thousands_of_large_messages_counts_every_byte(tmp_path):
+    kinds = "{count: 8}, {count: null, uplink: 0.2 Gb/s, downlink: 0.2 Gb/s}, {count: 1, role: relay, uplink: 2.5 Gb/s}"
+    changes = ["world_size=65", "model.parameters=25000000", "topology.bandwidth=1 Gb/s", "topology.latency=1 ms"]
+    counts = psgdsim.run(BASE, overrides=[RELAY, f"hosts.kinds=[{kinds}]", *changes], out=tmp_path).summary["bytes"]
+    assert counts["link_total"] == 65 * counts["total"]

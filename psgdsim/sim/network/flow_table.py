@@ -60,7 +60,7 @@ class Flow:
         self.row = -1  # in the table; negative while it is not there
         self.order = -1  # of entry; flows that finish together are delivered in this order
         self.queue: Queue | None = None
-        self.accounted = 0.0  # the bits that the counters of its links already include
+        self.accounted = 0.0  # the bits that the busy times of its links already include
         self.is_given_up = False
 
 

@@ -43,7 +43,7 @@ class FluidLinks:
         self._queues: dict[Queue, None] = {}
         self._until_queue = 0  # the number of rate updates before a queue is tried again
         self._num_aggregates = 0
-        self._carried = [0.0] * num
+        self._carried = [0.0] * num  # by flows that have ended: a sum of all their partial readings would not be exact
         self._granted = [0.0] * num  # gross bits since the link's last bandwidth change
         self._busy = [0.0] * num  # busy time before that change
 
@@ -99,6 +99,7 @@ class FluidLinks:
             self._account(flow, flow.nbits)
         else:
             self._account(flow, self._carried_of(flow, now))
+        _add_on_route(self._carried, flow, flow.accounted)
         del self._flows[flow]
         self._newcomers.pop(flow, None)
         if isinstance(flow, Aggregate):
@@ -162,11 +163,13 @@ class FluidLinks:
 
         The busy time includes acknowledgements and headers. Divided by the elapsed time, it is the utilisation.
         """
+        carried = list(self._carried)
         for flow in self._flows:
             self._account(flow, self._carried_of(flow, now))
-        usage = np.empty((len(self._carried), 2))
+            _add_on_route(carried, flow, flow.accounted)
+        usage = np.empty((len(carried), 2))
         bandwidth = self._capacity
-        usage[:, 0] = self._carried
+        usage[:, 0] = carried
         granted = np.divide(self._granted, bandwidth, out=np.zeros_like(bandwidth), where=bandwidth > 0)
         np.add(self._busy, granted, out=usage[:, 1])
         return usage
@@ -178,17 +181,14 @@ class FluidLinks:
         return flow.nbits - flow.queue.left(flow, now) * flow.path.goodput
 
     def _account(self, flow: Flow, total: float) -> None:
-        """Add a flow's progress to the counters of its links."""
+        """Add a flow's progress to the busy time of its links."""
         path = flow.path
         nbits = total - flow.accounted
         flow.accounted = total
         if path.is_plain:
             for link in path.route:
-                self._carried[link] += nbits
                 self._granted[link] += nbits
             return
-        for link in path.route:
-            self._carried[link] += nbits
         gross = nbits / path.goodput
         for link, coefficient in zip(path.links, path.coefficients, strict=True):
             self._granted[link] += coefficient * gross
@@ -246,6 +246,7 @@ class FluidLinks:
             self.end(aggregate, now, is_complete=False)
             for place, part in enumerate(aggregate.members()):
                 part.accounted = aggregate.accounted  # `end` has counted these bits for every member
+                _add_on_route(self._carried, part, -part.accounted)  # its own end adds them again
                 self._enter(part, left, now, aggregate.order + place)
                 self._newcomers[part] = None
             self._dirty.update(dict.fromkeys(aggregate.path.links))
@@ -347,3 +348,8 @@ class FluidLinks:
         if any(num != len(self._on[link]) for link, num in nums.items()):
             return False
         return all(flow.path.is_plain for flow in flows)
+
+
+def _add_on_route(counters: list[float], flow: Flow, nbits: float) -> None:
+    for link in flow.path.route:
+        counters[link] += nbits
