@@ -36,6 +36,7 @@ from psgdsim.scenario.warnings.learning import has_batches_of_one, has_not_learn
 from psgdsim.scenario.warnings.long_links import long_links
 from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
+from psgdsim.scenario.warnings.uncertain_times import uncertain_time
 from psgdsim.strategies.federated.sharing import Sharing
 
 UNUSED: Final = "this has changed nothing"
@@ -550,6 +551,7 @@ CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     after_the_end,
     skipped_faults,
     long_links,
+    uncertain_time,
     paused_past_the_end,
     _arriving_together,
     _renamed_columns,
