@@ -20,6 +20,7 @@ from psgdsim.runs.console import console
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.results import write_text
 from psgdsim.runs.results.identity import identify, settings_of
+from psgdsim.runs.results.progress import CALIBRATIONS
 from psgdsim.runs.sweeps import SweepResult, baseline, outcome
 from psgdsim.runs.sweeps.executors import use_executor
 from psgdsim.runs.sweeps.plan import Job, Source, job_with, mode_in_key, named, plan
@@ -198,6 +199,7 @@ def _sweep(calibrations: _Calibrations, wanted: Sequence[Job], folder: Path, hos
     # One real run at a time takes the first machines, as its simulation does.
     with use_executor("local") as executor, session(folder, mode, executor, 1 if hosts else None, hosts) as run:
         ended = run(jobs)
+        write_text(folder / CALIBRATIONS, "".join(f"{file.name}\n" for file in calibrations.files))
         result = SweepResult(folder)
         baseline.add(make_job, ended, result, run)
     return result

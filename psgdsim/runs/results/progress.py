@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import np
 from psgdsim.compat.summaries import former_is_lock_step, former_num_models, former_samples
@@ -16,6 +16,9 @@ if TYPE_CHECKING:
     from psgdsim.core.trace import Outcome, RankReport
     from psgdsim.runs.results.read import RunResult
     from psgdsim.scenario.experiment import Experiment
+
+CALIBRATIONS: Final = "calibrations.txt"
+"""The file in which a sweep of `psgdsim fidelity` names its calibrations."""
 
 
 def step_metrics(run: RunResult) -> list[str]:
@@ -109,8 +112,7 @@ def is_emulated(run: RunResult) -> bool:
 
 def is_calibrated(run: RunResult) -> bool:
     """Whether a real run is in a sweep of `psgdsim fidelity`, whose scenario describes the machines as they are."""
-    sweep = run.folder.resolve().parent
-    return sweep.name == "real" and any(sweep.parent.glob("machine-????????.yaml"))
+    return (run.folder.resolve().parent / CALIBRATIONS).exists()
 
 
 def num_models(run: RunResult) -> int:
