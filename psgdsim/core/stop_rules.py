@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import math
-from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Literal, NamedTuple
 
-from psgdsim.base.io.row_file import Row, RowFile
-from psgdsim.base.io.row_series import RowSeries
 from psgdsim.base.units import horizon
 from psgdsim.core.metrics.base import Criterion
 
@@ -189,47 +186,3 @@ class EvaluationTimer:
                 self._evaluated_at = now
                 self._chosen.add(step)
         return step in self._chosen
-
-
-class EvaluationLog:
-    """The rows of `evals.csv` so far, and how much of the patience they have used.
-
-    Args:
-        schedule: has the patience.
-        file: takes the older rows; without one, they stay in memory.
-        earlier: the rows of the checkpoint that the run continues.
-
-    Attributes:
-        rows: in the order of their steps.
-        since_best: their `Schedule.since_best`.
-    """
-
-    def __init__(self, schedule: Schedule, file: RowFile | None, earlier: Sequence[Row] = ()) -> None:
-        self._schedule = schedule
-        self.rows = RowSeries.of(file, earlier)
-        self.since_best = schedule.since_best(self.rows)
-
-    def add(self, rows: Sequence[Row]) -> None:
-        """Take the rows of one evaluation, which may have been overtaken by later ones."""
-        if not rows:
-            return
-        if later := self.rows[self._num_until(rows[0]["step"]) :]:
-            self.rewind(rows[0]["step"])
-        self.rows.extend([*rows, *later])
-        self.since_best = self._schedule.since_best([*self.since_best, *rows, *later])
-
-    def rewind(self, step: int) -> None:
-        """Drop the rows after a step."""
-        self.rows = self.until(step)
-        self.since_best = self._schedule.since_best(self.rows)
-
-    def until(self, step: int) -> RowSeries:
-        """Return a copy with the rows up to a step."""
-        rows = self.rows.copy()
-        rows.truncate(self._num_until(step))
-        return rows
-
-    def _num_until(self, step: int) -> int:
-        if not self.rows or self.rows[-1]["step"] <= step:
-            return len(self.rows)
-        return bisect_right(self.rows, step, key=itemgetter("step"))

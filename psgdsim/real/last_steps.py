@@ -25,6 +25,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, plain_rows
 from psgdsim.real.launchers import lifetime
+from psgdsim.real.row_index import last_step_with_all_rows
 
 MAX_STEPS: Final = 32
 MAX_NBYTES: Final = 2**24
@@ -160,6 +161,8 @@ def gather(
     attempts = [[rank for rank in saved.values() if rank["run_id"] == each["run_id"]] for each in saved.values()]
     step, ranks = max(map(_latest_step, attempts), key=lambda found: found[0], default=(0, []))
     state, since = before, 0 if before is None else before.step
+    if evals is None and step > since and ranks[0]["num_ranks"] is not None:
+        step = _step_with_all_rows(folder, ranks, since)
     merged = {rank["rank"] for rank in ranks} if step > since else set()
     if merged:
         if evals is None:
@@ -188,7 +191,27 @@ def _latest_step(ranks: Sequence[Any]) -> tuple[int, Sequence[Any]]:
         ranks = _last_members(ranks)
     elif ranks[0]["num_ranks"] != len(ranks):
         return 0, []
-    return int(max(set.intersection(*(set(rank["steps"]) for rank in ranks)), default=0)), ranks
+    return max(_common_steps(ranks), default=0), ranks
+
+
+def _common_steps(ranks: Sequence[Any]) -> set[int]:
+    return set.intersection(*(set(rank["steps"]) for rank in ranks))
+
+
+def _step_with_all_rows(folder: Path, ranks: Sequence[Any], since: int) -> int:
+    """Return the latest saved step for which a server's workers have their rows too; `since` is the last checkpoint.
+
+    Training is worth more than rows, so the run does not go back to an older checkpoint for them.
+    """
+    steps = _common_steps(ranks)
+    complete = max(since, last_step_with_all_rows(folder, [rank["rank"] for rank in ranks]))
+    if complete == since or complete >= min(steps):
+        return max(step for step in (since, *steps) if step <= complete)
+    logger.warning(
+        f"steps.csv has no rows for the server's steps {complete + 1} to {max(steps)} from workers that could not "
+        "write to the run folder, because the coordinator had already ended"
+    )
+    return max(steps)
 
 
 def _last_members(ranks: Sequence[Any]) -> list[Any]:

@@ -286,7 +286,7 @@ def _earlier_totals(run: RunResult, step: int) -> Totals:
 
 def _index_former_workers(run: RunResult, state: RunState | None) -> None:
     """Take the rows of an elastic run's former workers from `steps.csv`, if its release wrote no index of them."""
-    from psgdsim.real.coordinator.row_index import create_index
+    from psgdsim.real.row_index import create_index
 
     if state is None or (run.folder / run_checkpoints.ROW_INDEX).exists():
         return

@@ -11,8 +11,9 @@ from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.lazy import jax
 from psgdsim.compat.summaries import engine_of
+from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import WORKERS, Best
-from psgdsim.core.stop_rules import EvaluationLog, Score
+from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
 from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS

@@ -21,6 +21,7 @@ import pytest
 from combinations import draw, plain_scenario
 from divided_steps import IN_JAX, IN_PYTORCH, on_chat
 from drawn_jobs import by_group_clock, by_messages
+from early_storage import store_early
 from ignored_keys import OF_SCENARIO, ignored_keys
 from run_folders import assert_same_results, retimed
 from script_records import alike, call, run_record, work
@@ -177,16 +178,24 @@ def _check_script(case: Case) -> None:
         _assert_same_course(got, expected)
 
 
-def _check_resume(case: Case) -> None:
-    """A run that is interrupted and resumed equals an unbroken one."""
+def _check_resume(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A run that is interrupted and resumed equals an unbroken one, also with its rows on disk as in a long run."""
 
     def interrupt(_time: float, step: int, *_: Any) -> None:
         if step == 3:
             signal.raise_signal(signal.SIGTERM)
 
-    if case.plain.summary["steps"] > 3:
+    if case.plain.summary["steps"] <= 3:
+        return
+    with monkeypatch.context() as patch:
+        store_early(patch, block_rows=1, interval=1)
         stopped = case.run("resumed", interrupt, checkpoint=case.saving)
-        _assert_same(stopped if stopped.error is None else psgdsim.resume(stopped.folder), case.plain)
+        resumed = stopped if stopped.error is None else psgdsim.resume(stopped.folder)
+    _assert_same(resumed, case.plain)
+    for got, expected in ((resumed.steps, case.plain.steps), (resumed.evals, case.plain.evals)):
+        assert got.keys() == expected.keys()
+        for name in expected.keys() & {"step", "rank", "time", "loss", "train_loss"}:
+            np.testing.assert_allclose(got[name], expected[name], rtol=1e-6, err_msg=name)
 
 
 def _check_what_if(case: Case) -> None:
@@ -306,7 +315,7 @@ def _check_laws(case: Case, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     _check_group_clock(case)
     _check_script(case)
     _check_other_names(case)
-    _check_resume(case)
+    _check_resume(case, monkeypatch)
     _check_what_if(case)
     _check_retiming(case)
     _check_hook(case)

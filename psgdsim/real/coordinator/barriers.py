@@ -8,8 +8,9 @@ from collections.abc import Collection, Mapping, Sequence
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.log import logger
+from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import EvaluationLog, EvaluationTimer, Score, ServerVerdict
+from psgdsim.core.stop_rules import EvaluationTimer, Score, ServerVerdict
 from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.real.clock import Clock
 from psgdsim.real.control import messages

@@ -15,9 +15,9 @@ from psgdsim.base.io.row_series import BLOCK_ROWS
 from psgdsim.base.io.stored import Stored
 from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
+from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import Best
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import EvaluationLog
 from psgdsim.core.trace import Journal
 from psgdsim.real import last_steps
 from psgdsim.real.control.messages import PartKind

@@ -17,7 +17,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Journal
 from psgdsim.real.coordinator.members import Member
 from psgdsim.real.coordinator.membership import Membership
-from psgdsim.real.coordinator.row_index import RowIndex, origin
+from psgdsim.real.row_index import RowIndex, origin
 from psgdsim.scenario.experiment import Experiment
 
 INDEX_INTERVAL: Final = 1.0

@@ -20,8 +20,8 @@ from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.parcels import Receiver, Sender
-from psgdsim.real.coordinator.row_index import leave_tail
 from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, LastSteps, nbytes_of, saving_on_exit
+from psgdsim.real.row_index import leave_tail
 from psgdsim.real.worker.barriers import Rows
 from psgdsim.real.worker.rows import send_rows
 from psgdsim.scenario.experiment import Experiment
@@ -82,21 +82,19 @@ class CheckpointSender:
         A rank that is in no checkpoint saves only its rows. In an elastic run, the first SIGTERM is no interruption,
         and calls `on_notice`.
         """
+        folder = _writable(welcome.folder) if self._schedule.is_saved else None
         is_saved = self._schedule.is_saved and log.rank in self._counting_ranks
-        folder = None
-        if self._schedule.is_saved and welcome.folder is not None and os.access(welcome.folder, os.R_OK | os.W_OK):
-            folder = Path(os.fsdecode(welcome.folder))
-        if not (is_saved or self._is_elastic):
-            if folder is None:
-                return contextlib.nullcontext()
-            return saving_on_exit(folder, partial(leave_tail, folder, log))
-        num_needed = None if self._is_elastic else len(self._counting_ranks)
-        self._last_steps = LastSteps(
-            folder if is_saved else None, welcome.run_id, num_needed, log, is_only_last=not is_saved
-        )
         if self._is_elastic:
+            self._last_steps = LastSteps(
+                folder if is_saved else None, welcome.run_id, None, log, is_only_last=not is_saved
+            )
             return self._last_steps.guarded(on_notice)
-        return self._last_steps.guarded(None)
+        if is_saved:
+            self._last_steps = LastSteps(folder, welcome.run_id, len(self._counting_ranks), log, is_only_last=False)
+            return self._last_steps.guarded()
+        if folder is None:
+            return contextlib.nullcontext()
+        return saving_on_exit(folder, partial(leave_tail, folder, log))
 
     def forget(self) -> None:
         """Save nothing on exit, because the other workers have the model."""
@@ -158,3 +156,8 @@ class CheckpointSender:
         if self._sending is not None:
             sending, self._sending = self._sending, None
             await sending
+
+
+def _writable(folder: bytes | None) -> Path | None:
+    """Return the run folder, if this machine can write to it."""
+    return Path(os.fsdecode(folder)) if folder is not None and os.access(folder, os.R_OK | os.W_OK) else None

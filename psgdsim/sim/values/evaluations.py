@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 from psgdsim.base.io.row_series import chained
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
+from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import Best
-from psgdsim.core.stop_rules import EvaluationLog, Score
+from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal
 from psgdsim.sim.values import Value, processes, unwrap
 

@@ -5,22 +5,22 @@ import shutil
 import churn
 import numpy as np
 import pytest
+from early_storage import store_early
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import csv_files, row_series
 from psgdsim.core import run_checkpoints
+from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import Criterion
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import EvaluationLog, Schedule, Target
+from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.runs.execute import continued
 from psgdsim.runs.folder import Start
 from psgdsim.runs.head_start import HeadStart
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
 from psgdsim.sim.arrivals_first import losses
-from psgdsim.sim.arrivals_first import run as arrivals_first
-from psgdsim.sim.recovery import row_archive
 
 SCENARIO = churn.scenario({"kind": "all_reduce"}) | {
     "world_size": 2,
@@ -46,14 +46,6 @@ CASES = {
     "untraced": ("vectorized", {"strategy": SERVER, "trace": "off"}),
     "arrivals first": ("arrivals first", {"strategy": ASYNC}),
 }
-
-
-def store_early(monkeypatch):
-    monkeypatch.setattr(row_series, "BLOCK_ROWS", 3)
-    monkeypatch.setattr(row_archive, "NUM_KEPT", 2)
-    monkeypatch.setattr(losses, "MAX_HELD", 25)
-    for module in (row_archive, arrivals_first):
-        monkeypatch.setattr(module, "INTERVAL", 5)
 
 
 def tables(run):

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -94,11 +95,24 @@ def _lines(tail: Path) -> Iterator[tuple[int, list[Row]]]:
         yield from map(json.loads, tail.read_bytes().splitlines())
 
 
+def _tail_of(folder: Path, rank: int) -> Path:
+    return folder / f"{ROW_TAIL}-{rank}"
+
+
 def leave_tail(folder: Path, log: RankLog) -> None:
     """Save the rows that a rank still holds, because the coordinator may lack them."""
     start, rows = log.num_released, log.rows[:]
     if rows and log.keeps_rows:
-        _add_line(folder / f"{ROW_TAIL}-{log.rank}", start, plain_rows(rows, trees.numbers))
+        _add_line(_tail_of(folder, log.rank), start, plain_rows(rows, trees.numbers))
+
+
+def last_step_with_all_rows(folder: Path, servers: Collection[int]) -> float:
+    """Return the servers' last step that the coordinator heard of; infinity if all workers have left their tails."""
+    all_series = RowIndex(folder, run_checkpoints.row_file(folder)).read()
+    last_steps = {series[-1]["rank"]: series[-1]["step"] for series in all_series}
+    if all(rank in servers or _tail_of(folder, rank).exists() for rank in last_steps):
+        return math.inf
+    return min((int(last_steps[rank]) for rank in servers if rank in last_steps), default=math.inf)
 
 
 def create_index(folder: Path, processes: Iterable[Sequence[Row]]) -> None:
