@@ -58,7 +58,7 @@ def _on_critical_path(run: RunResult) -> Bound | None:
 
 
 def _of_link(run: RunResult, name: str, part: float) -> Bound:
-    network = stored_network(run, {}) if "link_total" in run.summary["bytes"] else None
+    network = stored_network(run, {}) if "link_total" in run.summary.get("bytes", ()) else None
     if network is not None and name in network.relay_links:
         return Bound(f"{COPIES} on {network.relay_links[name]}", part, 0, RELIEVE_RELAY)
     return Bound(f"link {name}", part, 0, SEND_LESS)
