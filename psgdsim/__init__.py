@@ -13,6 +13,9 @@ import typing as _typing
 
 from psgdsim import errors as errors
 from psgdsim._version import __version__ as __version__
+from psgdsim.base.system import search_path as _search_path
+
+_search_path.adopt()
 
 __all__ = [
     "RunResult",

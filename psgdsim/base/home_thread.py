@@ -7,13 +7,14 @@ computes, the thread that called it can do nothing else. So the run moves to a n
 from __future__ import annotations
 
 import contextvars
-import os
 import queue
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, TypeVar
+
+from psgdsim.base.system.processes import after_fork
 
 T = TypeVar("T")
 
@@ -31,8 +32,7 @@ class _Home:
 
 _home = _Home()
 
-if hasattr(os, "register_at_fork"):  # a fork has only the thread that made it
-    os.register_at_fork(after_in_child=partial(_Home.__init__, _home))
+after_fork(partial(_Home.__init__, _home))
 
 
 def at_home(function: Callable[[], T]) -> T:

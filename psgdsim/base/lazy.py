@@ -1,4 +1,4 @@
-"""jax, numpy and optax, imported on first use: `--help`, `check` and `list` must not wait for them.
+"""jax, numpy, optax and psutil, imported on first use: `--help`, `check` and `list` must not wait for them.
 
 Write `from psgdsim.base.lazy import jax, jnp, np`, and use them only inside functions and in annotations that are not
 evaluated. Type checkers see the real modules.
@@ -9,7 +9,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-__all__ = ["flatten_util", "jax", "jnp", "np", "optax"]
+__all__ = ["flatten_util", "jax", "jnp", "np", "optax", "psutil"]
 
 
 class LazyModule:
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     import jax.numpy as jnp
     import numpy as np
     import optax
+    import psutil
     from jax import flatten_util
 else:
     flatten_util = LazyModule("jax.flatten_util")
@@ -48,3 +49,4 @@ else:
     jnp = LazyModule("jax.numpy")
     np = LazyModule("numpy")
     optax = LazyModule("optax")
+    psutil = LazyModule("psutil")

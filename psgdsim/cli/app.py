@@ -109,9 +109,8 @@ def worker(
     rank: Annotated[int | None, typer.Option(min=0, help="The rank to ask for (default: the first free one).")] = None,
 ) -> None:
     """Join a real run as a worker."""
-    from psgdsim.real.launchers.launch import RANK_VARIABLE, check_system
+    from psgdsim.real.launchers.launch import RANK_VARIABLE
 
-    check_system()
     address = split_address(connect)
     if rank is not None:
         os.environ[RANK_VARIABLE] = str(rank)

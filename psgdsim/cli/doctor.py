@@ -11,6 +11,7 @@ import typer
 
 from psgdsim.base.display import Table
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.text_tables import Styled
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
@@ -46,9 +47,7 @@ def doctor(
 
     The check takes about ten seconds, or a minute with --gpu, and suggests a fix for each problem.
     """
-    from psgdsim.real.launchers.launch import check_system
-
-    check_system()
+    require_unix("doctor")
     if gpu and (file or hosts or overrides):
         raise PsgdsimError("--gpu checks this machine with its own models: expected no FILE, --hosts or --set")
     if gpu:

@@ -14,8 +14,8 @@ import typer
 
 from psgdsim.base.display import Block, Displayed, Table, as_text
 from psgdsim.base.errors import notes_of
-from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
+from psgdsim.base.system.streams import occupy_standard_streams, print_utf8
 from psgdsim.base.terminal import Page, page_of
 from psgdsim.base.text_tables import Styled
 from psgdsim.core.run_checkpoints import saved_steps
@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 
 def complete_streams() -> None:
-    """Redirect a closed standard output or standard error to the null device."""
+    """Redirect a closed standard output or standard error to the null device, and set their encoding."""
     occupy_standard_streams()
+    print_utf8()
     sys.stdout = sys.stdout or _open_nowhere()
     sys.stderr = sys.stderr or _open_nowhere()
 

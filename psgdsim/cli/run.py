@@ -64,9 +64,6 @@ def run(
     if record and mode != "real":
         raise ScenarioError("--record: a simulation is the same each time, and needs no record: add --mode real")
     if mode == "real":
-        from psgdsim.real.launchers.launch import check_system
-
-        check_system()
         hosts = hosts or (hosts_of_job() if emulate is None else None)
     seeds = [f"seed={seed}"] * (seed is not None)
     if not is_distributed and is_to_resume(out, file, changes + seeds):

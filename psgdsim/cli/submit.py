@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.base.system.platforms import require_unix
 from psgdsim.cli.scenarios import File, Overrides
 
 
@@ -34,6 +35,7 @@ def submit(
     from psgdsim.real.launchers.slurm import BatchJob
     from psgdsim.runs import preflight
 
+    require_unix("submit")
     resolved = scenario.load(file, overrides or [])
     named = {"nodes": nodes, "time": time, "partition": partition}
     options = [f"{name}={value}" for name, value in named.items() if value is not None] + (sbatch or [])

@@ -72,10 +72,11 @@ def print_sweep(result: SweepResult) -> None:
     """Print the path of a sweep's table, and raise an error if a run has failed."""
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.runs.sweeps import outcome
+    from psgdsim.runs.sweeps.table import table_file
 
     if names := outcome.refused_names(result.settings.values(), result.refused):
         output.print_message(f"{outcome.left_out(names)} (the first lines say why)")
-    typer.echo(result.folder / "sweep.csv")
+    typer.echo(table_file(result.folder))
     failed = int((result.table["status"] == "failed").sum())
     if failed:
         first = str(result.table["error"][result.table["status"] == "failed"][0]).partition("\n")[0]

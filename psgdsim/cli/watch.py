@@ -108,7 +108,7 @@ def stop(run: Run) -> None:
 
 
 def _ask_to_end(run: Path, process: Mapping[str, Any] | None) -> None:
-    from psgdsim.runs.results.pid import ask_to_end
+    from psgdsim.base.system.pid import ask_to_end
 
     if process is None or "id" not in process:
         raise PsgdsimError(f"{run}: part of a larger program, which only its own user can end")

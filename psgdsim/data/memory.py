@@ -1,4 +1,4 @@
-"""The limit on a process's memory (`ulimit -v`), and one clear error when data does not fit under it."""
+"""One clear error when data does not fit into memory."""
 
 from __future__ import annotations
 
@@ -7,16 +7,7 @@ import errno
 from collections.abc import Iterator
 
 from psgdsim.base.errors import DatasetError
-
-
-def address_limit() -> int | None:
-    """Return the limit on this process's address space [byte], if there is one."""
-    try:
-        import resource
-    except ImportError:  # Windows
-        return None
-    limit = resource.getrlimit(resource.RLIMIT_AS)[0]
-    return None if limit == resource.RLIM_INFINITY else limit
+from psgdsim.base.system.limits import address_limit
 
 
 @contextlib.contextmanager

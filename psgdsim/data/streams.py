@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from psgdsim.base.home_thread import at_home
 from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import cells
-from psgdsim.data.memory import address_limit
 
 MAX_LOADED: Final = 2**30
 """Larger data is streamed, unless the scenario says otherwise [byte]."""

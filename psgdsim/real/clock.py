@@ -16,11 +16,11 @@ class Clock:
         """Return the time [s]."""
         if self._held_at is not None or self._offset is None:
             return self._held_at or 0.0
-        return time.monotonic() - self._offset
+        return time.perf_counter() - self._offset
 
     def start(self, at: float = 0.0) -> None:
         """Begin at a time [s]."""
-        self._offset, self._held_at = time.monotonic() - at, None
+        self._offset, self._held_at = time.perf_counter() - at, None
 
     def hold(self) -> None:
         """Pause the clock."""
@@ -34,7 +34,7 @@ class Clock:
         """
         held_at = self._held_at or 0.0
         if self._offset is not None:
-            now = time.monotonic()
+            now = time.perf_counter()
             passed = max(0.0, now - self._offset - held_at - pause)
             self._offset = now - held_at - passed
         self._held_at = None

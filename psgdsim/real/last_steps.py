@@ -7,10 +7,9 @@ the latest step that all ranks have. Elastic workers can continue from any one o
 from __future__ import annotations
 
 import contextlib
-import os
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,11 +19,12 @@ from psgdsim.base.io.row_file import Row, RowLink
 from psgdsim.base.io.row_series import STORED, RowSeries, saved_rows
 from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.log import logger
+from psgdsim.base.system import lifetime
+from psgdsim.base.system.locks import folder_lock
 from psgdsim.base.types import Personal
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, plain_rows
-from psgdsim.real.launchers import lifetime
 from psgdsim.real.row_index import last_step_with_all_rows
 
 MAX_STEPS: Final = 32
@@ -113,12 +113,7 @@ async def saving_on_exit(
 
     A resume of the run folder waits for that. See `lifetime.last_will` for `on_notice`.
     """
-    import fcntl  # not on Windows, where this module is still imported
-
-    with contextlib.ExitStack() as stack:
-        with contextlib.suppress(OSError):  # not every file system has locks
-            if folder is not None:
-                fcntl.flock(stack.enter_context(_opened(folder)), fcntl.LOCK_SH | fcntl.LOCK_NB)
+    with contextlib.nullcontext() if folder is None else folder_lock(folder, is_shared=True):
         async with lifetime.last_will(save, on_notice):
             yield
 
@@ -235,21 +230,9 @@ def _as_after(step: int, rank: Any) -> dict[str, Any]:
 
 def _wait_for_ranks(folder: Path) -> None:
     """Wait for ranks that are still saving."""
-    import fcntl
-
-    end = time.monotonic() + lifetime.LAST_WILL_TIMEOUT
-    with contextlib.suppress(OSError), _opened(folder) as handle:
-        while time.monotonic() < end:
-            with contextlib.suppress(BlockingIOError):
-                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    end = time.perf_counter() + lifetime.LAST_WILL_TIMEOUT
+    while time.perf_counter() < end:
+        with folder_lock(folder) as is_ours:
+            if is_ours is not False:
                 return
-            time.sleep(0.05)
-
-
-@contextlib.contextmanager
-def _opened(folder: Path) -> Iterator[int]:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        yield handle
-    finally:
-        os.close(handle)
+        time.sleep(0.05)

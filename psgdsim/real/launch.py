@@ -3,7 +3,7 @@
 The public import path; the code is in `psgdsim.real.launchers.launch`.
 """
 
-from psgdsim.base.processes import child_environment as environment
+from psgdsim.base.system.processes import child_environment as environment
 from psgdsim.real.launchers.launch import (
     JOIN_TIMEOUT,
     LAUNCHER_VARIABLE,

@@ -7,14 +7,13 @@ forever.
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable
 from pathlib import Path
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.log import logger
-from psgdsim.base.processes import start_module
+from psgdsim.base.system.processes import after_fork, start_module
 from psgdsim.base.xla.internals import has_started_backend
 from psgdsim.core.trace import Progress
 from psgdsim.runs.folder import Start
@@ -27,8 +26,7 @@ _forks: list[bool] = []
 """For each fork that led to this process, whether jax had started before it."""
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows, where nothing is forked
-    os.register_at_fork(after_in_child=lambda: _forks.append(has_started_backend()))
+after_fork(lambda: _forks.append(has_started_backend()))
 
 
 def is_needed() -> bool:

@@ -13,7 +13,8 @@ from functools import partial
 
 from psgdsim import scenario
 from psgdsim.base.log import logger
-from psgdsim.base.processes import start_module
+from psgdsim.base.system.platforms import IS_LINUX
+from psgdsim.base.system.processes import start_module
 from psgdsim.base.xla import plugins
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.real.launchers.devices import visible_gpus
@@ -28,7 +29,7 @@ from psgdsim.sim.values.forks import asked_processes
 def offer_gpus(experiment: Experiment) -> None:
     """Let a simulation start processes for a model on a GPU, if `PSGDSIM_TORCH_PROCESSES` asks for several."""
     host = experiment.task.model.host
-    if host is None or not host.device.startswith("cuda") or not (gpus := visible_gpus()):
+    if not IS_LINUX or host is None or not host.device.startswith("cuda") or not (gpus := visible_gpus()):
         return
     asked = asked_processes()
     need = "" if plugins.default_platform() == "cpu" else " with JAX_PLATFORMS=cpu"

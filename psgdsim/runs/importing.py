@@ -13,9 +13,10 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.edits import is_users
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.processes import reserve_stdout, start_module
 from psgdsim.base.registry import Part
 from psgdsim.base.sources import place_of, source_files, top_of
+from psgdsim.base.system.processes import start_module
+from psgdsim.base.system.streams import reserve_stdout
 from psgdsim.real.launchers.devices import environments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.parts.families import BY_NAME, import_installed_plugins, import_plugin

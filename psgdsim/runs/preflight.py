@@ -10,6 +10,7 @@ from typing import Literal
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.extras import install_command
+from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.wording import for_caller, for_real_mode, for_resuming, for_simulation, setting_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.real.net.tls import CERTS_VARIABLE
@@ -50,6 +51,8 @@ def check_script(resolved: Scenario, mode: Mode, *, has_hosts: bool = False, is_
     script = resolved.script
     assert script is not None
     files.check(script)
+    if script.record is None:
+        require_unix("script", "a script.record from another machine")
     if mode == "real" and (script.record is not None or not script.values):
         key = "record" if script.values else "values"
         raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {for_simulation()}")
@@ -142,6 +145,7 @@ def check_collectives(resolved: Scenario) -> None:
     real = resolved.real
     if real.collectives == "tcp":
         return
+    require_unix(f"real.collectives: {real.collectives}", "tcp")
     refused = {
         "real.emulate": (real.emulate != "none", "delayed"),
         "real.record": (real.record is not None, "replayed"),

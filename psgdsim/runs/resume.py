@@ -7,6 +7,7 @@ import math
 import os
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,9 +16,9 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.io.row_series import STORED
 from psgdsim.base.log import logger
+from psgdsim.base.system.streams import occupy_standard_streams
 from psgdsim.base.wording import for_caller
 from psgdsim.compat.checkpoints import former_processes
 from psgdsim.compat.folders import input_warnings
@@ -30,7 +31,7 @@ from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
 from psgdsim.runs.console import Console, console
-from psgdsim.runs.execute import Prepared, execute_prepared, prepare
+from psgdsim.runs.execute import Prepared, execute_prepared, prepare, within_limits
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.preflight import check_collectives, read_hosts, refuse_if_ended
@@ -104,8 +105,8 @@ def resume(
             its scenario or data has changed; or it failed again.
     """
     objects = objects_for(folder, model, data)
-    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
-        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, shown, reuse=reuse)
+    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown, ExitStack() as until_done:
+        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, shown, until_done, reuse=reuse)
     return checked(result, check=check)
 
 
@@ -115,6 +116,7 @@ def _resume(
     overrides: Sequence[str],
     hosts: str | os.PathLike[str] | None,
     shown: Console,
+    until_done: ExitStack,
     *,
     reuse: bool,
 ) -> RunResult:
@@ -139,6 +141,7 @@ def _resume(
     if mode == "real":
         check_collectives(resolved)
         require_importable(objects_of(resolved), [resolved], "real mode")
+    until_done.enter_context(within_limits(resolved, mode, machines))
     prepared = prepare(resolved, mode, start, shown.stage)
     if recovery.find(path).summary.get("wall_s") != before.summary.get("wall_s"):  # reading the data may take minutes
         raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")

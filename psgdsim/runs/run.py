@@ -10,8 +10,8 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.atomic import occupy_standard_streams
 from psgdsim.base.log import logger
+from psgdsim.base.system.streams import occupy_standard_streams
 from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard, preflight

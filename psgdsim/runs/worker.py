@@ -20,10 +20,12 @@ from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Thread
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, cast
 
 from psgdsim.base.log import messages_to
-from psgdsim.base.processes import PARENT_VARIABLE, reserve_stdout
+from psgdsim.base.system import budget
+from psgdsim.base.system.processes import PARENT_VARIABLE
+from psgdsim.base.system.streams import reserve_stdin, reserve_stdout
 
 if TYPE_CHECKING:
     from psgdsim.runs.head_start import TaskCache
@@ -40,7 +42,7 @@ PERIOD: Final = 1.0
 class Request(NamedTuple):
     """A run: its resolved scenario, that as the user wrote it, its mode, folder and hosts, and parts of `Start`.
 
-    `modules` register parts of the scenario, and are not among its `plugins`.
+    `modules` register parts of the scenario, and are not among its `plugins`. `share` is a `budget.Share`.
     """
 
     text: str
@@ -51,6 +53,7 @@ class Request(NamedTuple):
     head_start: Mapping[str, Any] | None = None
     warnings: Sequence[str] = ()
     modules: Sequence[str] = ()
+    share: Sequence[int] = ()
 
     def line(self) -> str:
         """Return it as the process reads it."""
@@ -73,7 +76,7 @@ def main(arguments: list[str]) -> None:
         pipe.write(json.dumps(value) + "\n")
 
     if arguments == [FOLLOW]:
-        from psgdsim.real.launchers.lifetime import end_with_parent
+        from psgdsim.base.system.lifetime import end_with_parent
 
         def event(name: str) -> Callable[..., None]:
             return lambda *values: send([name, *values])
@@ -92,18 +95,20 @@ def main(arguments: list[str]) -> None:
         shutil.rmtree(request.out, ignore_errors=True)  # left by a lost machine
         send(_run(request)._asdict())
         return
-    lines: SimpleQueue[str] = SimpleQueue()
-    Thread(target=_listen, args=(lines,), daemon=True).start()
+    lines: SimpleQueue[bytes] = SimpleQueue()
+    Thread(target=_listen, args=(reserve_stdin(), lines), daemon=True).start()
     from psgdsim.runs.head_start import TaskCache
 
     cache = TaskCache()
     while True:
-        send(_run(Request(**json.loads(lines.get())), cache=cache)._asdict())
+        request = Request(**json.loads(lines.get()))
+        with budget.within(budget.Share(*request.share)):
+            send(_run(request, cache=cache)._asdict())
 
 
-def _listen(lines: SimpleQueue[str]) -> None:
+def _listen(requests: BinaryIO, lines: SimpleQueue[bytes]) -> None:
     """Queue requests; when standard input closes, exit immediately, even during a run."""
-    for line in sys.stdin:
+    for line in requests:
         lines.put(line)
     os._exit(0)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -18,15 +17,20 @@ from typing import Final, Protocol
 import msgspec
 
 from psgdsim.base.errors import RankFailed, ScenarioError
-from psgdsim.base.processes import PARENT_VARIABLE, child_environment
+from psgdsim.base.system import signals
+from psgdsim.base.system.interfaces import LOOPBACK_INTERFACE
+from psgdsim.base.system.processes import PARENT_VARIABLE, child_environment, kill_group, start
 from psgdsim.scripts.messages import Ending, Job, Report
 from psgdsim.scripts.record import RankRecord
 
 WATCHER: Final = (sys.executable, "-P", "-m", "psgdsim.scripts.watcher.main")
 """The command of a rank; with `-P`, a file of the working directory cannot hide one of the watcher's imports."""
 
-_INTERFACE: Final = "lo" if sys.platform == "linux" else "lo0"
-LOOPBACK: Final = {"MASTER_ADDR": "127.0.0.1", "GLOO_SOCKET_IFNAME": _INTERFACE, "NCCL_SOCKET_IFNAME": _INTERFACE}
+LOOPBACK: Final = {
+    "MASTER_ADDR": "127.0.0.1",
+    "GLOO_SOCKET_IFNAME": LOOPBACK_INTERFACE,
+    "NCCL_SOCKET_IFNAME": LOOPBACK_INTERFACE,
+}
 """The variables that keep all connections within one machine."""
 
 MAX_LOGINS: Final = 8
@@ -189,13 +193,13 @@ class Processes:
         del environment[PARENT_VARIABLE]
         file = self._output / f"rank_{number}.txt"
         with file.open("wb") as output:
-            process = subprocess.Popen(  # noqa: S603 - the user's own script
+            process = start(
                 self._launcher.command(number),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=output,
                 env=environment,
-                start_new_session=True,  # Ctrl-C is for this process, and the rank's children can be found
+                is_detached=True,  # Ctrl-C is for this process, and the rank's children can be found
             )
         rank = self.ranks[number] = Rank(process, file, RankRecord(number))
         rank.tell(self._launcher.preamble(number))
@@ -280,7 +284,7 @@ class Processes:
 
 def how_ended(code: int) -> str:
     """Return an exit code in words."""
-    return f"was killed by {signal.Signals(-code).name}" if code < 0 else f"exited with code {code}"
+    return f"was killed by {signals.name_of(-code)}" if code < 0 else f"exited with code {code}"
 
 
 def _is_echo(ending: Ending) -> bool:
@@ -302,6 +306,5 @@ def _end(rank: Rank, deadline: float) -> None:
     """Kill a rank with all that it has started, once it has exited or a time has come [s]."""
     with suppress(subprocess.TimeoutExpired):
         rank.process.wait(max(0.0, deadline - time.monotonic()))
-    with suppress(OSError):
-        os.killpg(rank.process.pid, signal.SIGKILL)
+    kill_group(rank.process.pid)
     rank.process.wait()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -14,8 +13,9 @@ from msgspec.structs import replace
 
 from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed, ScenarioError
 from psgdsim.base.log import logger
-from psgdsim.base.signals import signals_to
-from psgdsim.scenario.building.memory import machine_memory
+from psgdsim.base.system.limits import machine_memory
+from psgdsim.base.system.memory import private_nbytes
+from psgdsim.base.system.signals import signals_to
 from psgdsim.scripts import copies, mailbox, rounds, servers
 from psgdsim.scripts.messages import Job
 from psgdsim.scripts.processes import Launcher, Processes
@@ -183,7 +183,7 @@ class Recording:
         if time.monotonic() < self._next_look:
             return
         self._next_look = time.monotonic() + MEMORY_PERIOD
-        nbytes = sum(_own_memory(rank.process.pid) for rank in processes.ranks.values())
+        nbytes = sum(private_nbytes(rank.process.pid) for rank in processes.ranks.values())
         if nbytes > FULL * machine_memory():
             raise ScenarioError(
                 f"world_size: the {len(processes.ranks)} processes of {self._job.target} take {nbytes / 1e9:.3g} GB "
@@ -239,11 +239,3 @@ class Recording:
 def _agree_on_steps(records: Sequence[RankRecord]) -> None:
     rounds.align(records)
     servers.follow_workers(records)
-
-
-def _own_memory(pid: int) -> int:
-    """Return the memory that a process does not share with others [byte]; 0 if this system does not tell."""
-    with suppress(OSError, StopIteration):
-        lines = Path(f"/proc/{pid}/status").read_text(encoding="utf-8", errors="replace").splitlines()
-        return 1024 * int(next(line for line in lines if line.startswith("RssAnon:")).split()[1])
-    return 0

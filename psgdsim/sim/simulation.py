@@ -9,7 +9,7 @@ from typing import Any, ClassVar, cast
 
 from psgdsim.base.errors import Interrupted, PeerLost
 from psgdsim.base.per_rank import Parted
-from psgdsim.base.signals import signals_to
+from psgdsim.base.system.signals import signals_to
 from psgdsim.core.node import Message
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment

@@ -128,7 +128,7 @@ def test_no_more_forks_start_than_the_memory_allows(monkeypatch):
         call.outputs["pid"][...] = os.getpid()
 
     def num_forks(nbytes):
-        monkeypatch.setattr(forks, "machine_memory", lambda: forks.memory("VmRSS") + 2 * nbytes)
+        monkeypatch.setattr(forks, "own_memory", lambda: forks.resident_nbytes() + 2 * nbytes)
         calls = [Call("pid", {}, {"pid": np.zeros((), int)}) for _ in range(16)]
         with contextlib.closing(forks.Forks(compute, 4)) as pool:
             pool.run(calls)

@@ -98,7 +98,7 @@ def grid(*disturbances: str, without: tuple[str, ...] = ()) -> Any:
 def _any_way_pays_off(monkeypatch, tmp_path):
     monkeypatch.setattr(engines, "pays_off", lambda *_: True)
     monkeypatch.setattr(side_by_side, "LEAST_VALUES", 0)
-    monkeypatch.setattr(side_by_side, "num_cores", lambda: 2)
+    monkeypatch.setattr(side_by_side, "own_cores", lambda: 2)
     monkeypatch.chdir(tmp_path)
     Path("outages.csv").write_text(OUTAGES, encoding="utf-8")
 

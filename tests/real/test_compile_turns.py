@@ -45,7 +45,7 @@ def pauses_of(keys, folder, monkeypatch, meanwhile=lambda: None):
     """Return how often a rank pauses before it reads each program, on a clock where a pause is half the timeout."""
     pauses = []
     half = compile_turns.TIMEOUT / 2
-    clock = SimpleNamespace(monotonic=lambda: half * len(pauses), sleep=lambda _: pauses.append(meanwhile()))
+    clock = SimpleNamespace(perf_counter=lambda: half * len(pauses), sleep=lambda _: pauses.append(meanwhile()))
     monkeypatch.setattr(compile_turns, "time", clock)
     with (folder / "lock").open("r+") as file:
         turns, counts = compile_turns.Turns(folder, file.fileno()), []

@@ -127,7 +127,7 @@ def test_a_signal_reaches_the_fork_it_is_sent_to(programs):
 def test_forks_end_with_their_template(programs):
     code = """
 import time
-from psgdsim.real.launchers import lifetime as parent
+from psgdsim.base.system import lifetime as parent
 parent.end_with_parent()
 print("on")
 time.sleep(3600)

@@ -26,7 +26,7 @@ from typing import Any
 
 ROOT = Path(__file__).parents[2]
 PRELOADED = ("jax", "optax", "scipy.special", "matplotlib.figure", "psgdsim.cli", "psgdsim.runs.run")
-READ_AT_IMPORT = ("JAX_", "PYTHON")
+READ_AT_IMPORT = ("JAX_", "PYTHON", "PSGDSIM_SEARCH_PATH")
 
 
 @contextlib.contextmanager
@@ -123,10 +123,12 @@ def main() -> None:
     request = json.loads(message)
     if not _is_fit(request):
         caller.send(b"unfit")
-    elif pid := os.fork():
-        for stream in streams:
+        os._exit(0)
+    lifeline, held = os.pipe()  # conda's Python has no `pidfd_open`
+    if pid := os.fork():
+        for stream in (*streams, held):
             os.close(stream)
-        _supervise(pid, caller, os.pidfd_open(pid))
+        _supervise(pid, caller, lifeline)
     else:
         caller.close()
         _become(request, streams)

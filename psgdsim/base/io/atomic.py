@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 import os
 import re
@@ -10,6 +9,8 @@ import secrets
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
+
+from psgdsim.base.system import files
 
 _DRAFT: Final = re.compile(r"\.(.+)\.[0-9a-f]{12}")
 
@@ -31,12 +32,12 @@ def write_whole(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_
             file.flush()
             if is_lasting:
                 os.fsync(file.fileno())
-        name.replace(path)
+        files.replace(name, path)
     except BaseException:
         name.unlink(missing_ok=True)
         raise
     if is_lasting:
-        _sync_folder(path.parent)
+        files.sync_folder(path.parent)
 
 
 def draft_of(path: Path) -> Path:
@@ -47,27 +48,3 @@ def draft_of(path: Path) -> Path:
 def drafts(folder: Path) -> dict[Path, str]:
     """Return the temporary files of unfinished `write_whole` calls in a folder, each with the name of its target."""
     return {path: match[1] for path in folder.glob(".*") if (match := _DRAFT.fullmatch(path.name))}
-
-
-def _sync_folder(folder: Path) -> None:
-    """Sync a folder's entries to disk, where the system supports it; the file already exists either way."""
-    if not hasattr(os, "O_DIRECTORY"):
-        return
-    with contextlib.suppress(OSError):
-        handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(handle)
-        finally:
-            os.close(handle)
-
-
-def occupy_standard_streams() -> None:
-    """Open the null device on any of standard input, output and error that is closed.
-
-    Otherwise the next opened file would get that descriptor, and receive whatever libraries print to it.
-    """
-    for number in range(3):
-        try:
-            os.fstat(number)
-        except OSError:
-            os.open(os.devnull, os.O_RDWR)  # gets the lowest number that is free

@@ -14,6 +14,7 @@ from collections import defaultdict, deque
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.system.memory import private_block
 
 MIN_NBYTES: Final = 2**25
 _SPARE_NBYTES: Final = 2**18
@@ -43,7 +44,7 @@ class Blocks:
         try:
             block, _ = self._free[size].pop()
         except IndexError:
-            block = _new_block(size)
+            block = private_block(size)
         memory = np.frombuffer(block, np.uint8)
         weakref.finalize(memory, self._take_back, block).atexit = False
         return memory[:nbytes]
@@ -72,16 +73,6 @@ def compute_in_calling_thread() -> None:
     """
     config: Any = jax.config
     config.update("jax_cpu_enable_async_dispatch", False)
-
-
-def _new_block(size: int) -> mmap.mmap:
-    try:
-        block = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
-    except OSError as error:
-        raise MemoryError(f"no memory for {size} bytes: {error.strerror}") from None
-    with contextlib.suppress(AttributeError, OSError):  # only Linux has huge pages, and not always
-        block.madvise(mmap.MADV_HUGEPAGE)
-    return block
 
 
 BLOCKS: Final = Blocks()

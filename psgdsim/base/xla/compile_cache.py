@@ -10,7 +10,6 @@ import contextlib
 import functools
 import hashlib
 import importlib
-import platform
 import sys
 import warnings
 import zlib
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.system import machine
 
 LIMIT: Final = 2 * 2**30
 """The total size limit of psgdsim's cache, across all jaxlib versions and CPU types [byte]."""
@@ -108,9 +108,4 @@ def folder_name() -> str:
 
 def _processor() -> str:
     """Return a hash of the CPU model and its instruction sets: compiled code is not portable between CPUs."""
-    try:
-        text = Path("/proc/cpuinfo").read_text(encoding="utf-8", errors="replace").split("\n\n")[0]
-        facts = [line for line in text.splitlines() if line.startswith(("model name", "flags", "Features"))]
-    except OSError:
-        facts = [platform.machine(), platform.processor()]
-    return hashlib.sha256("\n".join(facts).encode()).hexdigest()[:12]
+    return hashlib.sha256(machine.processor().encode()).hexdigest()[:12]

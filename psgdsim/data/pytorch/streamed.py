@@ -11,8 +11,8 @@ from psgdsim.base.content import content_digest
 from psgdsim.base.errors import DatasetError, shown
 from psgdsim.base.global_rng import seeded
 from psgdsim.base.lazy import np
-from psgdsim.base.processes import allow_loader_processes
 from psgdsim.base.signatures import num_required
+from psgdsim.base.system.processes import allow_loader_processes
 from psgdsim.base.tensors import is_tensor
 from psgdsim.base.types import Reader
 from psgdsim.data.base import Demand

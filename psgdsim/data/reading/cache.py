@@ -6,7 +6,6 @@ import contextlib
 import functools
 import hashlib
 import json
-import os
 import time
 import zlib
 from collections.abc import Callable, Iterable, Mapping
@@ -16,6 +15,7 @@ from typing import Any, Final
 from psgdsim.base import tables
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.lazy import np
+from psgdsim.base.system.files import HAS_CHANGE_TIME
 from psgdsim.base.xla.jit import own_cache
 
 MIN_NBYTES: Final = 2**22
@@ -53,7 +53,7 @@ def _fingerprint(file: Path) -> Any:
     """Return the checksums of a file, without reading it again if the file system shows that it is unchanged."""
     facts = file.stat()
     # Any write sets `st_ctime`, even one that restores `st_mtime`; but on Windows it is the time of creation.
-    if os.name != "posix" or time.time() - max(facts.st_ctime, facts.st_mtime) < MIN_AGE:
+    if not HAS_CHANGE_TIME or time.time() - max(facts.st_ctime, facts.st_mtime) < MIN_AGE:
         return _checksums(file)
     key = file.absolute(), facts.st_dev, facts.st_ino, facts.st_size, facts.st_mtime_ns, facts.st_ctime_ns
     return remembered(key, lambda: _checksums(file))

@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import DatasetError, shown
 from psgdsim.base.lazy import np
+from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import bulk, libsvm
 from psgdsim.base.tables.cells import NO_TEXT, Options, Piece, as_texts
 from psgdsim.base.tables.formats import format_of
 from psgdsim.base.tables.reading import check_column, read_pieces
-from psgdsim.data.memory import address_limit
 from psgdsim.data.reading import cache as table_cache
 from psgdsim.data.reading.table_files import TableFile, find_tables
 from psgdsim.data.source import Source

@@ -7,7 +7,6 @@ import functools
 import importlib.util
 import math
 import os
-import sys
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +16,8 @@ from psgdsim.base import rng
 from psgdsim.base.errors import PsgdsimError, ScenarioError, place
 from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.processes import allow_loader_processes
+from psgdsim.base.system.platforms import IS_LINUX
+from psgdsim.base.system.processes import allow_loader_processes
 from psgdsim.base.types import Params
 from psgdsim.base.xla import plugins
 from psgdsim.models.base import Facts, Model, Prepared, Problem, Setup, StateKept
@@ -152,7 +152,7 @@ def _host(network: Network) -> Host:
     if not is_repeatable:
         network.warnings.append(network.not_repeatable)
     # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
-    can_fork = is_repeatable and sys.platform == "linux" and is_on_cpu and devices.accelerator() is None
+    can_fork = is_repeatable and IS_LINUX and is_on_cpu and devices.accelerator() is None
     return Host(
         functools.partial(calls.compute, network), devices.name_of(network.device), devices.num_threads(), can_fork
     )

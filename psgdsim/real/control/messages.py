@@ -408,7 +408,7 @@ class Abort(Message):
 
 
 class Emulated(Message):
-    """A notice of an emulated run, and when it was due by the monotonic clock of its one machine [s]."""
+    """A notice of an emulated run, and when it was due by `perf_counter` of its one machine [s]."""
 
     notice: Notice
     at: float

@@ -352,7 +352,7 @@ class Training:
 
     async def _decide(self, step: int, now: float) -> None:
         """Tell all ranks whether to continue after the barrier's step."""
-        since = time.monotonic()
+        since = time.perf_counter()
         self._clock.hold()
         self.time = now
         is_evaluated = self._timer.is_due(step, now)
@@ -361,7 +361,7 @@ class Training:
         go_on = not (is_late or step >= self._schedule.last_step or self._schedule.is_reached(score))
         if not go_on and not is_evaluated:
             await self._evaluate(step)
-        resume = messages.Resume(step, go_on, time.monotonic() - since)
+        resume = messages.Resume(step, go_on, time.perf_counter() - since)
         self._membership.send_all(self._at_barrier, resume)
         self._clock.release(resume.pause)
         if self.views is not None and not go_on:

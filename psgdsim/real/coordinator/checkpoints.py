@@ -63,7 +63,7 @@ class Saver:
         self._saved_step = 0
         self._num_saved_evals = 0
         self._seconds = experiment.task.schedule.checkpoint_seconds
-        self._asked_at = time.monotonic()
+        self._asked_at = time.perf_counter()
         self._asked_step = 0
         self._saving: set[asyncio.Task[None]] = set()
         self._lock = asyncio.Lock()

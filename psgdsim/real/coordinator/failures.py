@@ -76,8 +76,8 @@ async def is_common(failed: Member, present: Sequence[Member], former: Sequence[
     if not others:
         return not former or bool(former[-1].failure)
     is_known = bool(former) and former[-1].failure == failed.failure  # the others have had their time then
-    end = time.monotonic() + (0.0 if is_known else SAME_ERROR_TIMEOUT)
-    while time.monotonic() < end and not all(member.failure or member.is_gone for member in others):
+    end = time.perf_counter() + (0.0 if is_known else SAME_ERROR_TIMEOUT)
+    while time.perf_counter() < end and not all(member.failure or member.is_gone for member in others):
         await asyncio.sleep(_POLL_SECONDS)
     return all(member.failure for member in others)
 

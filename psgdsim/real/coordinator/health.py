@@ -45,7 +45,7 @@ class Findings:
             "time_s": at.time,
             "bytes": {"total": self.sent_nbytes},
             "machines": [member.place for _, member in ranks],
-            "trouble": dict(self._troubles(dict(ranks), time.monotonic())),
+            "trouble": dict(self._troubles(dict(ranks), time.perf_counter())),
         }
 
     def _troubles(self, ranks: Mapping[int, Member], now: float) -> Iterator[tuple[str, str]]:

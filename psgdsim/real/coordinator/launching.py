@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import signal
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from psgdsim.base.log import logger
+from psgdsim.base.system import signals
 from psgdsim.real.coordinator.members import Event, Exited, Launched
 from psgdsim.real.coordinator.membership import Layout
 from psgdsim.real.launchers import launch
@@ -124,7 +124,7 @@ class ProcessManager:
     def _machine_of(self, rank: int) -> Machine | None:
         return next((machine for machine in reversed(self._machines) if rank in machine.forks), None)
 
-    def kill(self, number: int, signum: int = signal.SIGKILL) -> None:
+    def kill(self, number: int, signum: int = signals.KILL) -> None:
         """Signal the processes of a rank; by default with SIGKILL, because they may be frozen."""
         for child in self.children:
             if child.number == number:

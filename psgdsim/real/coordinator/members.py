@@ -55,7 +55,7 @@ class Member:
         stage: its current stage, for messages.
         device: the device that it computes on, once it is ready.
         progress: its last heartbeat.
-        last_heartbeat: when that arrived, or the process joined, by the monotonic clock [s].
+        last_heartbeat: when that arrived, or the process joined, by `perf_counter` [s].
         rows: its step rows.
         saved_rows: the rows of its rank in the checkpoint, which it continues if it gets that rank's state.
         former_rows: the rows of each earlier incarnation.
@@ -64,7 +64,7 @@ class Member:
         models: the final models, if it has them.
         personal: the workers' local parameters that belong to these models.
         failure: the error that its own code has raised, as opposed to the loss of a peer; empty if there is none.
-        failed_at: when it reported an error or the loss of a peer, by the monotonic clock [s].
+        failed_at: when it reported an error or the loss of a peer, by `perf_counter` [s].
         peer_silence: how long that peer had been silent by then [s].
         is_gone: whether its channel has ended.
         is_lost: whether it is gone and the run continues without it.
@@ -88,7 +88,7 @@ class Member:
     stage: str = "start-up"
     device: str = ""
     progress: messages.Heartbeat = field(default_factory=messages.Heartbeat)
-    last_heartbeat: float = field(default_factory=time.monotonic)
+    last_heartbeat: float = field(default_factory=time.perf_counter)
     rows: RowSeries = field(default_factory=RowSeries)
     saved_rows: RowSeries | None = None
     former_rows: Sequence[RowSeries] = ()
@@ -129,13 +129,13 @@ class Member:
     @property
     def silence(self) -> float:
         """The time since its last heartbeat, if that is too long for the gap between two; otherwise 0 [s]."""
-        seconds = time.monotonic() - self.last_heartbeat
+        seconds = time.perf_counter() - self.last_heartbeat
         return seconds if seconds > SILENT_SECONDS else 0.0
 
     @property
     def time_since_failure(self) -> float:
         """The time since it reported an error or the loss of a peer; 0 if it has not [s]."""
-        return 0.0 if self.failed_at is None else time.monotonic() - self.failed_at
+        return 0.0 if self.failed_at is None else time.perf_counter() - self.failed_at
 
     @property
     def absence(self) -> float:
@@ -166,7 +166,7 @@ class Member:
 
     def note_failure(self, failed: messages.Failed) -> None:
         """Record that its program has failed."""
-        self.failed_at = time.monotonic()
+        self.failed_at = time.perf_counter()
         self.peer_silence = max(self.peer_silence, failed.silence)
         if failed.lost_peer is None:
             self.failure = failed.cause
@@ -325,7 +325,7 @@ async def listen(member: Member, events: asyncio.Queue[Event]) -> None:
         while True:
             message = await member.channel.receive()
             if isinstance(message, messages.Heartbeat):
-                member.progress, member.last_heartbeat = message, time.monotonic()
+                member.progress, member.last_heartbeat = message, time.perf_counter()
                 member.add_rows(message.rows)
             if isinstance(message, messages.NewRows):
                 member.add_rows(message.rows)

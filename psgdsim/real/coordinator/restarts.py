@@ -60,7 +60,7 @@ class Restarts:
         """Return the training time at which an attempt begins, which includes the wait [s]; None for the first."""
         if self.loss is None:
             return None
-        now = self.loss.time + time.monotonic() - self.loss.wall if self.outage is None else self.outage.end
+        now = self.loss.time + time.perf_counter() - self.loss.wall if self.outage is None else self.outage.end
         self.on_training(now)
         return now
 
@@ -70,7 +70,7 @@ class Restarts:
         is_loss = self._is_allowed and isinstance(error, RankFailed) and (training.has_begun or self.loss is not None)
         has_raised = any(member.failure for member in supervisor.membership.present)
         if training.has_begun:
-            self.loss = Loss(training.time, time.monotonic())
+            self.loss = Loss(training.time, time.perf_counter())
             self.outage = supervisor.outage(training.time) if is_loss and not has_raised else None
         if not is_loss or (training.has_begun and supervisor.is_common_error):
             self.is_due = False

@@ -39,7 +39,7 @@ class StepRows:
         self._index: RowIndex | None = None
         if journal is not None and experiment.has_ranks_outside_checkpoints:
             self._index = RowIndex(journal.run_folder, journal.row_file)
-        self._indexed_at = time.monotonic()
+        self._indexed_at = time.perf_counter()
         self._saved: dict[int, RowSeries] = {}
         self._unsaved: list[RowSeries] = []
 
@@ -111,7 +111,7 @@ class StepRows:
 
     def index_if_due(self) -> None:
         """Write the index, unless it is recent."""
-        if time.monotonic() - self._indexed_at >= INDEX_INTERVAL:
+        if time.perf_counter() - self._indexed_at >= INDEX_INTERVAL:
             self.index()
 
     def index(self) -> None:
@@ -124,4 +124,4 @@ class StepRows:
                 member.store_rows()
                 series += [*member.former_rows, member.rows]
         self._index.write(series)
-        self._indexed_at = time.monotonic()
+        self._indexed_at = time.perf_counter()

@@ -17,8 +17,10 @@ from typing import Any, Final
 from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
 from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
-from psgdsim.base.processes import module_command
-from psgdsim.base.signals import signals_to
+from psgdsim.base.system import event_loop
+from psgdsim.base.system.interfaces import address_of
+from psgdsim.base.system.processes import module_command
+from psgdsim.base.system.signals import signals_to
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.core.views.groups import Groups
 from psgdsim.core.views.rules import named
@@ -37,7 +39,6 @@ from psgdsim.real.coordinator.stall import StallDetector
 from psgdsim.real.inputs import Digests
 from psgdsim.real.launchers import launch
 from psgdsim.real.net import tls
-from psgdsim.real.net.interfaces import address_of
 from psgdsim.real.net.tcp import is_loopback
 from psgdsim.real.record_format import RecordFile
 from psgdsim.scenario.cluster.hosts import Hosts
@@ -85,7 +86,7 @@ def run_real(
     Raises:
         ScenarioError: the address is open to the network, without a token or certificates, or the hosts do not fit.
     """
-    launch.check_system()
+    launch.check_system(experiment.num_ranks)
     default = module_command("psgdsim", "worker", "--connect"), module_command("psgdsim", "relay", "--connect")
     if hosts is not None:
         hosts = replace(hosts, hosts=tuple(map(tls.with_certificates, hosts.hosts)))
@@ -168,9 +169,9 @@ def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
     try:
         asyncio.get_running_loop()
     except RuntimeError:
-        return asyncio.run(run())
+        return event_loop.run(run())
     with ThreadPoolExecutor(1) as executor:
-        return executor.submit(contextvars.copy_context().run, lambda: asyncio.run(run())).result()
+        return executor.submit(contextvars.copy_context().run, lambda: event_loop.run(run())).result()
 
 
 class Coordinator:
@@ -334,7 +335,7 @@ class Coordinator:
         """
         at, workers = member.progress, self._membership.workers
         beats = {worker.name: worker.progress for _, worker in sorted(workers.items()) if not worker.is_lost}
-        deadlock = None if self._membership.is_incomplete else self._stall.look(beats, time.monotonic())
+        deadlock = None if self._membership.is_incomplete else self._stall.look(beats, time.perf_counter())
         if deadlock is not None:
             raise deadlock
         views = self._training.views
@@ -358,7 +359,7 @@ class Coordinator:
     def _ask_to_save(self, step: int) -> None:
         """Ask all ranks for their state if a checkpoint is due."""
         self._saver.save_complete()
-        last = self._saver.ask(step, time.monotonic())
+        last = self._saver.ask(step, time.perf_counter())
         if last is not None:
             self._membership.send_all(
                 [member for member in self._membership.present if not member.is_returning], messages.Save(last)

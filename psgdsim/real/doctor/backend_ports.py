@@ -11,14 +11,14 @@ import ipaddress
 import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.system.interfaces import address_of, interface_names
+from psgdsim.base.system.machine import USUAL_PORT_RANGE, ephemeral_ports
 from psgdsim.real.doctor.visits import Reception, Visitor, Way
-from psgdsim.real.net.interfaces import address_of, interface_names
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import Listener
 from psgdsim.scenario.cluster.hosts import Hosts
@@ -29,9 +29,6 @@ INTERFACE_VARIABLE: Final = "GLOO_SOCKET_IFNAME"
 
 NUM_SAMPLES: Final = 4
 """The ports that are tried on each machine, because a firewall may allow only a part of the kernel's range."""
-
-_USUAL_RANGE: Final = (49152, 65535)
-"""The ephemeral ports of IANA, which macOS uses."""
 
 
 class BackendUse(NamedTuple):
@@ -76,7 +73,7 @@ class BackendEndpoint(msgspec.Struct):
 
     host: str = ""
     ports: list[int] = []
-    port_range: tuple[int, int] = _USUAL_RANGE
+    port_range: tuple[int, int] = USUAL_PORT_RANGE
     trouble: str = ""
 
 
@@ -92,14 +89,6 @@ class BackendReport(msgspec.Struct):
     endpoint: BackendEndpoint
     ways: dict[int, Way] = {}
     store: Way | None = None
-
-
-def ephemeral_ports() -> tuple[int, int]:
-    """Return the first and the last port that this machine's kernel may pick."""
-    with suppress(OSError):
-        first, last = Path("/proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="utf-8").split()
-        return int(first), int(last)
-    return _USUAL_RANGE
 
 
 def is_caller(host: str, other: str) -> bool:

@@ -13,6 +13,8 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from psgdsim._version import __version__
+from psgdsim.base.system import event_loop
+from psgdsim.base.system.interfaces import address_of
 from psgdsim.real.control.messages import Address
 from psgdsim.real.doctor import probe
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe, BackendReport, BackendUse, is_caller
@@ -21,7 +23,6 @@ from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Way
 from psgdsim.real.launchers import launch, ssh
 from psgdsim.real.net import tls
 from psgdsim.real.net.connection import cancel
-from psgdsim.real.net.interfaces import address_of
 from psgdsim.real.net.tasks import gather
 from psgdsim.real.net.tcp import Listener, address_here, is_loopback, is_unspecified
 from psgdsim.scenario.cluster.hosts import Host
@@ -254,9 +255,9 @@ class Examination:
 
     async def _measure(self) -> None:
         """Measure each pair; a machine takes part in one measurement at a time."""
-        begin = time.monotonic()
+        begin = time.perf_counter()
         for pairs in rounds(sorted(self._lines)):
-            if time.monotonic() - begin > MEASURE_SECONDS:
+            if time.perf_counter() - begin > MEASURE_SECONDS:
                 return
             both = [pair for one, other in pairs for pair in ((one, other), (other, one))]
             ways = list({frozenset(pair): pair for pair in both if self._is_open(*pair)}.values())
@@ -331,4 +332,4 @@ def rounds(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
 
 def examine(hosts: Sequence[Host], place: Address, text: str = "", use: BackendUse | None = None) -> list[HostReport]:
     """Examine the machines; see `Examination` for the arguments."""
-    return asyncio.run(Examination(hosts, place, text, use).run())
+    return event_loop.run(Examination(hosts, place, text, use).run())

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import os
 import platform
-import signal
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from importlib import metadata
-from pathlib import Path
 
 import msgspec
 
 from psgdsim._version import __version__
-from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.system import machine, signals
+from psgdsim.base.system.limits import num_cores
 from psgdsim.data.reading.files import search_folders
 from psgdsim.data.vision.mnist import FOLDERS
 from psgdsim.real.launchers import cuda_packages
@@ -65,7 +63,7 @@ def look_around() -> Facts:
     clashing = cuda_packages.clashing()
     return Facts(
         machine=socket.gethostname(),
-        identity=_identity(),
+        identity=machine.identity(),
         versions={"psgdsim": __version__, "Python": platform.python_version(), **_installed()},
         num_cores=num_cores(),
         num_gpus=len(gpus()),
@@ -77,14 +75,6 @@ def look_around() -> Facts:
         clashing=clashing,
         cuda_command=cuda_packages.repair(clashing) if clashing else cuda_packages.install_jax(),
     )
-
-
-def _identity() -> str:
-    """Return a unique identifier; containers and network namespaces count as separate machines."""
-    with suppress(OSError):
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="utf-8").strip()
-        return f"{boot} {Path('/proc/self/ns/net').readlink()}"
-    return socket.gethostname()
 
 
 def _installed() -> dict[str, str]:
@@ -106,28 +96,8 @@ def what_is_missing(text: str) -> str:
 
     try:
         resolved = scenario.loads(text)
-        with _at_most(LOAD_SECONDS):
+        with signals.at_most(LOAD_SECONDS):  # a thread that kept reading would distort the measurements
             load_data(resolved)
     except PsgdsimError as error:
         return str(error)
     return ""
-
-
-class _Enough(BaseException):
-    """Not an `Exception`, because a data reader would mistake that for a damaged file."""
-
-
-@contextmanager
-def _at_most(seconds: float) -> Iterator[None]:
-    """Interrupt a block in the main thread silently; a thread that kept reading would distort the measurements."""
-
-    def interrupt(*_: object) -> None:
-        raise _Enough
-
-    signal.signal(signal.SIGALRM, interrupt)
-    with suppress(_Enough):
-        signal.setitimer(signal.ITIMER_REAL, seconds)
-        try:
-            yield
-        finally:
-            signal.setitimer(signal.ITIMER_REAL, 0)

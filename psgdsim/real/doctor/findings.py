@@ -7,8 +7,9 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from psgdsim._version import __version__
+from psgdsim.base.system.machine import ephemeral_ports
 from psgdsim.real.control.peering import NUM_PORTS
-from psgdsim.real.doctor.backend_ports import INTERFACE_VARIABLE, BackendUse, ephemeral_ports
+from psgdsim.real.doctor.backend_ports import INTERFACE_VARIABLE, BackendUse
 from psgdsim.real.doctor.examine import HostReport
 from psgdsim.real.doctor.facts import Facts
 from psgdsim.real.doctor.visits import Trouble, Way

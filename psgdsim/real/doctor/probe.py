@@ -14,6 +14,7 @@ import time
 import msgspec
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.system import event_loop
 from psgdsim.real.control.messages import Address
 from psgdsim.real.control.peering import listen_near
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe
@@ -139,6 +140,6 @@ async def _serve() -> None:
 
 if __name__ == "__main__":
     try:
-        asyncio.run(_serve())
+        event_loop.run(_serve())
     except PsgdsimError as error:
         sys.exit(str(error))

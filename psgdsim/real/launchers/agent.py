@@ -16,7 +16,8 @@ import msgspec
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import ProtocolError, PsgdsimError
-from psgdsim.real.launchers import launch, lifetime
+from psgdsim.base.system import event_loop, lifetime
+from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.devices import environments
 from psgdsim.real.launchers.launch import Child, Launcher
 from psgdsim.real.net.connection import cancel
@@ -178,4 +179,4 @@ async def _serve() -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(_serve())
+    event_loop.run(_serve())

@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import signal
 import socket
 import subprocess
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.processes import start_module
+from psgdsim.base.system import affinity, search_path, signals
+from psgdsim.base.system.children import Process
+from psgdsim.base.system.processes import start_module
 from psgdsim.real.launchers import forkserver
 
 MAX_REPLY_NBYTES: Final = 2**12
@@ -36,6 +37,7 @@ class ForkServer:
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self.environment, self.folder = dict(environment), Path.cwd()
+        self._cores = affinity.allowed()
         self.is_taken = threading.Lock()
         self.channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.channel.setblocking(False)
@@ -50,9 +52,10 @@ class ForkServer:
             )
 
     def take(self, environment: Mapping[str, str]) -> bool:
-        """Reserve it for a run unless it has ended, serves another one, or finds other modules than the run does."""
+        """Reserve it for a run unless it has ended, serves another one, or has other modules or cores than the run."""
         changes = _changes(self.environment, environment)  # jax and Python have read theirs already
-        is_fit = self.folder == Path.cwd() and not any(name.startswith(("PYTHONPATH", "JAX_")) for name in changes)
+        has_changed = any(name.startswith(("PYTHONPATH", search_path.VARIABLE, "JAX_")) for name in changes)
+        is_fit = self.folder == Path.cwd() and self._cores == affinity.allowed() and not has_changed
         return is_fit and self.process.poll() is None and self.is_taken.acquire(blocking=False)
 
     def end(self) -> None:
@@ -60,31 +63,6 @@ class ForkServer:
         self.channel.close()
         self.process.kill()
         self.process.wait()
-
-
-class Fork:
-    """A forked process, with the needed subset of the interface of an `asyncio` process.
-
-    Attributes:
-        returncode: its exit code once it has ended, negative if that was by a signal.
-        reason: why it has ended, if more is known than the exit code.
-    """
-
-    def __init__(self, pid: int, stdout: asyncio.StreamReader, send_signal: Callable[[int], None]) -> None:
-        self.pid, self.stdout, self.send_signal = pid, stdout, send_signal
-        self.returncode: int | None = None
-        self.reason = ""
-        self._has_ended = asyncio.Event()
-
-    def end(self, exit_code: int, reason: str = "") -> None:
-        """Record that it has ended."""
-        self.returncode, self.reason = exit_code, reason
-        self._has_ended.set()
-
-    async def wait(self) -> int | None:
-        """Wait until it has ended; return its exit code."""
-        await self._has_ended.wait()
-        return self.returncode
 
 
 class Forks:
@@ -96,14 +74,14 @@ class Forks:
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._server = _kept if _kept is not None and _kept.take(environment) else ForkServer(environment)
-        self._running: dict[int, Fork] = {}
+        self._running: dict[int, Process] = {}
         self._output = asyncio.StreamReader()
-        self._begun: asyncio.Future[Fork] | None = None
+        self._begun: asyncio.Future[Process] | None = None
         self._is_lost = False
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._server.channel, self._receive)
 
-    async def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> Fork:
+    async def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> Process:
         """Fork a process; the next may be asked for when this returns.
 
         Args:
@@ -158,7 +136,7 @@ class Forks:
         elif isinstance(reply, forkserver.Failed):
             self._refuse(reply.reason)
         elif self._begun is not None and not self._begun.done():
-            fork = Fork(reply.pid, self._output, lambda signum: self._ask(forkserver.Signal(reply.pid, signum)))
+            fork = Process(reply.pid, self._output, lambda signum: self._ask(forkserver.Signal(reply.pid, signum)))
             self._running[reply.pid] = fork
             self._begun.set_result(fork)
 
@@ -172,7 +150,7 @@ class Forks:
         self._loop.remove_reader(self._server.channel)
         self._refuse("the process that it was to be a copy of has ended")
         for fork in self._running.values():
-            fork.end(-signal.SIGKILL)
+            fork.end(-signals.KILL)
         self._running.clear()
 
 
@@ -185,12 +163,15 @@ def _changes(base: Mapping[str, str], environment: Mapping[str, str]) -> dict[st
 def kept(environment: Mapping[str, str]) -> Iterator[None]:
     """Keep one fork server for all runs in the block, instead of one per run."""
     global _kept  # noqa: PLW0603 - of a process there is one, and so of what it keeps
-    _kept, before = ForkServer(environment), _kept
-    try:
-        yield
-    finally:
-        _kept.end()
-        _kept = before
+    before = _kept
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # the runs then start their processes anew
+            _kept = ForkServer(environment)
+            stack.callback(_kept.end)
+        try:
+            yield
+        finally:
+            _kept = before
 
 
 def is_one_kept(environment: Mapping[str, str]) -> bool:

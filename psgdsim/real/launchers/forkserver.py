@@ -21,8 +21,9 @@ from typing import Final
 
 import msgspec
 
-from psgdsim.base.processes import PARENT_VARIABLE
-from psgdsim.real.launchers import devices, lifetime, namespaces
+from psgdsim.base.system import lifetime
+from psgdsim.base.system.processes import PARENT_VARIABLE
+from psgdsim.real.launchers import devices, namespaces
 
 MAX_REQUEST_NBYTES: Final = 2**18
 
@@ -36,6 +37,7 @@ PRELOADED: Final = (
     "jaxlib.mlir.dialects.mhlo",
     "jaxlib.mlir.dialects.builtin",
     "optax",
+    "scipy.linalg",  # its BLAS must count the cores before a rank is pinned, or it rounds unlike a simulation
     "ruamel.yaml",
 )
 """The modules imported before any fork; a failed import is left to raise in the process that needs the module."""

@@ -7,17 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
 import sys
-from asyncio.subprocess import PIPE, STDOUT, Process
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
-from psgdsim.base.errors import ScenarioError
-from psgdsim.base.processes import child_environment
-from psgdsim.real.launchers.forks import Fork, Forks, is_one_kept, kept
+from psgdsim.base.system import signals
+from psgdsim.base.system.children import Process, spawn
+from psgdsim.base.system.event_loop import MAX_PEERS_ON_WINDOWS
+from psgdsim.base.system.platforms import IS_LINUX, require_unix
+from psgdsim.base.system.processes import child_environment
+from psgdsim.real.launchers.forks import Forks, is_one_kept, kept
 from psgdsim.real.net.tcp import format_address, is_unspecified
 
 TOKEN_VARIABLE: Final = "PSGDSIM_TOKEN"  # noqa: S105 - the name of the variable, not a token
@@ -57,7 +58,7 @@ class Child:
         on_exit: called when it has ended.
     """
 
-    def __init__(self, number: int, name: str, process: Process | Fork, on_output: OnOutput, on_exit: OnExit) -> None:
+    def __init__(self, number: int, name: str, process: Process, on_output: OnOutput, on_exit: OnExit) -> None:
         self.number, self.name, self.pid = number, name, process.pid
         self._process, self._on_output = process, on_output
         self._last_line = ""
@@ -71,17 +72,13 @@ class Child:
     @property
     def fate(self) -> str:
         """How it ended."""
-        if isinstance(self._process, Fork) and self._process.reason:
+        if self._process.reason:
             return self._process.reason
         code = self._process.returncode or 0
         if code >= 0:
             last = f": {self._last_line}" if self._last_line else ""
             return f"its process ended with exit code {code}{last}"
-        try:
-            name = f" ({signal.Signals(-code).name})"
-        except ValueError:
-            name = ""
-        return f"its process was killed by signal {-code}{name}"
+        return f"its process was killed by signal {-code} ({signals.name_of(-code)})"
 
     @property
     def exit_code(self) -> int:
@@ -98,7 +95,7 @@ class Child:
     async def _read_output(self) -> None:
         stream = self._process.stdout
         rest = b""
-        while stream is not None and (data := await stream.read(2**16)):
+        while data := await stream.read(2**16):
             *lines, rest = (rest + data).split(b"\n")
             for line in lines:
                 self._write_line(line)
@@ -117,10 +114,7 @@ class Child:
     def send_signal(self, signum: int) -> None:
         """Send it a signal unless it has ended."""
         if self.is_running:
-            try:
-                self._process.send_signal(signum)
-            except ProcessLookupError:
-                return  # it ended at this moment
+            self._process.send_signal(signum)
 
     async def wait(self) -> None:
         """Wait until it has ended and all it printed is in the log."""
@@ -165,14 +159,13 @@ class Launcher:
         """
         own = {TOKEN_VARIABLE: self._token, RANK_VARIABLE: str(number)}
         found = child_environment({**(variables or {}), **own})
-        process: Process | Fork
-        if _is_to_be_forked(command):
-            self._forks = self._forks or Forks(child_environment())
+        if _is_to_be_forked(command) and self._forks is None:
+            with suppress(OSError):  # a sandbox may refuse the fork server's socket
+                self._forks = Forks(child_environment())
+        if _is_to_be_forked(command) and self._forks is not None:
             process = await self._forks.start(command[1:], found)
         else:
-            process = await asyncio.create_subprocess_exec(
-                *command, stdin=asyncio.subprocess.DEVNULL, stdout=PIPE, stderr=STDOUT, env=found
-            )
+            process = spawn(command, found)
         return Child(number, name, process, self._on_output, self._on_exit)
 
     def close(self) -> None:
@@ -181,10 +174,10 @@ class Launcher:
             self._forks.close()
 
 
-def check_system() -> None:
-    """Raise `ScenarioError` on a system that lacks the signals and sockets of real mode."""
-    if sys.platform == "win32" or not hasattr(signal, "SIGKILL"):
-        raise ScenarioError("real mode needs Linux or macOS; on Windows, use WSL2 or --mode sim")
+def check_system(num_ranks: int = 1) -> None:
+    """Raise `ScenarioError` if this system cannot connect that many ranks."""
+    if num_ranks > MAX_PEERS_ON_WINDOWS:
+        require_unix(f"real mode with {num_ranks} ranks", f"at most {MAX_PEERS_ON_WINDOWS}")
 
 
 def kept_template() -> AbstractContextManager[None]:
@@ -195,7 +188,7 @@ def kept_template() -> AbstractContextManager[None]:
         >>> with launch.kept_template():
         ...     pass  # several runs in real mode
     """
-    return kept(child_environment()) if sys.platform == "linux" else nullcontext()
+    return kept(child_environment()) if IS_LINUX else nullcontext()
 
 
 def some_template() -> AbstractContextManager[None]:
@@ -205,7 +198,7 @@ def some_template() -> AbstractContextManager[None]:
 
 def _is_to_be_forked(command: Sequence[str]) -> bool:
     is_plain = len(command) > 1 and command[0] == sys.executable and (command[1] == "-m" or command[1][:1] != "-")
-    return is_plain and sys.platform == "linux"
+    return is_plain and IS_LINUX
 
 
 def asked_rank() -> int | None:
@@ -217,13 +210,13 @@ def asked_rank() -> int | None:
 async def stop(children: Iterable[Child], *, timeout: float = STOP_TIMEOUT, grace: float = STOP_TIMEOUT) -> None:
     """End processes: SIGTERM after `timeout`, SIGKILL after `grace` more [s]; returns when all have ended."""
     running = list(children)
-    for signum in (None, signal.SIGTERM, signal.SIGKILL):
+    for signum in (None, signals.TERMINATE, signals.KILL):
         for child in running:
             if signum is not None:
                 child.send_signal(signum)
         waits = [asyncio.create_task(child.wait()) for child in running if child.is_running]
         if waits:
-            limit = {None: timeout, signal.SIGTERM: grace}.get(signum)
+            limit = {None: timeout, int(signals.TERMINATE): grace}.get(signum)
             _, pending = await asyncio.wait(waits, timeout=limit)
             for task in pending:
                 task.cancel()

@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.system import search_path
+from psgdsim.base.system.platforms import IS_LINUX
 
 NAMESPACE_VARIABLE: Final = "PSGDSIM_NAMESPACE"
 """Names the environment variable with the file of the namespace that a process is to live in."""
@@ -88,8 +90,8 @@ class Namespace:
 
 def missing() -> str:
     """Return what this machine lacks to make namespaces and links; empty if nothing."""
-    if not sys.platform.startswith("linux"):
-        return "Linux"
+    if not IS_LINUX:
+        return "Linux (on Windows, WSL2)"
     if not (shutil.which("ip") and shutil.which("tc")):
         return "the programs ip and tc (iproute2)"
     try:
@@ -102,4 +104,4 @@ def missing() -> str:
 
 if __name__ == "__main__":
     enter(sys.argv[1])
-    os.execv(sys.argv[2], sys.argv[2:])  # noqa: S606 - the caller's own command
+    os.execve(sys.argv[2], sys.argv[2:], os.environ | search_path.variables())  # noqa: S606 - the caller's own command

@@ -19,7 +19,8 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.extras import install_command
-from psgdsim.base.processes import module_command
+from psgdsim.base.system.platforms import require_unix
+from psgdsim.base.system.processes import module_command
 from psgdsim.scenario.cluster.hosts import Host, Hosts, load_hosts
 
 NAME: Final = "ray"
@@ -45,6 +46,7 @@ def find_hosts(source: str | os.PathLike[str]) -> Hosts:
     """
     if not isinstance(source, str | os.PathLike):
         raise ScenarioError(f"hosts: expected the path of a file with the machines; got {source!r}")
+    require_unix(f"hosts {source}", "real.processes: manual")
     if str(source) != NAME:
         return load_hosts(source)
     if importlib.util.find_spec("ray") is None:

@@ -9,7 +9,6 @@ import asyncio
 import random
 import re
 import secrets
-import signal
 import socket
 import sys
 import time
@@ -25,8 +24,8 @@ import msgspec
 
 from psgdsim._version import __version__
 from psgdsim.base.log import logger
+from psgdsim.base.system import children, signals
 from psgdsim.real.launchers import agent, launch, ray_cluster, reboots
-from psgdsim.real.launchers.forks import Fork
 from psgdsim.real.launchers.launch import PORTS_VARIABLE, TOKEN_VARIABLE
 from psgdsim.real.net.connection import cancel
 from psgdsim.scenario.cluster.hosts import SSH_PORT, Host
@@ -103,7 +102,10 @@ class Machine:
             TOKEN_VARIABLE: token,
             PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" * (len(ports) > 1),
         }
-        self.forks = {number: Fork(0, asyncio.StreamReader(), partial(self._send_signal, number)) for number in numbers}
+        self.forks = {
+            number: children.Process(0, asyncio.StreamReader(), partial(self._send_signal, number))
+            for number in numbers
+        }
         self._process: Process | None = None
         self._tunnel: Process | None = None
         self._opening: asyncio.Task[None] | None = None
@@ -132,7 +134,7 @@ class Machine:
         """End the ranks that wait for the machine to return."""
         if self.is_awaited:
             for number in self._pending:
-                self._send_signal(number, signal.SIGKILL)
+                self._send_signal(number, signals.KILL)
 
     async def close(self) -> None:
         """Disconnect from the machine, which ends the processes started there."""
@@ -155,23 +157,23 @@ class Machine:
         if self._has_ssh and not self._python:
             self.is_given_up = True
             self._known.forget(self._host.name)
-        if code in (SSH_FAILED, -signal.SIGKILL):  # the latter by `_give_up`
+        if code in (SSH_FAILED, -signals.KILL):  # the latter by `_give_up`
             self._disconnected = self._pending
         self._lose(self._explain(code))
 
     async def _attend_with_retries(self) -> int:
         """Log in until that works or is hopeless, and return the last exit code."""
-        deadline = time.monotonic() + self._known.timeout
+        deadline = time.perf_counter() + self._known.timeout
         while_down, while_up = reboots.pauses(), login_pauses()
         while True:
-            began = time.monotonic()
+            began = time.perf_counter()
             code = await self._attend()
             if self._python or self._is_closing:
                 return code
             if self._is_known and (cause := self._why_down(code)):
                 self._known.note_down(self._host.name, cause)
                 next_login = min(began + next(while_down), deadline)
-                pause = max(0.0, next_login - time.monotonic()) if time.monotonic() < deadline else None
+                pause = max(0.0, next_login - time.perf_counter()) if time.perf_counter() < deadline else None
             else:
                 pause = self._pause_while_up(code, while_up)
             if pause is None:
@@ -285,7 +287,7 @@ class Machine:
             self._withdraw(number, signum)
             return
         self._order(agent.Signal(number, signum))
-        if signum == signal.SIGKILL:
+        if signum == signals.KILL:
             asyncio.get_running_loop().call_later(launch.STOP_TIMEOUT, self._give_up, number)
 
     def _withdraw(self, number: int, signum: int) -> None:

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Literal
 
+from psgdsim.base.system import event_loop
 from psgdsim.real.net.pipe import Buffer, Pipe
 from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, Seal
 
@@ -19,8 +20,6 @@ Account = Literal["data", "copies", "warm-up", "control"]
 """The account for sent bytes: a program's messages, further copies of its multicasts, its warm-up, or anything else."""
 
 _COALESCE_NBYTES = 2**16
-_MAX_PARTS = 64
-"""The maximum number of buffers passed to the operating system in one call."""
 
 
 class ConnectionEnded(ConnectionError):
@@ -220,7 +219,7 @@ class Connection:
         rest = list(coalesce(parts))
         while rest:
             try:
-                count = self._sock.sendmsg(rest[:_MAX_PARTS])
+                count = event_loop.send_some(self._sock, rest)
             except OSError:  # it takes no more for now, or the connection has ended, which the next try says
                 break
             self.sent[account] += count
@@ -274,8 +273,7 @@ class Connection:
             cause: the message for the errors instead of the default.
         """
         self._cause = self._cause or cause
-        with contextlib.suppress(OSError):
-            self._sock.shutdown(socket.SHUT_RDWR)
+        event_loop.shut_down(self._sock)
 
     async def close(self) -> None:
         """Close immediately, aborting writes in flight."""

@@ -100,7 +100,7 @@ class Mesh:
         self._peers: dict[int, Connection] = {}
         self._former: list[Connection] = []
         self._returning: set[int] = set()  # lost ranks whose new processes have not connected yet
-        self._last_heard: dict[int | None, float] = {}  # of connections that have ended, by the monotonic clock
+        self._last_heard: dict[int | None, float] = {}  # of connections that have ended, by `perf_counter`
         self._readers: dict[int, list[asyncio.Task[None]]] = {}
         self._relay: Connection | None = None
         self._relay_neighbours = frozenset(relay_neighbours)
@@ -247,7 +247,7 @@ class Mesh:
                 await self._take(header, connection)
         except (ConnectionEnded, ProtocolError, MemoryError) as error:
             if connection in self._connections():  # and none has taken its place
-                self._last_heard[peer] = time.monotonic() - connection.silence(0.0)
+                self._last_heard[peer] = time.perf_counter() - connection.silence(0.0)
                 self._lose(peer, str(error))
 
     async def _take(self, header: wire.Header, connection: Connection) -> None:
@@ -281,7 +281,7 @@ class Mesh:
 
     def silence(self, peer: int) -> float:
         """Return the time since data last came from a peer whose connection has ended; otherwise 0 [s]."""
-        now = time.monotonic()
+        now = time.perf_counter()
         return now - self._last_heard.get(peer, now)
 
     def drop(self, peer: int, cause: str) -> None:

@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.log import logger
+from psgdsim.base.system.interfaces import interface_names
 from psgdsim.real.net import handshake, tls
 from psgdsim.real.net.connection import Connection, NotAuthentic, cancel
 from psgdsim.real.net.handshake import Acceptor, Claim, Initiator, Protection
-from psgdsim.real.net.interfaces import interface_names
 
 HANDSHAKE_TIMEOUT: Final = 5.0
 """How long an accepted connection may take to authenticate [s]."""

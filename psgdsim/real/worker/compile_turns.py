@@ -7,7 +7,6 @@ turns program by program, with one byte of a lock file per program. The system r
 from __future__ import annotations
 
 import contextlib
-import errno
 import os
 import socket
 import time
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.system.locks import ByteLocks
 from psgdsim.base.xla import internals
 from psgdsim.base.xla.jit import use_cache_on_disk
 
@@ -36,7 +36,7 @@ class Turns:
 
     def __init__(self, folder: Path, lock_file: int) -> None:
         self._folder = folder
-        self._file = lock_file
+        self._locks = ByteLocks(lock_file)
         self._timeout = TIMEOUT
 
     def take(self, key: str) -> None:
@@ -47,14 +47,12 @@ class Turns:
         """
         place = zlib.crc32(f"{socket.gethostname()} {key}".encode())  # machines may share the folder
         is_cached = (self._folder / f"{key}-cache").exists()
-        if not is_cached:
-            has_turn = self._lock("LOCK_EX", place)
-            if has_turn:
-                return
+        if not is_cached and self._locks.try_lock(place) is not False:  # without locks, each compiles for itself
+            return
         # A shared lock succeeds once no process holds the exclusive one.
-        deadline = time.monotonic() + self._timeout
-        while not self._lock("LOCK_SH", place):
-            if time.monotonic() >= deadline:
+        deadline = time.perf_counter() + self._timeout
+        while self._locks.try_lock(place, is_shared=True) is False:
+            if time.perf_counter() >= deadline:
                 self._timeout = 0.0  # do not wait again for each later program
                 return
             time.sleep(_PERIOD)
@@ -62,20 +60,7 @@ class Turns:
 
     def release(self) -> None:
         """Release all locks."""
-        self._lock("LOCK_UN", 0, length=0)  # a length of 0 covers the whole file
-
-    def _lock(self, kind: str, place: int, length: int = 1) -> bool:
-        """Try to lock; a file system without locks counts as success, so that every rank compiles for itself."""
-        import fcntl  # Windows has none, and imports this module for simulations
-
-        operation = getattr(fcntl, kind)
-        if kind != "LOCK_UN":
-            operation |= fcntl.LOCK_NB
-        try:
-            fcntl.lockf(self._file, operation, length, place)
-        except OSError as error:
-            return error.errno not in (errno.EACCES, errno.EAGAIN)
-        return True
+        self._locks.release()
 
 
 @contextlib.contextmanager

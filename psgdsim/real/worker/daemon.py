@@ -8,20 +8,18 @@ from __future__ import annotations
 import asyncio
 import math
 import sys
-from asyncio.subprocess import DEVNULL, PIPE, STDOUT, Process
-from contextlib import suppress
 from typing import Any, Final
 
-from psgdsim.base.processes import child_environment, module_command
-from psgdsim.base.signals import signals_to
+from psgdsim.base.system import event_loop
+from psgdsim.base.system.children import Process, spawn
+from psgdsim.base.system.processes import child_environment, module_command
+from psgdsim.base.system.signals import TERMINATE, signals_to
 from psgdsim.real.worker import main
 from psgdsim.real.worker.console import write_line
 
 SHORTEST_PAUSE: Final = 1.0
 LONGEST_PAUSE: Final = 30.0
 """The longest backoff before rejoining, after a run failed or had no free rank for this worker [s]."""
-
-_MAX_LINE = 2**20
 
 
 class _Stay:
@@ -51,27 +49,18 @@ class _Stay:
         return 128 + self._signal.result()  # the shell's exit code for a signal
 
     async def _take_part(self, host: str, port: int) -> int | None:
-        process = await asyncio.create_subprocess_exec(
-            *module_command("psgdsim.real.worker.daemon", host, port),
-            stdin=DEVNULL,
-            stdout=PIPE,
-            stderr=STDOUT,
-            env=child_environment(),
-            limit=_MAX_LINE,
-            start_new_session=True,  # a Ctrl-C is for this process alone
-        )
+        command = module_command("psgdsim.real.worker.daemon", host, port)
+        process = spawn(command, child_environment(), is_detached=True)  # a Ctrl-C is for this process alone
         reading = asyncio.create_task(self._pass_on(process))
         futures: set[asyncio.Future[Any]] = {self._signal, reading}
         await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
         if not reading.done():
-            with suppress(ProcessLookupError):
-                process.terminate()
+            process.send_signal(TERMINATE)
         await reading
         return await process.wait()
 
     async def _pass_on(self, process: Process) -> None:
         """Forward a process's output until it ends."""
-        assert process.stdout is not None
         while True:
             try:
                 data = await process.stdout.readline()
@@ -81,7 +70,7 @@ class _Stay:
             if not line:
                 return
             if line != self._last_line:
-                write_line(sys.stdout, line.rstrip("\n"))
+                write_line(sys.stdout, line.rstrip("\r\n"))
             self._last_line = line
 
 
@@ -102,7 +91,7 @@ def stay(host: str, port: int) -> int:
         with signals_to(interrupt):
             return await staying.run(host, port)
 
-    return asyncio.run(run())
+    return event_loop.run(run())
 
 
 if __name__ == "__main__":

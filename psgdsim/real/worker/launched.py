@@ -8,7 +8,7 @@ import signal
 import subprocess
 from collections.abc import Iterator
 
-from psgdsim.base.processes import start_module
+from psgdsim.base.system.processes import start_module
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.devices import apply, environments, gpus
 from psgdsim.real.launchers.external import CONNECT_TIMEOUT, Group

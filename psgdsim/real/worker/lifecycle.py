@@ -24,7 +24,7 @@ from psgdsim.real.control.parcels import Sender
 from psgdsim.real.control.peering import Links
 from psgdsim.real.engine.backends import Backend
 from psgdsim.real.engine.teams import Engine
-from psgdsim.real.launchers import cores
+from psgdsim.real.launchers.cores import RankCores
 from psgdsim.real.net.connection import ConnectionEnded, cancel
 from psgdsim.real.net.mesh import ASIDE, TRAINING, WARM_UP, Mesh
 from psgdsim.real.net.tasks import gather
@@ -273,6 +273,7 @@ class Participant:
     async def _take_part(self) -> None:
         """Go through the stages of a run: start-up, warm-up, training and reporting."""
         welcome = await self._expect(messages.Welcome)
+        cores = RankCores(welcome.rank, welcome.neighbours)
         experiment = await self._connect_and_build(welcome)
         self._experiment = experiment
         if welcome.inputs:
@@ -280,9 +281,8 @@ class Participant:
                 inputs.of_rank, experiment.scenario, experiment.task.dataset, welcome.inputs
             )
             await self._channel.send(messages.Inputs(digests))
-        if not experiment.strategy.num_servers and welcome.rank in welcome.neighbours:  # a server mostly waits
-            place = welcome.neighbours.index(welcome.rank)
-            await self._in_thread(cores.keep_to_share, place, len(welcome.neighbours))
+        if not experiment.strategy.num_servers:  # a server mostly waits
+            await self._in_thread(cores.keep_apart)
         if experiment.scenario.real.collectives != "tcp":
             self._engine = await self._start_engine(welcome, experiment)
         self._checkpoints = CheckpointSender(experiment, self._channel, self._parcels)

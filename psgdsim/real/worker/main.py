@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import gc
 import logging
@@ -17,6 +16,7 @@ from typing import Any, Final
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
+from psgdsim.base.system import budget, event_loop, lifetime
 from psgdsim.base.xla.blocks import BLOCKS, compute_in_calling_thread
 from psgdsim.base.xla.heap import LARGE_MODEL_NBYTES, keep_freed_memory
 from psgdsim.models.host import Host
@@ -24,7 +24,8 @@ from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.peering import listen_near, listen_within
-from psgdsim.real.launchers import cores, devices, launch, lifetime
+from psgdsim.real.launchers import devices, launch
+from psgdsim.real.launchers.cores import RankCores
 from psgdsim.real.net.connection import Connection
 from psgdsim.real.net.handshake import Claim, Role
 from psgdsim.real.net.tcp import Listener, NotThere, connect, stays_here, wait_for
@@ -86,7 +87,6 @@ async def take_part(
     """
     secret = token.encode()
     level = logging.WARNING if is_started_by_hand else logging.DEBUG
-    allowed = cores.allowed()
     claim = Claim(Role.WORKER)
     ticket: messages.Ticket | None = None
     while True:
@@ -101,7 +101,6 @@ async def take_part(
         if ticket is None:
             logger.info("the run restarts from its last checkpoint; this worker joins it again")
         gc.collect()  # the last attempt's objects refer to each other, and hold its models
-        cores.pin(allowed)  # the last attempt may have narrowed this process to its share of the cores
 
 
 async def _join(
@@ -117,9 +116,11 @@ async def _join(
     listener = _listen(connection.local_host, preferred, taken)
     channel = Channel(connection, HEARTBEAT_TIMEOUT)
     start_up = contextlib.ExitStack()
+    attempt = contextlib.ExitStack()
     built = list[Experiment]()
 
     def build_in_turns(welcome: messages.Welcome) -> Experiment:
+        attempt.enter_context(budget.within(RankCores(welcome.rank, welcome.neighbours).share))
         start_up.enter_context(compiling_in_turns())
         built.append(build(welcome))
         keep_freed_memory(keeps_large=sum(built[-1].task.backward.leaf_nbytes) < LARGE_MODEL_NBYTES)
@@ -145,6 +146,7 @@ async def _join(
         return participant.ticket
     finally:
         start_up.close()
+        attempt.close()
         await listener.close()
         await channel.close()
 
@@ -230,7 +232,6 @@ def main(
     Returns:
         The process's exit code.
     """
-    launch.check_system()
     is_child = lifetime.end_with_parent()
     keep_freed_memory(keeps_large=False)
     BLOCKS.is_on = True
@@ -251,6 +252,6 @@ def main(
     level = logging.WARNING if is_launched else logging.INFO
     try:
         with console.printing(level):
-            return asyncio.run(_work(joining, is_child=is_child))
+            return event_loop.run(_work(joining, is_child=is_child))
     except KeyboardInterrupt:
         return INTERRUPTED

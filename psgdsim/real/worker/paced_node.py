@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 import itertools
 import math
-import signal
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax
+from psgdsim.base.system import signals
 from psgdsim.base.types import Params, PyTree
 from psgdsim.core.codec_times import codec_seconds
 from psgdsim.core.columns import Activity
@@ -31,7 +31,7 @@ TIMER_GRAIN: Final = 1e-3
 """asyncio rounds its timeouts up to a multiple of this [s]."""
 
 Answer = asyncio.Future[tuple[float, str]]
-"""The end of emulated work by the monotonic clock [s], and the cause if a message's receiver is lost."""
+"""The end of emulated work by `perf_counter` [s], and the cause if a message's receiver is lost."""
 
 
 class PacedNode(RealNode):
@@ -57,7 +57,7 @@ class PacedNode(RealNode):
 
     def _notify(self, notice: emulation.Notice, at: float | None = None) -> None:
         if at is None:
-            at = time.monotonic()
+            at = time.perf_counter()
         self._channel.post(messages.Emulated(notice, at))
 
     def _handle_notice(self, notice: emulation.Notice, due: float) -> None:
@@ -70,7 +70,7 @@ class PacedNode(RealNode):
                 self._mesh.drop(peer, cause)
             case emulation.Crash():
                 self._channel.post(self._channel.heartbeat())  # with the rows of its last steps
-                signal.raise_signal(signal.SIGKILL)
+                signals.die_of(signals.KILL)
 
     def _ask(self, work: emulation.Work, at: float | None = None) -> Answer:
         """Pass work to the emulated cluster; the answer comes when the work would have ended there."""
@@ -100,7 +100,7 @@ class PacedNode(RealNode):
         with self.log.during(activity):
             async with self._device_lock:
                 start = self.now
-                due = time.monotonic()
+                due = time.perf_counter()
                 work = self._work_of(kernel, arguments)
                 with self._working(work) as answer:
                     result = await super().compute(kernel, *arguments)
@@ -110,7 +110,7 @@ class PacedNode(RealNode):
                 with self._working(self._rest_of(work, kernel, result)) as answer:
                     if answer is not None:
                         due, _ = await answer
-        self._lag.note(f"kernel {kernel.name!r}", time.monotonic() - due, self.now)
+        self._lag.note(f"kernel {kernel.name!r}", time.perf_counter() - due, self.now)
         self.log.add_event(activity, kernel.name, start)
         return result
 

@@ -16,11 +16,12 @@ from typing import Final
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import ProtocolError, PsgdsimError
+from psgdsim.base.system import event_loop, lifetime
 from psgdsim.core import wire
 from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.control.peering import Links
-from psgdsim.real.launchers import launch, lifetime
+from psgdsim.real.launchers import launch
 from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
 from psgdsim.real.net.handshake import Claim, Role
 from psgdsim.real.net.mesh import MAX_GROUPS, TRAINING, keep_alive
@@ -288,7 +289,7 @@ def main(host: str, port: int) -> int:
     lifetime.end_with_parent()
     try:
         with console.printing(logging.WARNING):
-            return asyncio.run(take_part(host, port, os.environ.get(launch.TOKEN_VARIABLE, "")))
+            return event_loop.run(take_part(host, port, os.environ.get(launch.TOKEN_VARIABLE, "")))
     except PsgdsimError as error:
         console.write_line(sys.stderr, f"psgdsim relay: {error}")
         return error.exit_code

@@ -36,7 +36,7 @@ class ShapedNode(PacedNode):
     def __init__(self, channel: Channel, experiment: Experiment, *arguments: Any, **settings: Any) -> None:
         self._has_bursts = experiment.scenario.network.burst is not None
         self._held: dict[Lane, deque[tuple[wire.Header, Payload]]] = defaultdict(deque)
-        self._due: dict[Lane, deque[float]] = defaultdict(deque)  # the emulated arrivals, by the monotonic clock [s]
+        self._due: dict[Lane, deque[float]] = defaultdict(deque)  # the emulated arrivals, by `perf_counter` [s]
         self._in_flight: dict[object, Answer] = {}  # by write
         self._group: tuple[int, ...] = ()  # the receivers of the latest multicast
         self._packed_at = 0.0
@@ -53,7 +53,7 @@ class ShapedNode(PacedNode):
 
     def _pack(self, payload: Payload, tag: str, group: int = 0) -> Frame:
         # A late notice is an artifact of the emulation, and the delay would accumulate over the hops of a ring.
-        self._packed_at = time.monotonic() - self._overslept
+        self._packed_at = time.perf_counter() - self._overslept
         return super()._pack(payload, tag, group)
 
     def _begin(self, dst: int, frame: Frame, *, copies: int = 0) -> Sending:
@@ -76,7 +76,7 @@ class ShapedNode(PacedNode):
             await super()._finish(sending)
 
     def _handle_notice(self, notice: emulation.Notice, due: float) -> None:
-        self._overslept = min(time.monotonic() - due, MAX_MADE_UP)
+        self._overslept = min(time.perf_counter() - due, MAX_MADE_UP)
         if not isinstance(notice, emulation.Arrived):
             super()._handle_notice(notice, due)
         elif notice.src not in self._mesh.lost and self._mesh.is_attached(self):
@@ -98,7 +98,7 @@ class ShapedNode(PacedNode):
         held = self._held[lane]
         due = self._due[lane]
         while held and due:
-            late = time.monotonic() - due.popleft()
+            late = time.perf_counter() - due.popleft()
             self._lag.note("messages", late, self.now)
             self.log.leave("transfer")
             super().deliver(*held.popleft())

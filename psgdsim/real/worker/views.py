@@ -41,7 +41,7 @@ class ViewRequests:
     def give_notice(self) -> None:
         """Ask to leave. The coordinator ends the view at the next vote, and dismisses the worker when it regroups."""
         logger.info("SIGTERM: this worker leaves the run at the next vote")
-        self._notice_time = time.monotonic()
+        self._notice_time = time.perf_counter()
         self._send_rows()
 
     def _send_rows(self) -> None:
@@ -56,7 +56,7 @@ class ViewRequests:
         """Stop for good after a local step, if the worker has had its notice for `VOTE_TIMEOUT`."""
         if self._notice_time is None:
             return
-        is_due = time.monotonic() - self._notice_time >= VOTE_TIMEOUT
+        is_due = time.perf_counter() - self._notice_time >= VOTE_TIMEOUT
         has_voted = self._vote.step == step
         if is_due and not has_voted:
             await self.consult(Request("regroup", view.number, step))

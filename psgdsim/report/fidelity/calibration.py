@@ -15,9 +15,9 @@ from typing import Final
 import numpy as np
 
 from psgdsim import scenario
-from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress, messages_to, muted
+from psgdsim.base.system.limits import num_cores
 from psgdsim.base.units import BANDWIDTH, SIZE, THROUGHPUT, TIME, Dimension
 from psgdsim.core.trace import Outcome
 from psgdsim.real.launchers.launch import some_template

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim import scenario
-from psgdsim.base.processes import module_command
+from psgdsim.base.system.processes import module_command
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.real.coordinator.run import run_real

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.base.cores import num_cores
+from psgdsim.base.system.limits import num_cores
 from psgdsim.real.launchers.launch import some_template
 from psgdsim.report.explain import what_if
 from psgdsim.report.fidelity.calibration import calibrate

@@ -54,12 +54,12 @@ class DelayLine:
         self._thread.start()
 
     def _serve(self) -> None:
-        packets, start = self._packets, time.monotonic()
+        packets, start = self._packets, time.perf_counter()
         while self._is_open:
-            wait = packets[0][0] - time.monotonic() if packets else _LONGEST_WAIT
+            wait = packets[0][0] - time.perf_counter() if packets else _LONGEST_WAIT
             if select.select([self._device], [], [], min(max(0.0, wait), _LONGEST_WAIT))[0]:
                 self._take()
-            now = time.monotonic()
+            now = time.perf_counter()
             if packets and now - packets[0][0] > GRACE:
                 self._lag.note("packets", now - packets[0][0], now - start)
             while packets and packets[0][0] <= now:
@@ -69,7 +69,7 @@ class DelayLine:
         with contextlib.suppress(BlockingIOError):
             while packet := os.read(self._device, _MAX_PACKET):
                 if (latency := self._latencies.get(packet[_ADDRESSES])) is not None:
-                    heapq.heappush(self._packets, (time.monotonic() + latency, next(self._numbers), packet))
+                    heapq.heappush(self._packets, (time.perf_counter() + latency, next(self._numbers), packet))
 
     def close(self) -> None:
         """Drop the packets in flight and remove the device."""

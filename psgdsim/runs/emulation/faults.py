@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import signal
 import time
 from collections.abc import Iterable
 from typing import Any
 
 from psgdsim.base.log import logger
+from psgdsim.base.system import signals
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.members import Left, Member, Said
 from psgdsim.real.coordinator.supervisor import Comeback, Outage, Supervisor
@@ -45,7 +45,7 @@ class FaultInjector(Supervisor):
                 self._let_return(rank)
             case emulation.Freeze() if is_up:
                 self._frozen[member] = notice
-                self._processes.kill(rank, signal.SIGSTOP)
+                self._processes.kill(rank, signals.SUSPEND)
             case emulation.Thaw():
                 self._thaw(member)
             case emulation.Crash():
@@ -72,7 +72,7 @@ class FaultInjector(Supervisor):
 
     def _thaw(self, member: Member) -> None:
         if self._frozen.pop(member, None) is not None:
-            self._processes.kill(member.rank, signal.SIGCONT)
+            self._processes.kill(member.rank, signals.RESUME)
         elif member.rank in self._down:  # its heartbeats have timed out just before
             self._let_return(member.rank)
 
@@ -90,7 +90,7 @@ class FaultInjector(Supervisor):
 
     def evict(self, member: Member, peer: int) -> None:
         """Let the cluster stop a rank, and start it again when the cut has ended."""
-        self._pacer.receive(member.rank, emulation.Evicted(peer), time.monotonic())
+        self._pacer.receive(member.rank, emulation.Evicted(peer), time.perf_counter())
 
     @property
     def can_replace(self) -> bool:

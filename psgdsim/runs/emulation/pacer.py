@@ -43,7 +43,7 @@ class Pacer:
         self._clock.start(at)
         self._is_held = False
         self._cluster.start(
-            lambda rank, notice, due: self._on_notice(rank, notice, time.monotonic() - self.now + due), at
+            lambda rank, notice, due: self._on_notice(rank, notice, time.perf_counter() - self.now + due), at
         )
         self._wake_after(0.0)
 
@@ -62,7 +62,7 @@ class Pacer:
 
     def receive(self, rank: int, notice: Notice, at: float) -> None:
         """Record work that a rank has started."""
-        age = time.monotonic() - at
+        age = time.perf_counter() - at
         self._cluster.receive(rank, notice, self.now - age)
         self._wake_after(0.0)  # deferred: earlier notices from other ranks may still be in their sockets
 

@@ -9,9 +9,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.system.limits import num_cores
 from psgdsim.base.types import Params
 from psgdsim.real.launchers import cuda_packages, devices
 from psgdsim.runs.gpu_check.trials import WORLD_SIZE, Trained, Trial, train

@@ -13,10 +13,11 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.processes import start_module
+from psgdsim.base.system import signals
+from psgdsim.base.system.lifetime import end_with_parent
+from psgdsim.base.system.processes import start_module
 from psgdsim.base.types import Params
 from psgdsim.real.launchers.devices import environments
-from psgdsim.real.launchers.lifetime import end_with_parent
 from psgdsim.runs.results import load_run
 
 TIMEOUT: Final = 180.0
@@ -106,7 +107,7 @@ def _wait(process: subprocess.Popen[str]) -> int:
 def _cause(code: int, output: str) -> str:
     """Return the last line of a failed run's output, with the signal that has killed it, if any."""
     lines = [line.strip() for line in output.splitlines() if line.strip()]
-    death = [f"killed by {signal.Signals(-code).name}"] if code < 0 else []
+    death = [f"killed by {signals.name_of(-code)}"] if code < 0 else []
     return "; ".join([*death, *lines[-1:]]) or f"exit code {code}"
 
 

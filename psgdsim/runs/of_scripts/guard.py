@@ -8,15 +8,11 @@ from __future__ import annotations
 import os
 import select
 import signal
-import subprocess
 import sys
-from contextlib import suppress
-from typing import Final
 
+from psgdsim.base.system import search_path
+from psgdsim.base.system.processes import kill_group, start
 from psgdsim.scripts.processes import PERIOD, WATCHER, how_ended
-
-_CLOSED: Final = select.POLLHUP | getattr(select, "POLLRDHUP", 0)
-"""The end of a pipe, or of the socket that some ssh servers use instead; it shows without reading."""
 
 
 def main() -> int | str:
@@ -24,14 +20,14 @@ def main() -> int | str:
     for signum in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
         signal.signal(signum, lambda number, _: sys.exit(128 + number))
     orders = select.poll()
-    orders.register(0, _CLOSED)
-    rank = subprocess.Popen(WATCHER, process_group=0, env={**os.environ, "PYTHONUNBUFFERED": "1"})  # noqa: S603 - this interpreter
+    # The end of a pipe, or of the socket that some ssh servers use instead, shows without reading.
+    orders.register(0, select.POLLHUP | getattr(select, "POLLRDHUP", 0))
+    rank = start(WATCHER, process_group=0, env={**os.environ, "PYTHONUNBUFFERED": "1", **search_path.variables()})
     try:
         while rank.poll() is None and not orders.poll(1000 * PERIOD):
             pass
     finally:
-        with suppress(OSError):
-            os.killpg(rank.pid, signal.SIGKILL)
+        kill_group(rank.pid)
     code = rank.wait()
     return f"the rank {how_ended(code)}" if code < 0 else code
 

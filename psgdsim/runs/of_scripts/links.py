@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from psgdsim.base.processes import module_command
+from psgdsim.base.system.processes import module_command
 from psgdsim.real.launchers import namespaces
 from psgdsim.runs.emulation.kernel_links import KernelLinks, address_of
 from psgdsim.scripts.processes import OnThisMachine

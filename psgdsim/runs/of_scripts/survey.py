@@ -16,8 +16,8 @@ from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.hashes import sha256
 from psgdsim.base.sources import top_of
+from psgdsim.base.system.interfaces import address_of, interface_names
 from psgdsim.real.launchers.devices import environments
-from psgdsim.real.net.interfaces import address_of, interface_names
 
 MODULE: Final = "psgdsim.runs.of_scripts.survey"
 

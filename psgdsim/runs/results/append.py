@@ -8,13 +8,13 @@ import os
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from psgdsim.base.io.atomic import write_whole
 from psgdsim.base.io.csv_files import plain_text
-from psgdsim.runs.results.liveness import Heartbeat, try_lock
-
-_WRITE: Final = os.O_WRONLY | getattr(os, "O_BINARY", 0)  # otherwise Windows translates line endings
+from psgdsim.base.system import files
+from psgdsim.base.system.locks import try_lock
+from psgdsim.runs.results.liveness import Heartbeat
 
 
 class GrowingFile:
@@ -29,7 +29,7 @@ class GrowingFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.error: int | None = None
-        self._handle = os.open(path, _WRITE | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
+        self._handle = os.open(path, files.WRITE_ONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
         self._size, self._rest = 0, b""
 
     def add(self, text: str) -> None:
@@ -74,8 +74,8 @@ class Note:
     def __init__(self, path: Path, text: str) -> None:
         self.path = path
         # A reader must not find it empty or without its lock; but Windows cannot rename an open file.
-        draft = path if os.name == "nt" else path.with_name(f".{path.name}")
-        self._handle = os.open(draft, _WRITE | os.O_CREAT | os.O_EXCL, 0o600)
+        draft = path.with_name(f".{path.name}") if files.CAN_RENAME_OPEN else path
+        self._handle = os.open(draft, files.WRITE_ONLY | os.O_CREAT | os.O_EXCL, 0o600)
         self._size = 0
         try_lock(self._handle)
         self.write(text)
@@ -123,4 +123,4 @@ class GrowingTable(GrowingFile):
         with contextlib.suppress(OSError):
             write_whole(self.path, lambda file: file.write(text), is_lasting=False)
             self._columns, self._size, self._rest = columns, len(text), b""
-        self._handle = os.open(self.path, _WRITE | os.O_APPEND | os.O_CREAT, 0o600)
+        self._handle = os.open(self.path, files.WRITE_ONLY | os.O_APPEND | os.O_CREAT, 0o600)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.system import files
 from psgdsim.runs.results import identity
 
 BEFORE: Final = "before"
@@ -142,27 +143,20 @@ def _restore(folder: Path) -> None:
 def _move(source: Path, target: Path, names: tuple[str, ...]) -> None:
     for name in names:
         if (source / name).exists():
-            _delete(target / name)
-            (source / name).rename(target / name)
+            files.remove(target / name)
+            files.replace(source / name, target / name)
 
 
 def _remove(folder: Path) -> None:
     """Remove a folder of results, unless the user has files in it, too."""
     with suppress(OSError):
         _clear(folder)
-        _delete(folder / _MARK)
-        _delete(folder / _MOVING)
+        files.remove(folder / _MARK)
+        files.remove(folder / _MOVING)
         folder.rmdir()
 
 
 def _clear(folder: Path, spared: tuple[str, ...] = ()) -> None:
     for name in RESULTS:
         if name not in spared:
-            _delete(folder / name)
-
-
-def _delete(path: Path) -> None:
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink(missing_ok=True)
+            files.remove(folder / name)

@@ -22,6 +22,7 @@ from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import HeldRowFile
 from psgdsim.base.log import logger
 from psgdsim.base.meaning import Meaning
+from psgdsim.base.system.pid import this_process
 from psgdsim.base.types import Params
 from psgdsim.core import run_checkpoints
 from psgdsim.core.columns import STEP_COLUMNS
@@ -30,7 +31,6 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Findings
 from psgdsim.runs.results.append import GrowingFile, GrowingTable, Note
 from psgdsim.runs.results.best import BestModel
-from psgdsim.runs.results.pid import this_process
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, final_metrics, finite, worker_rows
 
 SHARE: Final = 0.005

@@ -14,9 +14,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from threading import Event, Thread
-from typing import IO, Any, Final
+from typing import Any, Final
 
-from psgdsim.runs.results.pid import is_running
+from psgdsim.base.system.locks import try_lock
+from psgdsim.base.system.pid import is_running
 
 BEAT: Final = 2.0
 """The interval between heartbeats [s]."""
@@ -42,19 +43,6 @@ class Heartbeat:
         """End the thread."""
         self._stopped.set()
         self._thread.join()
-
-
-def try_lock(file: int | IO[Any], *, is_shared: bool = False) -> bool | None:
-    """Lock an open file until it is closed; return False if another process holds it, None if locks are unsupported."""
-    try:
-        import fcntl
-
-        fcntl.flock(file, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    except (ImportError, OSError):
-        return None
-    return True
 
 
 def is_alive(path: Path) -> bool:

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from functools import partial
 from typing import IO, Final, NamedTuple
 
-from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger
-from psgdsim.models.host import PROCESSES_VARIABLE
+from psgdsim.base.system.limits import num_cores
+from psgdsim.base.system.platforms import require_unix
 from psgdsim.real.launchers import devices
 from psgdsim.runs import fork_guard
 from psgdsim.runs.importing import require_importable, why_not_importable
@@ -62,8 +62,7 @@ class _Processes:
         if self._prefix or mode == "real":  # Slurm assigns the GPU, or a real run does so for each rank
             return devices.environments(None, 1)[0]
         flags = devices.kernel_flags(job.resolved, is_real=False) if devices.gpus() else []
-        share = os.environ.get(PROCESSES_VARIABLE) or str(max(1, num_cores() // self._num))
-        return devices.environments([], self._num, flags)[number] | {PROCESSES_VARIABLE: share}
+        return devices.environments([], self._num, flags)[number]
 
 
 def _num_local() -> int:
@@ -78,6 +77,8 @@ def use_executor(name: str) -> Iterator[Executor]:
     Raises:
         PsgdsimError: there is none of this name, or it cannot be reached.
     """
+    if name in (DASK, "slurm"):
+        require_unix(f"executor {name}", "local")
     if name == DASK:
         with connect() as client:
             yield Executor(sum(client.nthreads().values()) or 1, partial(TaskWorker, client))

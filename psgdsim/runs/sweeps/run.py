@@ -19,13 +19,14 @@ from typing import Any, Final, Literal, NamedTuple, Protocol, TextIO
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.log import log_progress, logger
-from psgdsim.base.signals import signals_to
+from psgdsim.base.system.locks import try_lock
+from psgdsim.base.system.pid import this_process
+from psgdsim.base.system.signals import signals_to
 from psgdsim.base.wording import for_caller, for_real_mode
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.console import console
 from psgdsim.runs.results import liveness
-from psgdsim.runs.results.pid import this_process
 from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.sweeps import baseline as baselines
 from psgdsim.runs.sweeps import outcome, outdated
@@ -37,6 +38,7 @@ from psgdsim.runs.sweeps.plan import Job, Source, Variant, job_with, mode_in_key
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import SweepResult
 from psgdsim.runs.sweeps.reuse import find
+from psgdsim.runs.sweeps.shares import with_shares
 from psgdsim.runs.sweeps.sharing import Sharing, grouped
 from psgdsim.runs.sweeps.table import TABLE, Record, Table, read_left_out, read_records, write_left_out, write_planned
 from psgdsim.runs.sweeps.tasks import RUNNING
@@ -195,7 +197,9 @@ def session(
     def run(planned: Sequence[Job], below: Path | None = None) -> list[Job]:
         is_silent = is_quiet or below is not None
         found = _reuse(below or folder, mode, planned, is_here=is_here, is_quiet=is_silent, recompute_old=recompute_old)
-        return _run_missing(mode, below or folder, workers, hosts, found, is_quiet=is_silent, on_done=on_done)
+        missing = [job for job in found.jobs if job.name not in found.kept]
+        active = with_shares(workers, missing, mode, logger.debug if is_silent else logger.info) if is_here else workers
+        return _run_missing(mode, below or folder, active, hosts, found, is_quiet=is_silent, on_done=on_done)
 
     with locked(folder) as lock, signals_to(_end):
         workers = [place.worker(lock) for _ in range(num)]
@@ -242,7 +246,7 @@ def _end(signum: int) -> None:
 
 def _lock(file: TextIO, folder: Path) -> None:
     end = time.monotonic() + LOCK_TIMEOUT
-    while (is_ours := liveness.try_lock(file)) is False and time.monotonic() < end:
+    while (is_ours := try_lock(file)) is False and time.monotonic() < end:
         time.sleep(0.1)
     is_elsewhere = is_ours is not False and liveness.seems_alive(folder / LOCK, has_locks=bool(is_ours))
     if is_ours is False or (is_elsewhere and not liveness.await_silence(folder / LOCK, has_locks=bool(is_ours))):

@@ -8,7 +8,7 @@ import json
 import math
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import read_lines, table_text, unguarded
 from psgdsim.base.lazy import np
+from psgdsim.base.log import logger
 from psgdsim.runs.results import RunResult, load_run, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
@@ -85,6 +86,7 @@ class Table:
         self._rows: dict[str, dict[str, Any] | None] = dict.fromkeys(names)
         self._due = math.inf  # the sweep triggers the first write
         self._is_behind = False
+        self._busy: set[Path] = set()
 
     def add(self, record: Record) -> None:
         """Add a run; writes are throttled so that they do not slow down thousands of short runs."""
@@ -102,10 +104,42 @@ class Table:
         started, self._is_behind = time.monotonic(), False
         columns, rows = [*self._keys, *RESULTS], [row for row in self._rows.values() if row is not None]
         text = table_text(columns, rows)
-        write_text(self._folder / TABLE, text)
-        write_parquet((self._folder / TABLE).with_suffix(".parquet"), text, text_columns(columns))
+        self._replace(self._folder / TABLE, lambda path: write_text(path, text))
+        parquet = (self._folder / TABLE).with_suffix(".parquet")
+        self._replace(parquet, lambda path: write_parquet(path, text, text_columns(columns)))
         ended = time.monotonic()
         self._due = ended + max(MIN_PERIOD, 20 * (ended - started))
+
+    def _replace(self, path: Path, write: Callable[[Path], None]) -> None:
+        """Write a file; on Windows, a newer one beside it while another program, such as Excel, has it open."""
+        older = _newer_versions(path)
+        try:
+            write(path)
+            for number in sorted(older):  # readers prefer these, so none may stay
+                older[number].unlink()
+        except PermissionError:
+            write(path.with_stem(f"{path.stem}.new{max(older, default=0) + 1}"))
+            for each in older.values():
+                with suppress(OSError):  # it is open too
+                    each.unlink()
+            if path not in self._busy:
+                self._busy.add(path)
+                logger.warning(
+                    f"{path} is open in another program, so the table goes to {path.stem}.new*{path.suffix}; "
+                    "to update the first, close it and repeat the sweep"
+                )
+
+
+def _newer_versions(path: Path) -> dict[int, Path]:
+    """Return the files that were written in place of an open one, by their numbers."""
+    found = {each.stem.rpartition(".new")[2]: each for each in path.parent.glob(f"{path.stem}.new*{path.suffix}")}
+    return {int(number): each for number, each in found.items() if number.isdecimal()}
+
+
+def table_file(folder: Path) -> Path:
+    """Return the file with the current table of a sweep."""
+    versions = {0: folder / TABLE} | _newer_versions(folder / TABLE)
+    return versions[max(versions)]
 
 
 def write_planned(folder: Path, num: int, added: Sequence[str]) -> None:
@@ -159,7 +193,7 @@ def read_text(folder: Path) -> str:
         PsgdsimError: there is none, or another program has saved it in another form.
     """
     try:
-        content = (folder / TABLE).read_bytes()
+        content = table_file(folder).read_bytes()
     except OSError:
         raise PsgdsimError(f"{folder}: expected the folder of a sweep; it has no {TABLE}") from None
     with suppress(ValueError, csv.Error):
@@ -168,8 +202,8 @@ def read_text(folder: Path) -> str:
         if {"status", "folder"} <= {*header} and all(len(row) == len(header) for row in rows):
             return text
     raise PsgdsimError(
-        f"{folder / TABLE}: expected the table as psgdsim wrote it, in UTF-8 with commas and the columns status and "
-        "folder; repeat the sweep to restore it from its runs"
+        f"{table_file(folder)}: expected the table as psgdsim wrote it, in UTF-8 with commas and the columns status "
+        "and folder; repeat the sweep to restore it from its runs"
     )
 
 

@@ -16,7 +16,8 @@ from typing import IO, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.extras import install_command
-from psgdsim.base.processes import module_command, python_path
+from psgdsim.base.system import search_path
+from psgdsim.base.system.processes import module_command
 from psgdsim.base.wording import for_caller
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.runs.sweeps.plan import Job
@@ -79,7 +80,8 @@ class TaskWorker:
         written = self._lock.parent / RUNNING / f"{out.name}-{secrets.token_hex(4)}"
         variables = [f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ]
         variables.append(f"{PROCESSES_VARIABLE}={os.environ.get(PROCESSES_VARIABLE) or 1}")  # a task has one core
-        command = ["env", f"PYTHONPATH={python_path()}", *variables, *module_command(MODULE, self._lock)]
+        variables += [f"{name}={value}" for name, value in search_path.variables().items()]
+        command = ["env", *variables, *module_command(MODULE, self._lock)]
         self._task = self._client.submit(
             subprocess.run,
             command,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
 import time
@@ -15,7 +14,9 @@ from queue import Empty, SimpleQueue
 from typing import IO, Final, Protocol
 
 from psgdsim.base.errors import Interrupted, PsgdsimError
-from psgdsim.base.processes import start_module
+from psgdsim.base.system import signals
+from psgdsim.base.system.budget import Share
+from psgdsim.base.system.processes import send_signal, start_module
 from psgdsim.runs.head_start import TaskCache
 from psgdsim.runs.sweeps.plan import Job
 from psgdsim.runs.worker import MODULE, Reply, Request, carry_out
@@ -45,9 +46,13 @@ class ProcessWorker:
         prefix: the prefix of its command.
         lock: a file that it keeps open, so that no other sweep writes to the folder while it runs.
         variables: given a job and the mode, returns the variables to add to the environment of its process.
+
+    Attributes:
+        share: its part of the machine for the next job.
     """
 
     def __init__(self, prefix: Sequence[str], lock: IO[str], variables: Callable[[Job, str], dict[str, str]]) -> None:
+        self.share = Share()
         self._prefix, self._lock = prefix, lock.fileno()
         self._variables_for, self._variables = variables, dict[str, str]()
         self._process: subprocess.Popen[str] | None = None
@@ -61,7 +66,7 @@ class ProcessWorker:
             process = self._process = self._process or self._start()
             assert process.stdin is not None
             assert process.stdout is not None
-            process.stdin.write(request(job, mode, out))
+            process.stdin.write(_request(job, mode, out)._replace(share=self.share).line())
             process.stdin.flush()
             answer = process.stdout.readline()
         except OSError as error:
@@ -69,7 +74,7 @@ class ProcessWorker:
             return f"its process could not be used: {error.strerror}"
         if answer:
             return Reply(**json.loads(answer)).error
-        code = process.wait()
+        code = signals.signed(process.wait())
         self.stop()
         return f"its process ended with exit code {code}"
 
@@ -78,8 +83,8 @@ class ProcessWorker:
             MODULE,
             variables=self._variables,
             prefix=self._prefix,
-            pass_fds=[self._lock] if os.name == "posix" else [],
-            start_new_session=True,  # the sweep handles Ctrl-C and then stops the worker
+            pass_fds=[self._lock],
+            is_detached=True,  # the sweep handles Ctrl-C and then stops the worker
         )
 
     def stop(self) -> None:
@@ -87,7 +92,7 @@ class ProcessWorker:
         process, self._process = self._process, None
         if process is None:
             return
-        process.terminate()
+        send_signal(process, signals.TERMINATE)
         with suppress(OSError):
             process.communicate(timeout=10)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -14,7 +13,8 @@ from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger, messages_to
-from psgdsim.base.processes import reserve_stdout, start_module
+from psgdsim.base.system.processes import start_module
+from psgdsim.base.system.streams import reserve_stdin, reserve_stdout
 from psgdsim.runs.results import load_run
 
 FINISH_TIMEOUT: Final = 60.0
@@ -46,7 +46,7 @@ def _start(folder: Path, name: str) -> subprocess.Popen[str]:
         folder,
         name,
         stderr=subprocess.DEVNULL,  # discard the output of libraries
-        start_new_session=True,  # Ctrl-C ends the run, but the tracker must still record its status
+        is_detached=True,  # Ctrl-C ends the run, but the tracker must still record its status
     )
 
 
@@ -63,13 +63,14 @@ def main() -> None:
 
     folder, name = Path(sys.argv[1]), sys.argv[2]
     out = reserve_stdout()
+    lifeline = reserve_stdin()
 
     def send(line: str) -> None:
         with suppress(BrokenPipeError):  # the run was killed
             out.write(f"{line}\n")
 
     def await_end() -> None:
-        os.read(0, 1)  # in a thread: Windows cannot select on a pipe
+        lifeline.read(1)  # in a thread: Windows cannot select on a pipe
         ended.set()
 
     ended, is_over = Event(), False

@@ -2,30 +2,25 @@
 
 from __future__ import annotations
 
-import math
-import os
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.system.limits import machine_memory
 from psgdsim.scenario.schema import Scenario
-
-CONTAINER_LIMITS: Final = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
-"""The files with a container's memory limit [byte] or `max`, for cgroups v2 and v1."""
 
 FLOAT32: Final = 4
 
 
-def machine_memory() -> float:
-    """Return the memory of this machine or of the current container [byte]; infinity if unknown."""
-    limits = [math.inf]
-    with suppress(AttributeError, OSError, ValueError):  # not every system has these
-        limits.append(float(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")))
-    for path in CONTAINER_LIMITS:
-        with suppress(OSError, ValueError):
-            limits.append(float(Path(path).read_text(encoding="ascii")))
-    return min(limit for limit in limits if limit > 0)
+def least_memory(scenario: Scenario) -> float:
+    """Return a lower bound on the arrays of a run that needs no data [byte]."""
+    if scenario.script is not None or not scenario.model.build().has_values:
+        return 0.0
+    return (_num_models(scenario) + 1) * FLOAT32 * float(scenario.model.build().least_values)
+
+
+def _num_models(scenario: Scenario) -> int:
+    is_alone = scenario.strategy.build().is_replicated or scenario.real.processes == "manual"
+    return 1 if is_alone else scenario.world_size
 
 
 def check_memory(scenario: Scenario, nbytes: float | None = None) -> None:
@@ -40,8 +35,7 @@ def check_memory(scenario: Scenario, nbytes: float | None = None) -> None:
     """
     if nbytes is None:
         nbytes = FLOAT32 * scenario.model.build().least_values
-    is_alone = scenario.strategy.build().is_replicated or scenario.real.processes == "manual"
-    num = 1 if is_alone else scenario.world_size
+    num = _num_models(scenario)
     has = machine_memory()
     if (num + 1) * nbytes > has:
         copies = "" if num == 1 else f"{num} models of "

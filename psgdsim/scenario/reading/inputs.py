@@ -14,6 +14,7 @@ from typing import Final
 from psgdsim.base.edits import is_users
 from psgdsim.base.io.hashes import Files, hash_of, named, sha256
 from psgdsim.base.sources import place_of, source_files, top_of
+from psgdsim.base.system.files import HAS_CHANGE_TIME
 from psgdsim.data.reading.cache import remembered
 from psgdsim.data.reading.files import is_visible
 from psgdsim.scenario.building.model import model_files
@@ -74,7 +75,7 @@ def file_hash(file: Path) -> str:
 
 @lru_cache(maxsize=2**16)
 def _settled_hash(file: Path, nbytes: int, stamp: tuple[int, ...]) -> str:
-    if nbytes < REMEMBERED_NBYTES or os.name != "posix":  # only there does every write change `st_ctime`
+    if nbytes < REMEMBERED_NBYTES or not HAS_CHANGE_TIME:
         return sha256(file)
     return str(remembered(("sha256", file, nbytes, stamp), lambda: sha256(file)))
 

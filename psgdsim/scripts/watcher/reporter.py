@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 import threading
 from collections.abc import Hashable
@@ -12,7 +11,8 @@ from typing import BinaryIO
 
 import msgspec
 
-from psgdsim.base.processes import reserve_stdout
+from psgdsim.base.system.processes import kill_group
+from psgdsim.base.system.streams import reserve_stdin, reserve_stdout
 from psgdsim.scripts.messages import Ending, Job, Report
 from psgdsim.scripts.record import Group, Line, Pattern, RankRecord
 
@@ -32,8 +32,7 @@ class Reporter:
 
     def __init__(self) -> None:
         self._pipe = reserve_stdout()
-        orders = os.fdopen(os.dup(0), "rb", buffering=0)  # a buffer's lock would stall forks and the exit
-        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        orders = reserve_stdin()
         self.job = msgspec.json.decode(orders.readline(), type=Job)
         os.environ.update(self.job.variables)
         self.news = RankRecord(int(os.environ["RANK"]))
@@ -47,8 +46,7 @@ class Reporter:
     def _listen(self, orders: BinaryIO) -> None:
         while orders.readline():
             self.must_stop = True
-        if os.getpgrp() == self._pid:
-            os.killpg(self._pid, signal.SIGKILL)  # with the workers of its data loaders
+        kill_group(self._pid)  # with the workers of its data loaders
         os._exit(1)
 
     def index_of(self, item: Group | Line | Pattern) -> int:

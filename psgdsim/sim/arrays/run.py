@@ -10,7 +10,7 @@ from typing import Any, Final
 from psgdsim.base.errors import Interrupted, RankFailed
 from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
-from psgdsim.base.signals import signals_to
+from psgdsim.base.system.signals import signals_to
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways

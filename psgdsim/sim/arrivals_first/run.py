@@ -13,7 +13,7 @@ from psgdsim.base.errors import Interrupted, Standstill
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Parted
-from psgdsim.base.signals import signals_to
+from psgdsim.base.system.signals import signals_to
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import EvaluationTimer, Score
 from psgdsim.core.trace import Journal, Outcome, Progress

@@ -9,13 +9,11 @@ import math
 import mmap
 import os
 import signal
-import stat
 import sys
 import warnings
 from collections.abc import Callable, Sequence
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection
-from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 import msgspec
@@ -23,6 +21,9 @@ import numpy as np
 
 from psgdsim.base import global_rng
 from psgdsim.base.errors import PsgdsimError, told
+from psgdsim.base.system import memory, signals
+from psgdsim.base.system.files import reopen_after_fork
+from psgdsim.base.system.processes import cpu_seconds
 from psgdsim.base.types import Array
 from psgdsim.models.host import PROCESSES_VARIABLE, Call, StartProcess
 from psgdsim.sim.values.handles import DType
@@ -49,7 +50,7 @@ class Fork:
     """One fork, or else a process from `start`, with the memory that it shares with this process."""
 
     def __init__(self, compute: Callable[[Call], None], others: Sequence[Fork], start: StartProcess | None) -> None:
-        self._shared, self._sized = (_Shared(os.memfd_create("psgdsim")) for _ in range(2))
+        self._shared, self._sized = (_Shared(memory.shared_file()) for _ in range(2))
         self._pipe, theirs = Pipe()
         self._death = ""
         with theirs:
@@ -98,17 +99,13 @@ class Fork:
         return int(nbytes)
 
     def _wait(self, timeout: float) -> None:
-        ticks, idle_seconds = None, 0.0
+        used, idle_seconds = None, 0.0
         while not self._pipe.poll(LOOK_SECONDS):
-            before, ticks = ticks, self._ticks()
-            idle_seconds = idle_seconds + LOOK_SECONDS if ticks == before else 0.0
+            before, used = used, cpu_seconds(self._pid)
+            idle_seconds = idle_seconds + LOOK_SECONDS if used == before else 0.0
             if idle_seconds >= timeout:
                 self.kill()
                 raise Failed(f"it has waited for {idle_seconds:g} s, perhaps for threads that a fork does not have")
-
-    def _ticks(self) -> list[str]:
-        """Return the CPU time of the fork, in user and in kernel mode."""
-        return Path(f"/proc/{self._pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()[11:13]
 
     def _how_it_died(self) -> str:
         if not self._death:
@@ -120,7 +117,7 @@ class Fork:
         """Stop the fork; the call that it makes fails."""
         if not self._death:
             with contextlib.suppress(OSError):
-                os.kill(self._pid, signal.SIGKILL)
+                signals.send(self._pid, signals.KILL)
 
     def close(self) -> None:
         """Release the fork that has been killed."""
@@ -136,9 +133,9 @@ def _describe_exit(code: int) -> str:
     """Describe an exit code; a negative one is the number of the signal that ended the process."""
     if code >= 0:
         return f"exit code {code}"
-    if code == -signal.SIGKILL:
+    if code == -signals.KILL:
         return "SIGKILL, perhaps for lack of memory"
-    return signal.Signals(-code).name
+    return signals.name_of(-code)
 
 
 def _slots(arrays: dict[str, Array]) -> tuple[_Slot, ...]:
@@ -196,8 +193,8 @@ def serve(compute: Callable[[Call], None], files: Sequence[int]) -> NoReturn:
     try:
         gc.freeze()  # jax's objects must not be freed here
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT, signal.SIGTERM, signal.SIGHUP})  # the parent ends us
-        _reopen_files()
-        start = memory("VmRSS")
+        reopen_after_fork()  # a `Dataset` may seek in its file
+        start = memory.resident_nbytes()
         while True:
             request, unsized = msgspec.msgpack.decode(pipe.recv_bytes())
             call = shared.call(request)
@@ -209,7 +206,7 @@ def serve(compute: Callable[[Call], None], files: Sequence[int]) -> NoReturn:
             except Exception as failure:
                 error = told(failure)
             _flush()
-            pipe.send_bytes(msgspec.msgpack.encode([error, answer, _peak_memory() - start]))
+            pipe.send_bytes(msgspec.msgpack.encode([error, answer, memory.peak_nbytes() - start]))
     except SystemExit as end:
         if isinstance(end.code, int):
             code = end.code
@@ -223,38 +220,6 @@ def _share(outputs: dict[str, Array], shared: _Shared) -> bytes:
     for name, array in shared.call(answer).outputs.items():
         np.copyto(array, outputs[name])
     return answer
-
-
-def _reopen_files() -> None:
-    """Give each file that is open for reading a position of its own; a `Dataset` may seek in one."""
-    import fcntl
-
-    for link in list(Path("/proc/self/fd").iterdir()):
-        with contextlib.suppress(OSError):
-            file = int(link.name)
-            is_regular = stat.S_ISREG(os.fstat(file).st_mode)
-            access = fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE
-            if is_regular and access == os.O_RDONLY:
-                again = os.open(link, os.O_RDONLY)
-                position = os.lseek(file, 0, os.SEEK_CUR)
-                os.lseek(again, position, os.SEEK_SET)
-                os.dup2(again, file, inheritable=False)
-                os.close(again)
-
-
-def memory(key: str) -> int:
-    """Return a figure of this process's memory [byte]."""
-    lines = Path("/proc/self/status").read_text(encoding="utf-8").splitlines()
-    for line in lines:
-        if line.startswith(key):
-            return 1024 * int(line.split()[1])
-    return 0
-
-
-def _peak_memory() -> int:
-    import resource
-
-    return 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
 def _flush() -> None:

@@ -18,14 +18,14 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from typing import Final, TypeVar
 
-from psgdsim.base.cores import num_cores
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.home_thread import at_home, serving
 from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
+from psgdsim.base.system.budget import own_cores, own_memory
+from psgdsim.base.system.memory import resident_nbytes
 from psgdsim.models.host import PROCESSES_VARIABLE, Call, Host, StartProcess
-from psgdsim.scenario.building.memory import machine_memory
-from psgdsim.sim.values.fork import Failed, Fork, memory
+from psgdsim.sim.values.fork import Failed, Fork
 
 T = TypeVar("T")
 
@@ -53,7 +53,7 @@ def num_processes(host: Host | None) -> int:
     """Return how many calls of a host the cores allow at once."""
     if host is None or not (host.can_fork or host.start_process) or jax.default_backend() != "cpu":
         return 1
-    return asked_processes() or max(1, num_cores() // host.num_threads)
+    return asked_processes() or max(1, own_cores() // host.num_threads)
 
 
 def has_own_settings() -> bool:
@@ -101,7 +101,7 @@ class Forks:
         self._begun: dict[int | None, Future[Call]] = {}  # by worker
         self._failure: Failed | None = None  # the first in a fork
         self._is_closed = False
-        self._spare_nbytes = 0.0 if most == 1 else MEMORY_SHARE * (machine_memory() - memory("VmRSS"))
+        self._spare_nbytes = 0.0 if most == 1 else MEMORY_SHARE * (own_memory() - resident_nbytes())
         self._peak_nbytes: dict[str, int] = {}  # by function
         self._context = contextvars.copy_context()  # that of the run's log
 
@@ -186,11 +186,17 @@ class Forks:
                 raise Failed(str(self._failure))
             if self._idle:
                 return self._idle.pop()
+            self._all.append(self._new_fork())
+            return self._all[-1]
+
+    def _new_fork(self) -> Fork:
+        try:
             # A new thread has none of PyTorch's settings, nor a team of OpenMP threads, which a fork would wait for.
             with ThreadPoolExecutor(1) as fresh:
-                fork = fresh.submit(Fork, self._compute, self._all, self._start_process).result()
-                self._all.append(fork)
-            return fork
+                return fresh.submit(Fork, self._compute, self._all, self._start_process).result()
+        except (OSError, RuntimeError) as error:  # the latter if there is no room for a thread
+            self._failure = Failed(f"the system refuses to start one: {error}")
+            raise self._failure from None
 
     def _num_allowed(self, function: str) -> int:
         if function not in self._peak_nbytes:  # its first call runs alone, and shows how much memory it takes

@@ -15,13 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from psgdsim.base.cores import num_cores
 from psgdsim.base.lazy import jax
+from psgdsim.base.system.budget import own_cores, own_memory
 from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla import jaxprs
 from psgdsim.base.xla.jit import device_name
 from psgdsim.core.node import Kernel
-from psgdsim.scenario.building.memory import machine_memory
 from psgdsim.sim.values import Values, unwrap
 from psgdsim.sim.values.chains import Chains
 from psgdsim.sim.values.handles import Arguments, Leaf
@@ -88,14 +87,14 @@ class SideBySide(OneByOne):
                 self.devices = devices
 
         uses_threads = is_large and not self.devices and jax.default_backend() == "cpu"
-        if self.devices or (uses_threads and num_cores() > 1):
+        if self.devices or (uses_threads and own_cores() > 1):
             self.is_parallel = True
         if kernel.chained is None:
             if uses_threads:
                 return replace(kernel, function=Threads(kernel.function))
             return kernel
         if uses_threads:
-            return Chains(replace(kernel, chained=Threads(kernel.chained)), num_cores())
+            return Chains(replace(kernel, chained=Threads(kernel.chained)), own_cores())
         return Chains(kernel, max(1, len(self.devices)))
 
 
@@ -170,7 +169,7 @@ def num_at_once(function: Callable[..., PyTree], arguments: Arguments) -> int:
     if equations is None:
         return 1
     nbytes = sum(map(results_nbytes, equations))
-    return max(1, int(min(num_cores(), MEMORY_SHARE * machine_memory() / max(1, nbytes))))
+    return max(1, int(min(own_cores(), MEMORY_SHARE * own_memory() / max(1, nbytes))))
 
 
 def _pure_equations(function: Callable[..., PyTree], arguments: Arguments) -> list[JaxprEqn] | None:

@@ -16,7 +16,7 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.processes import start_module
+from psgdsim.base.system.processes import start_module
 from psgdsim.real.launchers.slurm import BatchJob
 from psgdsim.runs.of_scripts.allocation import places_in
 from psgdsim.runs.of_scripts.machines import GUARD, network_variables

@@ -21,7 +21,7 @@ VECTOR = np.ones(1000, np.float32)
 
 @pytest.fixture(autouse=True)
 def _three_cores(monkeypatch):
-    monkeypatch.setattr(side_by_side, "num_cores", lambda: 3)
+    monkeypatch.setattr(side_by_side, "own_cores", lambda: 3)
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_a_run_has_the_same_bits_and_times(tiny, callers, monkeypatch, strategy)
     experiment = build(from_dict(tiny | {"model": model, "strategy": strategy, "max_steps": 4}))
     spread = run_sim(experiment)
     assert len(callers - {threading.current_thread()}) == 3
-    monkeypatch.setattr(side_by_side, "num_cores", lambda: 1)
+    monkeypatch.setattr(side_by_side, "own_cores", lambda: 1)
     alone = run_sim(experiment)
     assert spread.error is alone.error is None
     assert (trees.digest(spread.models), spread.time) == (trees.digest(alone.models), alone.time)
@@ -60,9 +60,9 @@ def test_a_run_has_the_same_bits_and_times(tiny, callers, monkeypatch, strategy)
 def test_the_memory_limits_the_calls_at_once(monkeypatch):
     looped = jax.jit(lambda vector: jax.lax.map(jnp.sin, vector))
     assert num_at_once(looped, (VECTOR,)) == 3
-    monkeypatch.setattr(side_by_side, "machine_memory", lambda: 2 * VECTOR.nbytes / side_by_side.MEMORY_SHARE)
+    monkeypatch.setattr(side_by_side, "own_memory", lambda: 2 * VECTOR.nbytes / side_by_side.MEMORY_SHARE)
     assert num_at_once(jnp.sin, (VECTOR,)) == 2
-    monkeypatch.setattr(side_by_side, "machine_memory", lambda: 1)
+    monkeypatch.setattr(side_by_side, "own_memory", lambda: 1)
     assert num_at_once(jnp.sin, (VECTOR,)) == 1
 
 

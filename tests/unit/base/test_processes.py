@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 
-from psgdsim.base.processes import start_module
+from psgdsim.base.system.processes import start_module
 
 CHILD = """
 import os, sys
-from psgdsim.base.processes import PARENT_VARIABLE, reserve_stdout
+from psgdsim.base.system.streams import reserve_stdout
+from psgdsim.base.system.processes import PARENT_VARIABLE
 pipe = reserve_stdout()
 print("noise")
 os.write(1, b"more noise")

@@ -15,8 +15,8 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.system import pid
 from psgdsim.cli import app
-from psgdsim.runs.results import pid
 
 LONG = {"max_steps": 10**8, "world_size": 1, "trace": "off"}
 

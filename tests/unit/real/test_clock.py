@@ -10,9 +10,9 @@ from psgdsim.real.clock import Clock
 
 @pytest.fixture
 def hands(monkeypatch):
-    """Return a list whose only item is what `time.monotonic` tells."""
+    """Return a list whose only item is what `time.perf_counter` tells."""
     now = [100.0]
-    monkeypatch.setattr(clock_module.time, "monotonic", lambda: now[0])
+    monkeypatch.setattr(clock_module.time, "perf_counter", lambda: now[0])
     return now
 
 

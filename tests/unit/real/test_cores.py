@@ -8,7 +8,8 @@ import sys
 
 import pytest
 
-from psgdsim.real.launchers.cores import keep_to_share, share_of
+from psgdsim.base.system.affinity import share_of
+from psgdsim.real.launchers.cores import RankCores
 from psgdsim.real.launchers.launch import LAUNCHER_VARIABLE
 
 
@@ -29,9 +30,9 @@ def test_cores_that_a_launcher_has_dealt_out_are_not_divided_again(monkeypatch, 
     chosen = set()
     monkeypatch.setenv(LAUNCHER_VARIABLE, "srun")
     monkeypatch.setattr(os, "cpu_count", lambda: num_cores)
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1, 2, 3})
-    monkeypatch.setattr(os, "sched_setaffinity", lambda _, cores: chosen.add(tuple(cores)))
-    keep_to_share(0, 2)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1, 2, 3}, raising=False)
+    monkeypatch.setattr(os, "sched_setaffinity", lambda _, cores: chosen.add(tuple(cores)), raising=False)
+    RankCores(0, [0, 1]).keep_apart()
     assert chosen == expected
 
 
@@ -39,7 +40,7 @@ def test_cores_that_a_launcher_has_dealt_out_are_not_divided_again(monkeypatch, 
 def test_all_threads_of_a_process_keep_to_its_share():
     script = (
         "import os; from psgdsim.real.launchers import cores; before = sorted(os.sched_getaffinity(0)); "
-        "cores.keep_to_share(0, len(before)); "
+        "cores.RankCores(0, range(len(before))).keep_apart(); "
         "found = {tuple(os.sched_getaffinity(int(thread))) for thread in os.listdir('/proc/self/task')}; "
         "assert found == {(before[0],)} or len(before) == 1, found"
     )

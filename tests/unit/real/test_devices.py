@@ -4,7 +4,6 @@ import jax
 import pytest
 
 from psgdsim import scenario
-from psgdsim.base import cores
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.real.launchers import devices
 from psgdsim.real.launchers.devices import SAME_KERNELS, SAME_ORDER, environments
@@ -125,12 +124,3 @@ def test_sweep_workers_take_the_gpus_in_turn(monkeypatch, tiny, tmp_path):
         ("1", None),
         ("0", "0.450"),
     ]
-
-
-@pytest.mark.parametrize(("quota", "job", "expected"), [("max 100000", "", 8), ("150000 100000", "", 2), ("", "3", 3)])
-def test_cores_are_those_that_the_process_may_use(monkeypatch, tmp_path, quota, job, expected):
-    (tmp_path / "cpu.max").write_text(quota)
-    monkeypatch.setattr(cores, "_QUOTA_FILES", [[tmp_path / "cpu.max"]])
-    monkeypatch.setattr(cores.os, "sched_getaffinity", lambda _: range(8), raising=False)
-    monkeypatch.setenv("SLURM_CPUS_ON_NODE", job)
-    assert cores.num_cores() == expected

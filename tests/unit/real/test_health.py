@@ -13,7 +13,7 @@ from psgdsim.real.coordinator import health
 
 def test_who_is_slow_silent_or_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
-    monkeypatch.setattr(health.time, "monotonic", lambda: now)
+    monkeypatch.setattr(health.time, "perf_counter", lambda: now)
     ranks = group(5).membership
     for member in ranks.workers.values():
         member.last_heartbeat = now

@@ -3,7 +3,7 @@
 import pytest
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.real.net import interfaces
+from psgdsim.base.system import interfaces
 
 
 @pytest.mark.skipif("lo" not in interfaces.interface_names(), reason="needs an interface called lo")

@@ -156,7 +156,7 @@ def test_a_rank_that_the_run_needs_is_awaited_until_the_timeout():
 def test_workers_that_lose_their_server_together_are_lost_together_and_since_its_silence(monkeypatch):
     async def main():
         clock = asyncio.get_running_loop().time
-        monkeypatch.setattr("psgdsim.real.coordinator.members.time", SimpleNamespace(monotonic=clock))
+        monkeypatch.setattr("psgdsim.real.coordinator.members.time", SimpleNamespace(perf_counter=clock))
         group = quiet_group.group(3, num_servers=1)
         group.membership.expendable = {0, 1, 2}
         failed = messages.Failed("step 3", "silence", lost_peer=3, silence=10.0)

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import os
-import platform
-import signal
 import socket
-import sys
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.lazy import psutil
+from psgdsim.base.system import signals
+from psgdsim.base.system.platforms import IS_LINUX
 
 
 def this_process() -> dict[str, Any] | None:
@@ -27,24 +26,22 @@ def this_process() -> dict[str, Any] | None:
 
 
 def _start_time(pid: int) -> int | None:
-    """Return a process's start time in clock ticks, or None if it has ended or the time is unavailable."""
-    with suppress(OSError):
-        status = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
-        return None if status[0] == "Z" else int(status[19])
+    """Return when a process has started [10 ms], or None if it has ended or the time is unavailable."""
+    with suppress(psutil.Error, OSError):
+        origin = psutil.boot_time() if IS_LINUX else 0.0  # there, both times move when the clock is set
+        process = psutil.Process(pid)
+        if process.status() != psutil.STATUS_ZOMBIE:
+            return round(100 * (process.create_time() - origin))
     return None
 
 
 def is_running(process: Mapping[str, Any]) -> bool | None:
     """Whether a process of this machine, as `this_process` described it, still runs; None if that is not known."""
-    if "id" not in process or sys.platform == "win32":  # on Windows every signal ends the process
+    if "id" not in process:
         return None
-    if process.get("started") is not None:
-        return bool(_start_time(process["id"]) == process["started"])
-    try:
-        os.kill(process["id"], 0)
-    except OSError as error:
-        return not isinstance(error, ProcessLookupError)
-    return True
+    if process.get("started") is None:
+        return bool(psutil.pid_exists(process["id"]))
+    return bool(_start_time(process["id"]) == process["started"])
 
 
 def ask_to_end(process: Mapping[str, Any]) -> None:
@@ -56,20 +53,9 @@ def ask_to_end(process: Mapping[str, Any]) -> None:
     pid = process["id"]
     if process["machine"] != socket.gethostname():
         raise PsgdsimError(f"it runs on {process['machine']}: use this command there")
-    if platform.system() == "Windows":
-        raise PsgdsimError("Windows cannot ask a process to end: press Ctrl-C in its terminal")
     try:
-        handle = os.pidfd_open(pid) if hasattr(os, "pidfd_open") else None  # safe against PID reuse
-        try:
-            if _start_time(pid) != process["started"]:
-                return
-            if handle is None:
-                os.kill(pid, signal.SIGTERM)
-            else:
-                signal.pidfd_send_signal(handle, signal.SIGTERM)
-        finally:
-            if handle is not None:
-                os.close(handle)
+        if is_running(process):
+            signals.send(pid, signals.TERMINATE)
     except ProcessLookupError:
         return
     except PermissionError:

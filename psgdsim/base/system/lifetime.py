@@ -12,7 +12,11 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
 
-from psgdsim.base.processes import PARENT_VARIABLE
+import psutil
+
+from psgdsim.base.system import signals
+from psgdsim.base.system.platforms import IS_LINUX
+from psgdsim.base.system.processes import PARENT_VARIABLE
 
 LAST_WILL_TIMEOUT: Final = 60
 """How long a terminating process may take to save its state [s]."""
@@ -33,11 +37,19 @@ def end_with_parent() -> bool:
     if parent is None:
         return False
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    if sys.platform == "linux":
-        ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != int(parent):
-        sys.exit(1)
+    if IS_LINUX:
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signals.KILL, 0, 0, 0)
+        if os.getppid() != int(parent):
+            sys.exit(1)
+    else:
+        threading.Thread(target=_end_after, args=[int(parent)], daemon=True).start()
     return True
+
+
+def _end_after(pid: int) -> None:
+    with contextlib.suppress(psutil.NoSuchProcess):
+        psutil.Process(pid).wait()
+    signals.send(os.getpid(), signals.TERMINATE)
 
 
 @contextlib.asynccontextmanager
@@ -58,8 +70,7 @@ async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | No
         finally:
             is_saving = False
             if is_ending:
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)
-                signal.raise_signal(signal.SIGTERM)
+                signals.die_of(signals.TERMINATE)
 
     def end(*_: object) -> None:
         nonlocal is_ending, has_notice
@@ -68,7 +79,7 @@ async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | No
             loop.call_soon_threadsafe(on_notice)
             return
         is_ending = True
-        signal.alarm(LAST_WILL_TIMEOUT)  # a disk that hangs must not keep the process
+        stack.enter_context(signals.deadline(LAST_WILL_TIMEOUT))  # a disk that hangs must not keep the process
         if not is_saving:
             with saving():
                 save()
@@ -76,22 +87,22 @@ async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | No
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
             stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, end))
-            stack.callback(_end_by, signal.SIGKILL)
+            signals.listen()
+            stack.callback(_end_by, signals.KILL)
             _end_by(signal.SIGTERM)
         try:
             yield
         except (Exception, asyncio.CancelledError):
             with saving():
                 if has_notice:
-                    stack.callback(signal.alarm, 0)
-                    signal.alarm(LAST_WILL_TIMEOUT)
+                    stack.enter_context(signals.deadline(LAST_WILL_TIMEOUT))
                 await asyncio.to_thread(save)  # heartbeats continue meanwhile
             raise
 
 
 def _end_by(signum: int) -> None:
     """Change the signal that this process gets when its parent ends, if it gets any."""
-    if sys.platform == "linux":
+    if IS_LINUX:
         prctl, before = ctypes.CDLL(None).prctl, ctypes.c_int()
         prctl(_PR_GET_PDEATHSIG, ctypes.byref(before), 0, 0, 0)
         if before.value:

@@ -1,0 +1,9 @@
+"""All that depends on the operating system; other packages ask here, and never look at the platform themselves.
+
+platforms, windows                         which system this is; the calls of Windows that Python lacks
+processes, children, search_path, streams  starting processes
+signals, lifetime, pid                     watching and ending them
+locks, files, memory                       what processes share
+limits, control_groups, affinity, budget   what this process may use, and how its children divide it
+event_loop, interfaces, machine            sockets, addresses and the identity of the machine
+"""

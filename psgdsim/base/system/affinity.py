@@ -1,0 +1,33 @@
+"""The cores on which this process runs. Only Linux pins processes here."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Sequence
+
+from psgdsim.base.lazy import psutil
+
+
+def allowed() -> list[int]:
+    """Return the cores that this process may use; none on a system that cannot pin processes."""
+    return sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_setaffinity") else []
+
+
+def pin(cores: Sequence[int]) -> None:
+    """Pin all threads of this process to these cores, if there are any and the system allows it."""
+    for thread in psutil.Process().threads() if cores else ():
+        with contextlib.suppress(OSError):
+            os.sched_setaffinity(thread.id, cores)
+
+
+def share_of(cores: Sequence[int], place: int, num: int) -> Sequence[int]:
+    """Return the cores of process `place` of the `num` on a machine, or all if they cannot be divided evenly.
+
+    Example:
+        >>> share_of([0, 1, 2, 3, 4], 1, 2), share_of([0, 1], 3, 4), share_of([0, 1], 0, 3)
+        ([2, 3, 4], [1], [0, 1])
+    """
+    if num <= len(cores):
+        return cores[place * len(cores) // num : (place + 1) * len(cores) // num]
+    return cores if num % len(cores) else [cores[place % len(cores)]]

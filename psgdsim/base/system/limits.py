@@ -1,0 +1,69 @@
+"""The cores, memory, threads and open files that this process may use, together with its children."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from typing import Final
+
+from psgdsim.base.lazy import psutil
+from psgdsim.base.system import affinity, control_groups
+from psgdsim.base.system.platforms import IS_LINUX
+
+MANY_FILES: Final = 10240
+"""The most open files that macOS grants; it starts with 256, and Linux with 1,024."""
+
+_AMPLE_THREADS: Final = 2**14
+"""From this limit, the user's other threads matter too little to look at every process before every run."""
+
+
+def num_cores() -> int:
+    """Return the number of cores, by the affinity, the control groups and the Slurm job."""
+    limits = [len(affinity.allowed()) or os.cpu_count() or 1, *control_groups.core_limits()]
+    with contextlib.suppress(ValueError):
+        limits.append(int(os.environ.get("SLURM_CPUS_ON_NODE", "")))
+    return min(limit for limit in limits if limit > 0)
+
+
+def machine_memory() -> float:
+    """Return the memory of this machine, or less if a control group says so [byte]."""
+    return float(min([psutil.virtual_memory().total, *filter(None, control_groups.memory_limits())]))
+
+
+def address_limit() -> int | None:
+    """Return the limit on this process's address space (`ulimit -v`) [byte], if there is one."""
+    return _soft_limit("RLIMIT_AS")
+
+
+def free_threads() -> float:
+    """Return how many more threads `ulimit -u` and the control groups allow; only Linux counts threads there."""
+    limits = [math.inf, *control_groups.free_threads()]
+    if IS_LINUX and os.getuid() != 0 and (limit := _soft_limit("RLIMIT_NPROC")) is not None:
+        limits.append(limit if limit >= _AMPLE_THREADS else limit - _threads_of_user())
+    return min(limits)
+
+
+def _threads_of_user() -> int:
+    found = (process.info for process in psutil.process_iter(["uids", "num_threads"]))
+    return sum(each["num_threads"] or 0 for each in found if each["uids"] and each["uids"].real == os.getuid())
+
+
+def _soft_limit(name: str) -> int | None:
+    try:
+        import resource
+    except ImportError:
+        return None
+    limit, _ = resource.getrlimit(getattr(resource, name))
+    return None if limit == resource.RLIM_INFINITY else limit
+
+
+def allow_many_files() -> None:
+    """Raise the limit on open files (`ulimit -n`) to `MANY_FILES`, or as far as the system allows."""
+    with contextlib.suppress(ImportError, OSError, ValueError):
+        import resource
+
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        wanted = MANY_FILES if hard == resource.RLIM_INFINITY else min(hard, MANY_FILES)
+        if 0 <= soft < wanted:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))

@@ -1,0 +1,100 @@
+"""Advisory locks on files and folders; the system releases those of a process that has died.
+
+An attempt returns True with the lock, False if another process holds it, and None on a file system without locks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import IO, Any, Final
+
+from psgdsim.base.system import windows
+from psgdsim.base.system.platforms import IS_WINDOWS
+
+_BEYOND_THE_END: Final = 2**40
+"""The byte that stands for a whole file on Windows, where others cannot read what is locked."""
+
+
+def try_lock(file: int | IO[Any], *, is_shared: bool = False) -> bool | None:
+    """Try to lock an open file until it is closed."""
+    return _try(file if isinstance(file, int) else file.fileno(), None, is_shared=is_shared)
+
+
+def _try(file: int, offset: int | None, *, is_shared: bool) -> bool | None:
+    try:
+        if IS_WINDOWS:
+            windows.lock_byte(file, _BEYOND_THE_END if offset is None else offset, is_shared=is_shared)
+        else:
+            _lock_on_unix(file, offset, is_shared=is_shared)
+    except BlockingIOError:
+        return False
+    except (ImportError, OSError):
+        return None
+    return True
+
+
+def _lock_on_unix(file: int, offset: int | None, *, is_shared: bool) -> None:
+    import fcntl
+
+    operation = (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
+    if offset is None:
+        fcntl.flock(file, operation)
+    else:
+        fcntl.lockf(file, operation, 1, offset)
+
+
+class ByteLocks:
+    """The locks of this process on single bytes of an open file."""
+
+    def __init__(self, file: int) -> None:
+        self._file = file
+        self._held: set[int] = set()
+
+    def try_lock(self, offset: int, *, is_shared: bool = False) -> bool | None:
+        """Try to lock a byte until `release`."""
+        is_ours = offset in self._held or _try(self._file, offset, is_shared=is_shared)
+        if is_ours:
+            self._held.add(offset)
+        return is_ours
+
+    def release(self) -> None:
+        """Release all locks."""
+        held, self._held = self._held, set()
+        for offset in held:
+            with contextlib.suppress(OSError):
+                _unlock_byte(self._file, offset)
+
+
+def _unlock_byte(file: int, offset: int) -> None:
+    if IS_WINDOWS:
+        windows.unlock_byte(file, offset)
+    else:
+        import fcntl
+
+        fcntl.lockf(file, fcntl.LOCK_UN, 1, offset)
+
+
+@contextlib.contextmanager
+def folder_lock(folder: Path, *, is_shared: bool = False) -> Iterator[bool | None]:
+    """Try to lock a folder for a block."""
+    with contextlib.ExitStack() as stack:
+        is_ours = None
+        with contextlib.suppress(OSError):
+            file = _open_folder(folder)
+            stack.callback(os.close, file)
+            is_ours = try_lock(file, is_shared=is_shared)
+        yield is_ours
+
+
+def _open_folder(folder: Path) -> int:
+    """Open a folder; on Windows, which locks none, an empty file that stands for it."""
+    if not IS_WINDOWS:
+        return os.open(folder, os.O_RDONLY)
+    digest = hashlib.sha256(os.fsencode(folder.resolve())).hexdigest()
+    stand_in = Path(tempfile.gettempdir(), f"psgdsim-{digest[:16]}.lock")
+    return os.open(stand_in, os.O_RDWR | os.O_CREAT)

@@ -1,0 +1,34 @@
+"""Divide this machine among the workers of a sweep."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from psgdsim.base.system import budget
+from psgdsim.runs.sweeps.plan import Job
+from psgdsim.runs.sweeps.workers import ProcessWorker, Worker
+from psgdsim.scenario.building.memory import least_memory
+
+
+def with_shares(workers: Sequence[Worker], jobs: Sequence[Job], mode: str, say: Callable[[str], None]) -> list[Worker]:
+    """Return the workers that the jobs need and the machine can hold, each with its share; `say` is told of a limit."""
+    num = _num_at_once(min(len(workers), len(jobs)), jobs, mode, say) if jobs else 1
+    chosen = list(workers[:num])
+    for place, worker in enumerate(chosen):
+        if isinstance(worker, ProcessWorker):
+            worker.share = budget.Share(place, num)
+    return chosen
+
+
+def _num_at_once(wanted: int, jobs: Sequence[Job], mode: str, say: Callable[[str], None]) -> int:
+    if wanted == 1:
+        return 1
+    num_children = max(job.resolved.num_ranks for job in jobs) if mode == "real" else 0
+    nbytes = max(least_memory(job.resolved) for job in jobs) + num_children * budget.PROCESS_NBYTES
+    num, limit = min(
+        (budget.num_within_threads(wanted, 1 + num_children), budget.THREAD_LIMIT),
+        (budget.num_within_memory(wanted, nbytes), f"the memory of {budget.own_memory() / 1e9:.3g} GB"),
+    )
+    if num < wanted:
+        say(f"{limit} leaves room for {num} of {wanted} runs at once")
+    return num
