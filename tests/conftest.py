@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import gc
 import subprocess
@@ -16,6 +17,8 @@ import pytest
 from gate.durations import without_group
 from hypothesis import HealthCheck, settings
 
+from psgdsim.base.system import event_loop
+from psgdsim.base.system.platforms import IS_WINDOWS
 from psgdsim.base.wording import on_the_command_line
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.scenario.parts.families import FAMILIES
@@ -35,6 +38,9 @@ settings.load_profile("psgdsim")
 _providers: Any = sys.modules.get("hypothesis.internal.conjecture.providers")
 if hasattr(_providers, "_local_constants"):
     _providers._get_local_constants = lambda: _providers._local_constants
+
+if IS_WINDOWS:  # `asyncio.run` in a test gets the loop of real mode
+    asyncio.events.new_event_loop = event_loop.new_loop
 
 TINY: dict[str, Any] = {
     "name": "tiny",
@@ -76,6 +82,8 @@ def template() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def bin_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The `bin` of an environment, with a `python` and a `psgdsim` that need no time for imports."""
+    if IS_WINDOWS:
+        pytest.skip("needs Unix: shell scripts")
     with forked_python.programs(tmp_path_factory.mktemp("bin")) as folder:
         yield folder
 

@@ -9,6 +9,8 @@ import sys
 
 import pytest
 
+from psgdsim.base.system import signals
+
 PROGRAMS = {
     "streams and arguments": "import sys; print(input(), sys.argv, __name__); sys.exit('bad')",
     "folder and environment": "import os, here; print(os.getcwd(), os.environ['GIVEN'], 'HOME' in os.environ)",
@@ -30,7 +32,7 @@ def test_a_fork_does_what_an_interpreter_does(name, bin_folder, tmp_path):
     assert (forked.returncode, forked.stdout, forked.stderr) == (new.returncode, new.stdout, new.stderr)
 
 
-@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signals.KILL])
 def test_a_fork_ends_with_its_caller(signum, bin_folder):
     command = [bin_folder / "python", "-c", "import time; print(flush=True); time.sleep(200)"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as caller:

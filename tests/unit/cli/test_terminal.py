@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-import pty
 import re
 import shlex
-import struct
-import termios
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -44,8 +40,9 @@ def call(command: str) -> None:
 
 def on_a_terminal(command: str, width: int = 80) -> str:
     """Return what a command writes to a terminal, without the lines of progress that it has erased."""
-    screen, device = pty.openpty()
-    fcntl.ioctl(device, termios.TIOCSWINSZ, struct.pack("HHHH", 24, width, 0, 0))
+    termios = pytest.importorskip("termios", reason="needs Unix: pseudo-terminals")
+    screen, device = os.openpty()
+    termios.tcsetwinsize(device, (24, width))
     with ThreadPoolExecutor(1) as pool:
         written = pool.submit(_read, screen)
         with (
