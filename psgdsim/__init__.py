@@ -13,9 +13,13 @@ import typing as _typing
 
 from psgdsim import errors as errors
 from psgdsim._version import __version__ as __version__
+from psgdsim.base.system import pools as _pools
 from psgdsim.base.system import search_path as _search_path
+from psgdsim.base.xla import internals as _internals
 
+# Both must come before any library is used.
 _search_path.adopt()
+_pools.limit_size(has_started=_internals.has_started_backend())
 
 __all__ = [
     "RunResult",

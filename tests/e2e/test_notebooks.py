@@ -5,10 +5,13 @@ from __future__ import annotations
 import importlib.util
 import json
 import re
+import sys
 from pathlib import Path
 
 import nbformat
 import pytest
+
+from psgdsim.base.system.platforms import IS_WINDOWS
 
 FOLDER = Path(__file__).parents[2] / "notebooks"
 NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"))
@@ -37,9 +40,10 @@ _SPEC.loader.exec_module(run)
 @pytest.mark.real
 @pytest.mark.timeout(600)  # a dozen runs, each of which compiles its own
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_runs(path: Path, tmp_path: Path, bin_folder: Path) -> None:
+def test_notebook_runs(path: Path, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    python = sys.executable if IS_WINDOWS else str(request.getfixturevalue("bin_folder") / "python")
     before = sorted(FOLDER.rglob("*"))
-    ended = run.execute(path, tmp_path, SMALL[path.stem], str(bin_folder / "python"))
+    ended = run.execute(path, tmp_path, SMALL[path.stem], python)
     assert len(run.pictures(ended)) == len(run.pictures(nbformat.read(path, as_version=4)))
     assert sorted(FOLDER.rglob("*")) == before
 

@@ -4,6 +4,7 @@ platforms, windows                         which system this is; the calls of Wi
 processes, children, search_path, streams  starting processes
 signals, lifetime, pid                     watching and ending them
 locks, files, memory                       what processes share
-limits, control_groups, affinity, budget   what this process may use, and how its children divide it
+limits, control_groups, affinity           what this process may use
+budget, pools                              how its children divide that
 event_loop, interfaces, machine            sockets, addresses and the identity of the machine
 """

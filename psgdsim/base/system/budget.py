@@ -1,27 +1,19 @@
 """One budget of cores, memory and threads, divided among the workers of a sweep or the ranks on a machine.
 
-Libraries size their thread pools by the cores that they see, so each child keeps to its share of them. Two pools keep
-the size that they have in a run alone, because it decides how they split a sum, and so the last bits: XLA's pool for
-arithmetic, and that of BLAS, whose threads start only if it has work for them.
+Libraries size their thread pools by the cores that they see, so each child keeps to its share of them.
+The pools that decide the last bits are the exception (see `pools`).
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
-import importlib
 import math
-import os
-import warnings
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import psutil
 from psgdsim.base.log import logger
-from psgdsim.base.system import affinity, limits
-
-POOL_VARIABLE: Final = "PJRT_NPROC"
-"""XLA's environment variable for the size of its pool; without it, XLA reads `NPROC`, or counts the cores."""
+from psgdsim.base.system import affinity, limits, pools
 
 MIN_CORES: Final = 8
 """The fewest cores in a share. Several children then have one together, and the system can balance their load."""
@@ -77,7 +69,7 @@ def within(share: Share) -> Iterator[None]:
     _taken.append(_Taken(max(1, own_cores() // share.num), own_memory() / share.num))
     try:
         if len(cores := share.cores(before)) < len(before):
-            _keep_sizes_of_pools()
+            pools.keep_sizes()
             affinity.pin(cores)
         yield
     finally:
@@ -86,33 +78,11 @@ def within(share: Share) -> Iterator[None]:
             affinity.pin(before)
 
 
-@functools.cache
-def _keep_sizes_of_pools() -> None:
-    os.environ[POOL_VARIABLE] = str(_pool_size(len(affinity.allowed())))
-    for module in ("numpy", "scipy.linalg"):  # each has a BLAS, which counts the cores when it is loaded
-        importlib.import_module(module)
-        _end_blas_threads()
-
-
-def _end_blas_threads() -> None:
-    """Fork, for the side effect: OpenBLAS then ends its threads, and starts them again when it needs them."""
-    with contextlib.suppress(OSError), warnings.catch_warnings(action="ignore"):
-        pid = os.fork()
-        if pid == 0:
-            os._exit(0)
-        os.waitpid(pid, 0)
-
-
-def _pool_size(num_cores: int) -> int:
-    asked = os.environ.get(POOL_VARIABLE) or os.environ.get("NPROC", "")
-    return int(asked) if asked.isdecimal() else num_cores
-
-
 def threads_of(num: int, num_cores: int) -> int:
     """Estimate from above the threads of `num` processes that share some cores."""
-    pools = _pool_size(num_cores) + min(num_cores, _MAX_BLAS_THREADS)
+    undivided = 2 * min(num_cores, pools.size()) + min(num_cores, _MAX_BLAS_THREADS)
     shares = [len(Share(place, num).cores(range(num_cores))) for place in range(num)]
-    return sum(_FIXED_THREADS + pools + seen + 2 * min(seen, _MAX_COMPILER_THREADS) for seen in shares)
+    return sum(_FIXED_THREADS + undivided + seen + 2 * min(seen, _MAX_COMPILER_THREADS) for seen in shares)
 
 
 def num_within_threads(wanted: int, processes_each: int = 1) -> int:
@@ -139,11 +109,12 @@ def fitting_thread_limit(num_children: int) -> Iterator[None]:
         f"{THREAD_LIMIT} leaves room for {num} of {len(before)} cores; "
         "the last bits of the results may differ from those on all cores"
     )
-    affinity.pin(before[:num])
-    try:
-        yield
-    finally:
-        affinity.pin(before)
+    with pools.at_most(num):
+        affinity.pin(before[:num])
+        try:
+            yield
+        finally:
+            affinity.pin(before)
 
 
 def _cores_within_threads(num_cores: int, num_children: int) -> int:

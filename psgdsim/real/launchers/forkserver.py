@@ -21,7 +21,7 @@ from typing import Final
 
 import msgspec
 
-from psgdsim.base.system import lifetime
+from psgdsim.base.system import lifetime, signals
 from psgdsim.base.system.processes import PARENT_VARIABLE
 from psgdsim.real.launchers import devices, namespaces
 
@@ -134,7 +134,7 @@ class ForkServer:
 
     def _send_signal(self, request: Signal) -> None:
         if request.pid in self._running:  # not reaped yet: the number is still this process's
-            os.kill(request.pid, request.signum)
+            signals.send(request.pid, request.signum)
 
     def _fork(self, output: int) -> bool:
         """Fork; return whether this is the new process."""

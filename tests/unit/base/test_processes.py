@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
+
+import msgspec
 
 from psgdsim.base.system.processes import start_module
 
@@ -25,3 +28,13 @@ def test_a_child_gets_the_search_path_and_replies_without_noise(tmp_path, monkey
         reply, printed = child.communicate("µ", timeout=60)
     assert reply == f"b'\\xc2\\xb5' 7 yes {os.getpid()} µ\n"
     assert printed == "noise\nmore noise"
+
+
+def test_a_child_imports_the_versions_that_its_parent_does(tmp_path, monkeypatch):
+    """Neither a later folder, as a system's Python has, nor the working directory hides an installed library."""
+    (tmp_path / "msgspec.py").touch()
+    (tmp_path / "which.py").write_text("import psgdsim, msgspec; print(msgspec.__file__)")
+    monkeypatch.setattr(sys, "path", [*filter(None, sys.path), str(tmp_path)])
+    monkeypatch.chdir(tmp_path)
+    with start_module("which") as child:
+        assert child.communicate(timeout=60)[0].strip() == msgspec.__file__

@@ -1,0 +1,67 @@
+"""The thread pools of XLA and BLAS. Their sizes decide how a long sum is split, and so its last bits.
+
+They therefore have one size in a run alone, in a sweep's workers and in real ranks, whatever share of cores those get.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import os
+import warnings
+from collections.abc import Iterator
+from typing import Final
+
+from psgdsim.base.system import affinity
+
+VARIABLE: Final = "PJRT_NPROC"
+"""XLA's environment variable for the size of its pools; without it, XLA reads `NPROC`, or counts the cores."""
+
+MAX_SIZE: Final = 32
+"""The default limit on that size, without which the threads of a sweep grow with the square of the cores."""
+
+
+def size() -> int:
+    """Return the size that XLA gives its pools if it starts now."""
+    return _asked_size() or len(affinity.allowed()) or os.cpu_count() or 1
+
+
+def _asked_size() -> int | None:
+    asked = os.environ.get(VARIABLE) or os.environ.get("NPROC", "")
+    return int(asked) if asked.isdecimal() else None
+
+
+def limit_size(*, has_started: bool) -> None:
+    """Choose the size for this process and its children, unless the user has; once XLA has started, it is fixed."""
+    if _asked_size() is None and size() > MAX_SIZE:
+        os.environ[VARIABLE] = str(size() if has_started else MAX_SIZE)
+
+
+@contextlib.contextmanager
+def at_most(num: int) -> Iterator[None]:
+    """Limit the size of XLA's pools that start in a block, also in children."""
+    before = size()
+    os.environ[VARIABLE] = str(min(before, num))
+    try:
+        yield
+    finally:
+        os.environ[VARIABLE] = str(before)
+
+
+@functools.cache
+def keep_sizes() -> None:
+    """Fix the sizes before this process is pinned to fewer cores."""
+    os.environ[VARIABLE] = str(size())
+    for module in ("numpy", "scipy.linalg"):  # each has a BLAS, which counts the cores when it is loaded
+        importlib.import_module(module)
+        _end_blas_threads()
+
+
+def _end_blas_threads() -> None:
+    """Fork, for the side effect: OpenBLAS then ends its threads, and starts them again if it has work for them."""
+    with contextlib.suppress(OSError), warnings.catch_warnings(action="ignore"):
+        pid = os.fork()
+        if pid == 0:
+            os._exit(0)
+        os.waitpid(pid, 0)
