@@ -5,6 +5,7 @@ It needs a C compiler. To see the effect of a limit, run it as an ordinary user 
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import json
 import os
@@ -24,7 +25,6 @@ PRETENCE = r"""
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
-enum { CORES = 128 };
 static int first = 0, count = CORES;
 
 /* A new program inherits its parent's cores through a file. */
@@ -56,10 +56,8 @@ long sysconf(int name) {
 }
 """
 
-SETTINGS = ("model={kind: cnn}", "batch_size=64", "world_size=4", "max_steps=2", "seed=0", "execution=exact")
+SETTINGS = ("model={kind: cnn}", "batch_size=64", "max_steps=2", "seed=0", "execution=exact")
 """The last bits of this model depend on the size of XLA's thread pool."""
-
-COMMANDS = {"alone": ["run"], "sweep": ["sweep", "--seeds", "4"], "real": ["run", "--mode", "real"]}
 
 
 def most_threads(process):
@@ -72,14 +70,19 @@ def most_threads(process):
 
 
 def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--cores", type=int, default=128, help="how many cores to pretend")
+    parser.add_argument("--workers", type=int, default=4, help="the ranks of a run, and the runs of the sweep")
+    options = parser.parse_args()
+    commands = {"alone": ["run"], "sweep": ["sweep", f"--seeds={options.workers}"], "real": ["run", "--mode=real"]}
     with tempfile.TemporaryDirectory() as folder:
         library = f"{folder}/cores.so"
-        compiler = ["cc", "-w", "-shared", "-fPIC", "-x", "c", "-", "-o", library, "-ldl"]
+        compiler = ["cc", "-w", f"-DCORES={options.cores}", "-shared", "-fPIC", "-x", "c", "-", "-o", library, "-ldl"]
         subprocess.run(compiler, input=PRETENCE, text=True, check=True)
         variables = {"LD_PRELOAD": library, "PSGDSIM_CACHE_DIR": "", "OPENBLAS_THREAD_TIMEOUT": "4"}
-        for name, words in COMMANDS.items():
+        for name, words in commands.items():
             command = [sys.executable, "-m", "psgdsim", *words, "ring_8nodes", "--out", name]
-            command += [f"--set={setting}" for setting in SETTINGS]
+            command += [f"--set={setting}" for setting in (*SETTINGS, f"world_size={options.workers}")]
             process = psutil.Popen(command, cwd=folder, env=os.environ | variables, stdout=subprocess.DEVNULL)
             threads = most_threads(process)
             first = min(Path(folder, name).rglob("summary.json"))

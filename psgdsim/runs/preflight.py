@@ -50,9 +50,9 @@ def check_script(resolved: Scenario, mode: Mode, *, has_hosts: bool = False, is_
     """Raise `ScenarioError` if a scenario's script cannot be started, or its record does not fit; run nothing."""
     script = resolved.script
     assert script is not None
-    files.check(script)
     if script.record is None:
         require_unix("script", "a script.record from another machine")
+    files.check(script)
     if mode == "real" and (script.record is not None or not script.values):
         key = "record" if script.values else "values"
         raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {for_simulation()}")

@@ -48,6 +48,11 @@ def distant_coordinator(text):
     assert re.search(r"all_reduce, drop \| [\d.]+ \| 150.2 \|", text)
 
 
+def many_cores(text):
+    alone, sweep, real = re.findall(r"exit code 0  parameters (\w+)", text)
+    assert alone == sweep == real
+
+
 def many_ranks(text):
     assert "plain ring | four sites | 20 | no estimate" in text
 
@@ -173,6 +178,7 @@ TINY = {
     "estimates.py": ("--rows 1", estimates),
     "large_script.py": ("--gpus 64 --layers 1 --steps 1", large_script),
     "large_tables.py": ("--rows 100 --columns 3", large_tables),
+    "many_cores.py": ("--cores 16 --workers 2", many_cores),
     "many_ranks.py": ("errors --sizes 20 --methods 'plain ring'", many_ranks),
     # The gate does not install FedJAX, pfl-research and Flower (3 GB), so only psgdsim's side runs.
     "peers/run.py": ("fedjax --without-peers --clients 2 --pairs 1 --rounds 2", peers),
@@ -205,6 +211,7 @@ TINY = {
     "ten_thousand.py": ("--workers 40 --rounds 2", ten_thousand),
 }
 REAL = {
+    "many_cores.py",
     "plan_quality.py",
     "recording.py",
     "script_fidelity.py",

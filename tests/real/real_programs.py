@@ -12,13 +12,13 @@ import asyncio
 import dataclasses
 import itertools
 import os
-import signal
 import sys
 from types import SimpleNamespace
 
 import numpy as np
 
 from psgdsim.base.errors import StrategyError
+from psgdsim.base.system import signals
 from psgdsim.core.metrics.measures import Measures
 from psgdsim.core.node import Kernel
 from psgdsim.core.stop_rules import Schedule
@@ -76,14 +76,14 @@ async def disagrees(node, task):
 
 async def dies(node, task):
     async def act():
-        os.kill(os.getpid(), signal.SIGKILL)
+        signals.die_of(signals.KILL)
 
     await _at_step_3(node, task, act)
 
 
 async def freezes(node, task):
     async def act():
-        os.kill(os.getpid(), signal.SIGSTOP)
+        signals.send(os.getpid(), signals.SUSPEND)
 
     await _at_step_3(node, task, act)
 

@@ -2,11 +2,10 @@
 
 import contextlib
 import dataclasses
-import os
-import signal
 from pathlib import Path
 
 from psgdsim.base.errors import RecvTimeout
+from psgdsim.base.system import signals
 from psgdsim.strategies import Strategy, parameter_server, register_strategy
 
 
@@ -25,7 +24,7 @@ def crashing_once(mark: str) -> Strategy:
         def end_or_die(step, moment=None):
             if node.rank == 1 and step == 5 and not Path(mark).exists():
                 Path(mark).touch()
-                os.kill(os.getpid(), signal.SIGKILL)
+                signals.die_of(signals.KILL)
             end_step(step, moment)
 
         node.end_step = end_or_die

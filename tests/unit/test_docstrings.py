@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import doctest
 import importlib
+import linecache
 import pkgutil
 
 import pytest
@@ -18,5 +19,6 @@ WATCHER = "psgdsim.scripts.watcher."
 @pytest.mark.parametrize("name", [name for name in MODULES if not (name.endswith("__main__") or WATCHER in name)])
 def test_examples_of_docstrings(name: str) -> None:
     module = importlib.import_module(name)
+    linecache.clearcache()  # doctest checks every cached file again for each docstring
     results = doctest.testmod(module, optionflags=doctest.ELLIPSIS)
     assert results.failed == 0, f"{results.failed} of {results.attempted} examples of {name} fail; see the output"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 import random
 import signal
 import weakref
@@ -176,7 +175,7 @@ def test_ctrl_c_ends_a_sweep_in_this_process(bare, tmp_path):
 
     def apply(params, inputs):
         if (tmp_path / "sweep/seed=1/live").exists():  # while the simulation compiles
-            os.kill(os.getpid(), signal.SIGINT)
+            signal.raise_signal(signal.SIGINT)
         return model.apply(params, inputs)
 
     with pytest.raises(KeyboardInterrupt):

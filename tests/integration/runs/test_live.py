@@ -85,7 +85,7 @@ def test_a_real_run_can_be_opened_while_it_is_under_way(strategy: Any, tiny: dic
         if len(meanwhile.steps["step"]) and len(meanwhile.evals["step"]) and not seen:
             assert meanwhile.summary["bytes"]["total"] <= nbytes
             seen.append(meanwhile)
-            os.kill(os.getpid(), signal.SIGINT)
+            signal.raise_signal(signal.SIGINT)
 
     scenario = {**tiny, "max_steps": 10**6, "evaluate": {"every": "10 steps"}, "strategy": strategy}
     run = psgdsim.run(scenario, mode="real", out=tmp_path / "run", progress=look, stage=stages.append, check=False)
@@ -99,7 +99,7 @@ def test_a_real_run_can_be_opened_while_it_is_under_way(strategy: Any, tiny: dic
 def test_an_interrupted_run_has_all_its_evaluations(case: str, tiny: dict[str, Any], tmp_path: Path) -> None:
     def interrupt(_time: float, step: int, *_: object) -> None:
         if step == 5:
-            os.kill(os.getpid(), signal.SIGINT)
+            signal.raise_signal(signal.SIGINT)
 
     scenario = {**tiny, "batch_size": 2, "evaluate": {"every": "1 step"}, **ENGINES[case][1], "max_steps": 1000}
     run = psgdsim.run(scenario, out=tmp_path / "run", progress=interrupt, check=False)
@@ -115,7 +115,7 @@ def test_a_killed_run_can_be_opened(tmp_path: Path) -> None:
         live.add_line("said before")
         live._steps.add_rows([{"rank": 0, "step": 1, "loss": 0.5}, {"rank": 1, "step": 1, "version": 7}])
         live._steps.flush()
-        os.kill(os.getpid(), signal.SIGKILL)
+        signals.die_of(signals.KILL)
     """
     done = subprocess.run([sys.executable, "-c", code, str(tmp_path)], check=False)
     assert done.returncode == -signal.SIGKILL

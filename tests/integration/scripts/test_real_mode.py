@@ -12,6 +12,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from systems import needs_unix
 
 import psgdsim
 from psgdsim import scenario
@@ -45,6 +46,7 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
         ("faults=[{kind: slow, rank: 0, at: 1 s, factor: 2}]", 'faults: .* mode="sim"'),
     ],
 )
+@needs_unix("scripts")
 def test_what_a_script_cannot_follow_is_refused_before_its_folder_is_made(change, message, tmp_path, monkeypatch):
     monkeypatch.setattr(files, "check", lambda _: None)  # it asks for PyTorch
     with pytest.raises(ScenarioError, match=message):
@@ -62,6 +64,7 @@ def test_each_process_of_a_launcher_refuses_a_script(rank, tmp_path, bin_folder)
     assert not (tmp_path / "runs").exists()
 
 
+@needs_unix("scripts")
 def test_a_submitted_script_runs_psgdsim_once(tmp_path):
     (tmp_path / "case.yaml").write_text(json.dumps(CASE))
     text = BatchJob(scenario.load(tmp_path / "case.yaml"), tmp_path / "run").script()

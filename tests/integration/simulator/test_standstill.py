@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 
 import pytest
@@ -82,7 +81,7 @@ def test_a_program_that_never_waits_hears_signals():
     async def program(node, task):
         for step in range(1, 1000):
             if step == 10:
-                os.kill(os.getpid(), signal.SIGTERM)
+                signal.raise_signal(signal.SIGTERM)
             await node.compute(Kernel("nothing", lambda: 0))
             await node.checkpoint(step, [])
 
