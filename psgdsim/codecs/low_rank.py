@@ -10,6 +10,7 @@ from psgdsim.base.names import Differs, also_called, only
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.xla.jit import traced_once
+from psgdsim.base.xla.products import matmul
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
 
 _SMALL: Final = 1e-5
@@ -60,14 +61,14 @@ def power_sgd(rank: Count = 2) -> Codec:
         if _num_columns(update, rank) == 0:
             return update, state
         matrix = to_matrix(update)
-        left = orthonormal(matrix @ orthonormal(state))
-        right = matrix.T @ left
+        left = orthonormal(matmul(matrix, orthonormal(state)))
+        right = matmul(matrix.T, left)
         return {"left": left, "right": right}, right
 
     def decode(payload: Payload, state: Any, like: jax.Array) -> tuple[jax.Array, Any]:
         if _num_columns(like, rank) == 0:
             return payload, state
-        return (payload["left"] @ payload["right"].T).reshape(like.shape), state
+        return matmul(payload["left"], payload["right"].T).reshape(like.shape), state
 
     of_matrix = Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True, is_oriented=True)
     return leafwise(of_matrix).declaring(needs_matrices=True, rank_key="rank")
@@ -85,16 +86,16 @@ def _num_columns(like: PyTree, rank: int) -> int:
 def _reduction(rank: int) -> Reduction:
     def first(update: jax.Array, state: Any, _totals: Any, _key: jax.Array) -> Any:
         is_whole = _num_columns(update, rank) == 0
-        return update if is_whole else to_matrix(update) @ orthonormal(state)
+        return update if is_whole else matmul(to_matrix(update), orthonormal(state))
 
     def second(update: jax.Array, _state: Any, totals: Any, _key: jax.Array) -> Any:
         is_whole = _num_columns(update, rank) == 0
-        return () if is_whole else to_matrix(update).T @ orthonormal(totals[0])
+        return () if is_whole else matmul(to_matrix(update).T, orthonormal(totals[0]))
 
     def finish(update: jax.Array, state: Any, totals: Any, world_size: Any) -> tuple[Any, Any]:
         if _num_columns(update, rank) == 0:
             return totals[0], state
-        total = (orthonormal(totals[0]) @ totals[1].T).reshape(update.shape)
+        total = matmul(orthonormal(totals[0]), totals[1].T).reshape(update.shape)
         return total, totals[1] / world_size
 
     return Reduction((first, second), finish)
@@ -120,7 +121,7 @@ def orthonormal(matrix: jax.Array) -> jax.Array:
         column = column / jnp.where(largest > 0, largest, 1)
         whole = jnp.linalg.norm(column)
         for _ in range(2):
-            column = column - found @ (found.T @ column)
+            column = column - matmul(found, matmul(found.T, column))
         length = jnp.linalg.norm(column)
         return column / jnp.where(length > 0, length, 1), length > _SMALL * whole
 

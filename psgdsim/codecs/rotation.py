@@ -10,6 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.base.xla.products import matmul
 from psgdsim.codecs.base import Codec, flat, register_codec, stateless
 from psgdsim.codecs.levels import from_blocks, nonzero, row_max
 from psgdsim.codecs.noise import random_bits
@@ -139,7 +140,7 @@ def hadamard(rows: jax.Array) -> jax.Array:
     left = length
     while left > 1:
         size = min(left, _RADIX)
-        mixed = jnp.matmul(rows.reshape(-1, size), linalg.hadamard(size, "float32"), precision="highest")
+        mixed = matmul(rows.reshape(-1, size), linalg.hadamard(size, "float32"))
         rows, left = mixed.reshape(num, -1, size).swapaxes(1, 2), left // size
     return rows.reshape(num, length) / math.sqrt(length)
 

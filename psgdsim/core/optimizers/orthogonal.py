@@ -15,6 +15,7 @@ from psgdsim.base.layout import Layout, from_matrix, to_matrix
 from psgdsim.base.lazy import jax, jnp, optax
 from psgdsim.base.settings import Decay, NonNegative, Positive
 from psgdsim.base.types import Array, Params
+from psgdsim.base.xla.products import matmul
 from psgdsim.core.optimizers.arrays import Arrays
 from psgdsim.core.optimizers.base import (
     LearningRate,
@@ -99,8 +100,8 @@ def _orthogonalised(update: jax.Array, iterations: int, axis: int) -> Any:
     wide /= jnp.linalg.norm(wide) + 1e-7
     a, b, c = NEWTON_SCHULZ
     for _ in range(iterations):
-        gram = wide @ wide.T
-        wide = a * wide + (b * gram + c * gram @ gram) @ wide
+        gram = matmul(wide, wide.T)
+        wide = a * wide + matmul(b * gram + matmul(c * gram, gram), wide)
     matrix = wide.T if inputs > outputs else wide * math.sqrt(outputs / inputs)
     return from_matrix(matrix, update.shape, axis).astype(update.dtype)
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, PyTree
+from psgdsim.base.xla.products import matmul
 
 if TYPE_CHECKING:
     from psgdsim.core.task import Task
@@ -265,4 +266,4 @@ def _in_chunks(part: Callable[..., _KeptAndSums], rows: PyTree, chunk: int) -> _
 def _weigh(weights: Array, rows: Array) -> Array:
     """Return the weighted sum over the first axis, in at least float32; a matmul is faster than a strided sum."""
     exact = jnp.result_type(weights.dtype, rows.dtype)
-    return (weights.astype(exact) @ rows.reshape(len(rows), -1).astype(exact)).reshape(rows.shape[1:])
+    return matmul(weights.astype(exact), rows.reshape(len(rows), -1).astype(exact)).reshape(rows.shape[1:])

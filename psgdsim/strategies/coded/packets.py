@@ -13,6 +13,7 @@ from typing import Any, Final
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.base.xla.products import matmul
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.coded.codes.base import GradientCode, Weight
@@ -128,10 +129,10 @@ def _decode(weight_parts: Array, packets: Sequence[PyTree], like: Params) -> Par
 
         def gradient(array: Array, *received: Array) -> Array:
             stacked = jnp.stack(received).astype(jnp.float64)
-            pieces = weights @ stacked
+            pieces = matmul(weights, stacked)
             # The other pieces leave rounding errors where a gradient is zero, which Adam would turn into whole steps.
             precision = float(jnp.finfo(array.dtype).eps) / 2  # type: ignore[no-untyped-call]
-            rounding = jnp.abs(weights) @ jnp.abs(stacked) * precision
+            rounding = matmul(jnp.abs(weights), jnp.abs(stacked)) * precision
             pieces *= jnp.abs(pieces) > rounding
             return pieces.ravel()[: array.size].reshape(array.shape).astype(array.dtype)
 

@@ -15,6 +15,7 @@ from psgdsim.base.registry import Family
 from psgdsim.base.settings import Count, Positive
 from psgdsim.base.types import Key, PyTree
 from psgdsim.base.xla.jit import lazy_jit
+from psgdsim.base.xla.products import matmul
 from psgdsim.core.node import Kernel
 from psgdsim.strategies.common.ops import as_matrix, as_update
 
@@ -224,10 +225,10 @@ def _descend(updates: Any, iterations: int) -> Any:
         offsets, distances = _offsets(updates, point)
         is_apart = distances > TOUCHING * jnp.linalg.norm(point)
         pull = jnp.where(is_apart, offsets / distances, 0).sum(axis=0)
-        memory = jnp.vdot(pull, pull - last_pull) / jnp.vdot(last_pull, last_pull)
+        memory = matmul(pull, pull - last_pull) / matmul(last_pull, last_pull)
         direction = pull + jnp.where(is_apart.all() & jnp.isfinite(memory), jnp.maximum(memory, 0), 0) * direction
         unit = jnp.nan_to_num(direction / jnp.linalg.norm(direction))
-        point += _best_step(offsets @ unit, distances[:, 0]) * unit
+        point += _best_step(matmul(offsets, unit), distances[:, 0]) * unit
         return point, pull * is_apart.all(), direction  # the gradient jumps at an update, so the next step starts anew
 
     start = _trimmed(updates, len(updates))

@@ -17,6 +17,7 @@ from psgdsim.base.layout import Layout, matrix_shape
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.xla.jit import traced_once
+from psgdsim.base.xla.products import matmul
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 
 SIGMAS: Final = 6
@@ -127,7 +128,7 @@ class TopOfChunks:
         down, height, across, width = grid = self._grid(array.shape)
         chunks = array.reshape(grid).swapaxes(1, 2)
         if self.has_dct:
-            chunks = _cosines(height) @ chunks @ _cosines(width).T
+            chunks = matmul(matmul(_cosines(height), chunks), _cosines(width).T)
         return chunks.reshape(down * across, height * width)
 
     def _join(self, values: Any, shape: Sequence[int]) -> Any:
@@ -135,7 +136,7 @@ class TopOfChunks:
         down, height, across, width = self._grid(shape)
         chunks = values.reshape(down, across, height, width)
         if self.has_dct:
-            chunks = _cosines(height).T @ chunks @ _cosines(width)
+            chunks = matmul(matmul(_cosines(height).T, chunks), _cosines(width))
         return chunks.swapaxes(1, 2).reshape(shape)
 
 
