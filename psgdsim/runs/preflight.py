@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import importlib.util
 import os
 from datetime import datetime
 from pathlib import Path
 from typing import Literal
 
+from psgdsim.base import torch_versions
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.extras import install_command
 from psgdsim.base.wording import for_caller, for_real_mode, for_resuming, for_simulation, setting_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.real.net.tls import CERTS_VARIABLE
@@ -152,8 +151,8 @@ def check_collectives(resolved: Scenario) -> None:
             raise ScenarioError(
                 f"real.collectives: expected tcp beside {key}; got {real.collectives}, whose messages cannot be {lack}"
             )
-    if importlib.util.find_spec("torch") is None:
-        raise ScenarioError(f"real.collectives: {real.collectives} needs PyTorch: {install_command('torch')}")
+    if lack := torch_versions.unmet_requirement():
+        raise ScenarioError(f"real.collectives: {real.collectives} {lack}")
 
 
 def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> Path:

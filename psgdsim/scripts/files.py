@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import importlib.util
 import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from psgdsim.base import torch_versions
 from psgdsim.base.errors import ScenarioError, closest
-from psgdsim.base.extras import install_command
 from psgdsim.base.io.hashes import Files
 from psgdsim.base.sources import files_around, place_of, top_of
 from psgdsim.scenario.script import Script
@@ -29,8 +28,8 @@ def check(script: Script) -> None:
     """Raise `ScenarioError` if a script cannot be started, or its record cannot be read."""
     if script.record is not None:
         return
-    if importlib.util.find_spec("torch") is None:
-        raise ScenarioError(f"script: needs PyTorch: {install_command('torch')}")
+    if lack := torch_versions.unmet_requirement():
+        raise ScenarioError(f"script: {lack}")
     if script.path is not None and not os.path.isfile(script.path):  # noqa: PTH113 - any text, without an error
         path = Path(script.path)
         meant = closest(path.name, [file.name for file in path.parent.glob("*.py")])

@@ -16,6 +16,7 @@ from isolation import isolated
 from script_records import SCRIPTS
 
 import psgdsim
+from psgdsim.base import torch_versions
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.yaml.writer import write
 from psgdsim.scripts import record as records
@@ -55,6 +56,8 @@ def calls_of(run, step=-1):
 )
 def test_the_weights_and_the_losses_are_those_of_torchrun(kind, ops, tmp_path):
     run = psgdsim.run(scenario("train.py", kind), out=tmp_path / "run", quiet=True)
+    if kind == "pipeline" and torch_versions.is_before((2, 8)):
+        pytest.skip("under torchrun, the pipelines of PyTorch before 2.8 hang with gloo")
     torchrun = [
         sys.executable,
         "-m",

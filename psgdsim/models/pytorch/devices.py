@@ -38,7 +38,7 @@ def choose(asked: Any, module: Any) -> Any:
         return torch.device("cpu")
     if asked is None:
         used = (each.device for each in module.parameters() if each.device.type not in ("cpu", "meta"))
-        return next(used, None) or accelerator() or torch.device("cpu")
+        return next(used, None) or _default()
     try:
         torch.empty(0, device=asked)
     except Exception as error:  # each backend has its own
@@ -46,6 +46,12 @@ def choose(asked: Any, module: Any) -> Any:
         reason = str(error).partition("\n")[0].partition(". ")[0]
         raise ValueError(f"device: PyTorch cannot use {asked!r} ({reason}); it has {there}") from None
     return torch.device(asked)
+
+
+def _default() -> Any:
+    """Return the accelerator, but the CPU on a Mac: MPS lacks float64 and some operations, and jax does not use it."""
+    device = accelerator()
+    return torch.device("cpu") if device is None or device.type == "mps" else device
 
 
 def _check_name(asked: Any) -> None:

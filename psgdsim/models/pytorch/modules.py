@@ -65,7 +65,7 @@ def from_torch(
         goals: `min` or `max` for such names, if the guess from a name is wrong.
         count: `(batch) -> number` of the terms that `loss` is a mean over, such as tokens, if samples differ in that.
             All terms then have the same weight, for any number of workers and micro-batches.
-        device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has.
+        device: PyTorch's device, such as `cpu` or `cuda:1`; None for the best that it has, except `mps`.
     """
     if hasattr(make, "state_dict") and not isinstance(make, type):
         raise ValueError("from_torch: expected a function that creates a module, such as lambda: Net(); got a module")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 import torch
@@ -57,6 +57,14 @@ class Mode(TorchDispatchMode):  # type: ignore[misc]
     """The base of the watcher's dispatch modes, for a process in which nothing is compiled."""
 
     supports_higher_order_operators = True
+
+    _installed: ClassVar[list[Mode]] = []
+
+    def install(self) -> None:
+        """Enter the mode for the life of the process."""
+        # Older releases of PyTorch free a mode that only their stack holds when they pop it, and then crash.
+        self._installed.append(self)
+        self.__enter__()
 
     @classmethod
     def _should_skip_dynamo(cls) -> bool:
@@ -134,6 +142,8 @@ class Watch(Mode):
     def wait(self, started: Started) -> None:
         """Note a wait that is over."""
         started.is_awaited = True
+        if self._last_work is not None and self.handles[self._last_work] is started:
+            self._last_work = None  # it keeps its tensors alive
         self.results.forget(started)
         self.lanes.current.wait(started, self.current_stream())
 

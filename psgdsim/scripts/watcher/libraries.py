@@ -33,9 +33,9 @@ def install(use_gpu: Callable[[], None]) -> None:
 
 def _change_lightning(connector: str, use_gpu: Callable[[], None], module: ModuleType) -> None:
     def connect(original: Wrapper, self: Any, *args: Any, **settings: Any) -> None:
-        if settings.get("accelerator") in ("gpu", "cuda"):
+        if settings.get("accelerator") in ("gpu", "cuda", "mps"):
             use_gpu()
-        if settings.get("accelerator") in ("gpu", "cuda", "auto"):
+        if settings.get("accelerator") in ("gpu", "cuda", "mps", "auto"):
             settings["accelerator"] = "cpu"
         devices = settings.get("devices")
         if devices in ("auto", -1, "-1") or isinstance(devices, list | tuple):

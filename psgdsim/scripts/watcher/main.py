@@ -80,15 +80,19 @@ def _reach(host: str, port: int) -> None:
 def _install(reporter: Reporter, listening: socket.socket | None) -> Loop:
     import torch
 
-    from psgdsim.scripts.watcher import surroundings, without_cuda
+    from psgdsim.scripts.watcher import accelerators, old_releases, surroundings, without_cuda
     from psgdsim.scripts.watcher.dispatch import Watch
     from psgdsim.scripts.watcher.loop import Loop
     from psgdsim.scripts.watcher.streams import Streams
     from psgdsim.scripts.watcher.waits import watch_waits
 
     engine = reporter.job.engine
+    old_releases.install()
     surroundings.install(reporter, listening)
-    if engine != "own":
+    if engine == "own":
+        accelerators.hide_unusable()
+    else:
+        accelerators.hide_all()
         without_cuda.install(reporter)
     if engine == "fake":
         from psgdsim.scripts.watcher.fake import mode
@@ -98,7 +102,7 @@ def _install(reporter: Reporter, listening: socket.socket | None) -> Loop:
     watch_waits(watch, is_ordered=engine != "own")
     Streams(watch, has_cuda=engine == "own" and torch.cuda.is_available())
     loop = Loop(watch, reporter)
-    watch.__enter__()
+    watch.install()
     return loop
 
 

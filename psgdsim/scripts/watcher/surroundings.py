@@ -17,6 +17,7 @@ import torch.distributed as dist
 from torch.utils._python_dispatch import _disable_current_modes, _get_current_dispatch_mode
 from torch.utils.data import DataLoader, dataloader
 
+from psgdsim.base.torch_store import serve_store
 from psgdsim.scripts.watcher import own_ranks
 from psgdsim.scripts.watcher.lines import current_place
 from psgdsim.scripts.watcher.patches import Wrapper, around, with_argument
@@ -32,9 +33,7 @@ def install(reporter: Reporter, listening: socket.socket | None) -> None:
     """Prepare the process for its script; it serves the rendezvous if it has a socket for that."""
     if listening is not None:
         host, port = listening.getsockname()[:2]
-        _stores.append(
-            dist.TCPStore(host, port, is_master=True, wait_for_workers=False, master_listen_fd=listening.detach())
-        )
+        _stores.append(serve_store(host, port, listening.detach()))
     _seed(reporter.job.seed, reporter.news.rank)
     _keep_rendezvous()
     _notice_unwatched_calls(reporter)

@@ -27,6 +27,8 @@ CPU: Final = torch.device("cpu")
 REDIRECTED: Final = "it asks for a GPU or NCCL, and computes on the CPU over gloo; its losses differ by rounding"
 NO_AUTOCAST: Final = "autocast is off, because this CPU is very slow in 16 bits; activations count as float32"
 
+_GPU_TYPES: Final = ("cuda", "mps")
+
 _PROPERTIES: Final = SimpleNamespace(name="CPU", total_memory=80 * 2**30, major=8, minor=0, multi_processor_count=1)
 
 _ANSWERS: Final[dict[str, Any]] = {
@@ -82,17 +84,17 @@ class Gpu:
 
     def replaced(self, device: Any) -> Any:
         """Return the CPU in place of a GPU that is given by its name or its number; any other value as it is."""
-        if not (is_cuda(device) or type(device) is int):
+        if not (is_gpu(device) or type(device) is int):
             return device
         self.use()
         return CPU
 
 
-def is_cuda(value: Any) -> bool:
+def is_gpu(value: Any) -> bool:
     """Return whether a value names a GPU."""
     if type(value) is str:
-        return value.partition(":")[0] == "cuda"
-    return type(value) is torch.device and value.type == "cuda"
+        return value.partition(":")[0] in _GPU_TYPES
+    return type(value) is torch.device and value.type in _GPU_TYPES
 
 
 class OnCpu(TorchFunctionMode):  # type: ignore[misc]
@@ -239,7 +241,7 @@ def _redirect_precision(gpu: Gpu, reporter: Reporter) -> None:
         *args: Any,
         **kwargs: Any,
     ) -> None:
-        if not (gpu.is_pretended and (is_cuda(device_type) or device_type == CPU.type)):  # as from `device.type`
+        if not (gpu.is_pretended and (is_gpu(device_type) or device_type == CPU.type)):  # as from `device.type`
             original(self, device_type, dtype, enabled, *args, **kwargs)
             return
         is_narrow = enabled and dtype is not torch.float32

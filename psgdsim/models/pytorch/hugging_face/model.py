@@ -45,7 +45,7 @@ def hugging_face(
         config: numbers and flags to change in the model's `config.json`, such as `{resid_pdrop: 0}`.
         state: how the running means of batch normalisation are handled, as for `resnet`.
         preprocess: whether to resize images, and normalise them from [0, 1] as `preprocessor_config.json` says.
-        device: PyTorch's device, such as `cpu` or `cuda:1`; null for the best that it has.
+        device: PyTorch's device, such as `cpu` or `cuda:1`; null for the best that it has, except `mps`.
         revision: a commit, tag or branch on the hub; also for `data.tokenizer`, if that has the same name.
         head: `auto` gives each class the output with its name, and trains the head beside `lora`, as peft does. `as_is`
             takes the outputs in the order of the data's classes, and leaves a checkpoint's own head to `trainable`.

@@ -15,6 +15,7 @@ from torch.testing._internal.distributed import fake_pg  # noqa: F401 - register
 
 from psgdsim.scripts.watcher.costs import tensors_in
 from psgdsim.scripts.watcher.fake.objects import Objects
+from psgdsim.scripts.watcher.fake.small_results import SmallResults
 from psgdsim.scripts.watcher.fake.tensors import Allocator, is_fake
 from psgdsim.scripts.watcher.lines import current_place, is_called_by
 from psgdsim.scripts.watcher.patches import Wrapper, around
@@ -49,6 +50,7 @@ class Calls:
         self._allocator = allocator
         self._reporter = reporter
         self._objects = Objects(reporter.news.rank)
+        self._small_results = SmallResults()
         self._sent: torch.Tensor | None = None
 
     def make(self, op: Any, args: Any, kwargs: dict[str, Any], *, has_values: bool) -> Any:
@@ -62,8 +64,7 @@ class Calls:
         elif name == "recv_":
             self._receive(written[0])
         elif name not in _LEFT_ALONE and has_values:
-            op(*args, **kwargs)
-            _add_up(name, args)
+            self._small_results.compute(op, args, kwargs)
         elif name not in _LEFT_ALONE:
             for tensor in written:
                 self._allocator.forget_values(tensor)
@@ -89,13 +90,6 @@ def _is_blocking(op: Any, args: Any, kwargs: dict[str, Any]) -> bool:
 
 def _is_whole(tensor: torch.Tensor) -> bool:
     return not (tensor.is_floating_point() or tensor.is_complex())
-
-
-def _add_up(name: str, args: Any) -> None:
-    """Complete a sum, such as a count of tokens, which the fake back end leaves at this rank's part."""
-    if name == "allreduce_" and args[2].op() == int(dist.ReduceOp.SUM):
-        for tensor in (each for each in args[0] if each.dtype is not torch.bool):
-            tensor.mul_(dist.ProcessGroup.unbox(args[1]).size())
 
 
 def _complete(tensors: list[torch.Tensor]) -> Any:

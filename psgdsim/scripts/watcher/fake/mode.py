@@ -53,7 +53,7 @@ def install(reporter: Reporter) -> None:
     """Prepare the process; the dispatch mode that watches must be entered afterwards."""
     replace_back_ends()
     Checkpoints(reporter)
-    WithoutValues(Allocator(Memory(reporter)), reporter).__enter__()
+    WithoutValues(Allocator(Memory(reporter)), reporter).install()
 
 
 @cache

@@ -1,0 +1,40 @@
+"""Keep PyTorch from choosing an accelerator on which the ranks cannot work.
+
+Where a script names no back end or no mesh, PyTorch takes the accelerator that it was built for. pip's usual build for
+Linux names CUDA even without a GPU. That for macOS names MPS, which has no collectives.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+
+from psgdsim.base import torch_versions
+
+
+def hide_all() -> None:
+    """Let PyTorch answer as a build for the CPU does; unlike CUDA, MPS has no variable that hides it."""
+    _default_to_cpu()
+    _answer("_mps_is_available", False)
+    _answer("_xpu_getDeviceCount", 0)
+    torch.backends.mps.is_available.cache_clear()
+
+
+def hide_unusable() -> None:
+    """Make the CPU the default unless there is an accelerator with collectives; a script may still name MPS."""
+    if not torch.accelerator.is_available() or torch.accelerator.current_accelerator().type == "mps":
+        _default_to_cpu()
+
+
+def _default_to_cpu() -> None:
+    cpu = torch.device("cpu")
+    _answer("_get_accelerator", cpu)
+    _answer("_accelerator_getAccelerator", cpu if torch_versions.is_before((2, 7)) else None)
+    _answer("_accelerator_deviceCount", 0)
+
+
+def _answer(name: str, value: Any) -> None:
+    """Replace a function of PyTorch's core, if this build has it; modules import the public ones by name."""
+    if hasattr(torch._C, name):
+        setattr(torch._C, name, lambda *_, **__: value)

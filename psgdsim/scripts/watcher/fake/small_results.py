@@ -1,0 +1,69 @@
+"""The results of collectives on small tensors with values, such as counts of tokens, as if all members were alike."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import torch
+import torch.distributed as dist
+
+from psgdsim.base import torch_versions
+from psgdsim.scripts.watcher.costs import tensors_in
+from psgdsim.scripts.watcher.patches import Wrapper, around
+
+_WRITES_ALL_RESULTS: Final = (2, 13)
+"""The fake back end of older releases may write only the results of all-gathers."""
+
+
+class SmallResults:
+    """Runs a collective on PyTorch's fake back end, and completes what that leaves out."""
+
+    def __init__(self) -> None:
+        self._must_write = torch_versions.is_before(_WRITES_ALL_RESULTS)
+        self._reduction = dist.ReduceOp.SUM
+        around(dist.ProcessGroup, "allreduce")(self._note_reduction)
+
+    def compute(self, op: Any, args: Any, kwargs: dict[str, Any]) -> None:
+        """Write the results of an operation of the namespace `c10d`."""
+        name = op.overloadpacket.__name__
+        if self._must_write:
+            _write(name, args)
+        op(*args, **kwargs)
+        if name == "allreduce_" and self._is_sum(args[2]):
+            for tensor in (each for each in args[0] if each.dtype is not torch.bool):
+                tensor.mul_(dist.ProcessGroup.unbox(args[1]).size())
+
+    def _is_sum(self, boxed: Any) -> bool:
+        """Return whether an all-reduce adds; in older releases, only its caller knows."""
+        if hasattr(boxed, "op"):
+            return bool(boxed.op() == int(dist.ReduceOp.SUM))
+        return bool(self._reduction == dist.ReduceOp.SUM)
+
+    def _note_reduction(self, original: Wrapper, group: Any, *args: Any, **kwargs: Any) -> Any:
+        options = args[1] if len(args) > 1 else kwargs.get("opts", kwargs.get("op", dist.ReduceOp.SUM))
+        self._reduction = getattr(options, "reduceOp", options)
+        try:
+            return original(group, *args, **kwargs)
+        finally:
+            self._reduction = dist.ReduceOp.SUM
+
+
+def _write(name: str, args: Any) -> None:
+    """Fill the outputs of a gather, a scatter or an all-to-all from this rank's inputs."""
+    outputs, inputs = tensors_in(args[:1], []), tensors_in(args[1:2], [])
+    if not inputs or not ("scatter" in name or name.startswith(("gather", "alltoall", "allgather_coalesced"))):
+        return
+    if "scatter" in name:
+        group = dist.ProcessGroup.unbox(args[2])
+        if name in ("scatter_", "reduce_scatter_"):
+            inputs = [inputs[group.rank()]]
+        else:
+            inputs = [whole.flatten().tensor_split(group.size())[group.rank()] for whole in inputs]
+    for index, output in enumerate(outputs):
+        _repeat_into(output, inputs[index % len(inputs)])
+
+
+def _repeat_into(output: torch.Tensor, source: torch.Tensor) -> None:
+    if source.numel():
+        places = torch.arange(output.numel()) % source.numel()
+        output.copy_(source.flatten()[places].view_as(output))
