@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import jax
 import jax.numpy as jnp
@@ -33,6 +34,7 @@ torch = pytest.importorskip("torch")
 
 pytestmark = pytest.mark.timeout(300)
 
+SUPPORT = Path(__file__).parents[1] / "support"
 RANKS = (7, 2, 4)
 GLOO = {"collectives": "gloo", "heartbeat_timeout": "60 s"}
 
@@ -59,6 +61,13 @@ def perform():
 @pytest.fixture(params=["numpy", "DLPack"])
 def array(request, monkeypatch):
     monkeypatch.setattr(fingerprint, "is_on_host", lambda: request.param == "numpy")
+    from_dlpack = jax.dlpack.from_dlpack
+
+    def as_on_a_gpu(tensor):
+        assert tensor.data_ptr() % 16 == 0  # XLA's kEntryParameterAlignBytes
+        return from_dlpack(tensor)
+
+    monkeypatch.setattr(jax.dlpack, "from_dlpack", as_on_a_gpu)
     return np.array if request.param == "numpy" else jnp.array
 
 
@@ -92,6 +101,11 @@ def test_stacked_payloads_are_gathered_and_swapped(perform, array):
     values = [{"x": array(each)} for each in rows]
     assert_same(perform(Pattern.GATHER_STACKED, values), [{"x": rows}] * 3)
     assert_same(perform(Pattern.SWAP_STACKED, values), [{"x": each} for each in rows.swapaxes(0, 1)])
+
+
+def test_single_bytes_are_stacked(perform, array):
+    values = [array(number, np.uint8) for number in range(3)]
+    assert_same(perform(Pattern.GATHER_STACKED, values), [np.arange(3, dtype=np.uint8)] * 3)
 
 
 def test_a_sum_of_unequal_vectors_is_an_error(perform):
@@ -165,6 +179,31 @@ def test_the_critical_path_leads_through_a_straggler(tmp_path, monkeypatch):
     for rank in range(3):
         path = CriticalPath(events).until(rank, run.summary["time_s"])
         assert any(piece.rank == 1 and piece.event and piece.event.name == "straggle" for piece in path)
+
+
+@pytest.mark.real
+def test_under_nccls_rules_overlapping_groups_take_turns(tmp_path, monkeypatch):
+    monkeypatch.chdir(SUPPORT)
+    changes = {"world_size": 3, "faults": [], "max_steps": 20, "evaluate": {"every": None}}
+    given = scenario({"kind": "overlapping_groups"}, plugins=["like_nccl"], real=GLOO, **changes)
+    run = psgdsim.run(given, mode="real", out=tmp_path)
+    assert (run.summary["status"], run.summary["steps"]) == ("completed", 20)
+
+
+@pytest.mark.real
+def test_under_nccls_rules_ranks_that_share_a_gpu_are_named(tmp_path, monkeypatch):
+    monkeypatch.chdir(SUPPORT)
+    strategy = {"kind": "all_reduce", "on_peer_loss": "drop"}
+    given = scenario(strategy, plugins=["like_nccl"], real=GLOO, world_size=4, faults=[])
+    with pytest.raises(PsgdsimError, match="nccl needs a GPU for each rank, but ranks 0 and 3 share GPU 0; choose"):
+        psgdsim.run(given, mode="real", out=tmp_path)
+
+
+def test_nccls_own_cause_is_shown():
+    error = RuntimeError(
+        "NCCL error in: NCCLUtils.cpp:77\nncclInvalidUsage\nLast error:\nDuplicate GPU detected\nframe"
+    )
+    assert Backend("nccl", ("127.0.0.1", 0), 1.0).explain(error).startswith("Duplicate GPU detected; NCCL_DEBUG")
 
 
 def status_when(run, folder, is_met):

@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.torch_store import serve_store
 from psgdsim.models.pytorch.tensors import torch
 from psgdsim.real.control.messages import Address
 from psgdsim.real.net.tcp import address_here
@@ -32,15 +33,12 @@ class Store:
     """
 
     def __init__(self, host: str) -> None:
-        distributed = import_module("torch.distributed")
         try:
             family = socket.AF_INET6 if ":" in host else socket.AF_INET
             is_dual = host == "::" and socket.has_dualstack_ipv6()
             sock = socket.create_server((host, 0), family=family, dualstack_ipv6=is_dual)
             self.port = int(sock.getsockname()[1])
-            self._server = distributed.TCPStore(
-                address_here(host), self.port, is_master=True, wait_for_workers=False, master_listen_fd=sock.detach()
-            )
+            self._server = serve_store(address_here(host), self.port, sock.detach())
         except (OSError, RuntimeError) as error:
             raise PsgdsimError(f"real.collectives: the store cannot listen on {host}: {first_line(error)}") from None
 
@@ -80,6 +78,26 @@ class Backend:
         """The device on which the backend needs its tensors."""
         return "cuda" if self.name == "nccl" else "cpu"
 
+    @property
+    def needs_common_order(self) -> bool:
+        """Whether the collectives of different groups can block each other, as NCCL's kernels do."""
+        return self.name == "nccl"
+
+    def exclusive_device(self) -> str:
+        """Return a name for the device that no other member of a group may use; empty if there is no such rule."""
+        if self.name != "nccl":
+            return ""
+        properties = torch.cuda.get_device_properties(torch.cuda.current_device())
+        return f"GPU {properties.uuid} of {socket.gethostname()}"
+
+    def explain(self, error: BaseException) -> str:
+        """Return the cause of a collective's failure in one line, with advice."""
+        ports = "all ports open between the machines, unlike real.collectives: tcp"
+        if self.name != "nccl":
+            return f"{first_line(error)}; it needs {ports}"
+        cause = first_line(str(error).partition("Last error:")[2]) or first_line(error)
+        return f"{cause}; NCCL_DEBUG=INFO makes it say more; it needs a GPU for each rank, and {ports}"
+
     def connect(self, name: str, place: int, size: int, host: str) -> Any:
         """Return a new process group, once all its members have called this.
 
@@ -101,6 +119,18 @@ class Backend:
         return group
 
 
+def device_conflict(devices: dict[int, str]) -> str | None:
+    """Return a refusal if two ranks have the same `Backend.exclusive_device`."""
+    owners: dict[str, int] = {}
+    for rank, device in devices.items():
+        if device and owners.setdefault(device, rank) != rank:
+            return (
+                f"real.collectives: nccl needs a GPU for each rank, but ranks {owners[device]} and {rank} share "
+                f"{device}; choose gloo or tcp, or fewer ranks on that machine"
+            )
+    return None
+
+
 def _gloo_options(host: str) -> Any:
     """Return options with gloo's address; its default is that of the host's name, which is often loopback."""
     gloo = torch.distributed.ProcessGroupGloo
@@ -112,6 +142,6 @@ def _gloo_options(host: str) -> Any:
     return options
 
 
-def first_line(error: BaseException) -> str:
+def first_line(error: BaseException | str) -> str:
     """Return an error's message without the C++ stack that PyTorch may add."""
     return str(error).strip().partition("\n")[0]

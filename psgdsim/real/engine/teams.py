@@ -12,6 +12,7 @@ from typing import Any, Final
 from psgdsim.base.errors import PeerLost
 from psgdsim.real.engine.backends import Backend
 from psgdsim.real.engine.groups import Group
+from psgdsim.real.engine.order import CollectiveOrder
 from psgdsim.real.net.connection import cancel
 from psgdsim.real.net.mesh import Mesh
 
@@ -43,11 +44,14 @@ class Engine:
         backend: makes them.
         mesh: the rank's connections.
         grace: how long it may take until the loss of a member is known [s].
+        exclusive_device: that of the backend.
     """
 
-    def __init__(self, backend: Backend, mesh: Mesh, grace: float) -> None:
+    def __init__(self, backend: Backend, mesh: Mesh, grace: float, exclusive_device: str) -> None:
         self.backend = backend
         self.grace = grace
+        self.exclusive_device = exclusive_device
+        self.order = CollectiveOrder(mesh.rank)
         self._mesh = mesh
         self._teams: dict[tuple[int, ...], Team] = {}
 

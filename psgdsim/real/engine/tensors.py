@@ -71,11 +71,16 @@ def copy_to(flat: Tensor, device: str) -> Tensor:
 
 def array_of(flat: Tensor, layout: Layout) -> Array:
     """Return an array with the bits of a flat tensor, on jax's device if that is where both are."""
-    flat = flat.view(getattr(torch, layout.carrier))
+    flat = flat.contiguous().view(getattr(torch, layout.carrier))
     if layout.kind == "device" and flat.device.type == _jax_device():
-        return jax.dlpack.from_dlpack(flat).view(_dtype(layout.dtype)).reshape(layout.shape)
+        return jax.dlpack.from_dlpack(_aligned(flat)).view(_dtype(layout.dtype)).reshape(layout.shape)
     array = to_numpy(flat).view(_dtype(layout.dtype)).reshape(layout.shape)
     return array.view(sent_tensor()) if layout.kind == "tensor" else array
+
+
+def _aligned(flat: Tensor) -> Tensor:
+    """Return a tensor, or a copy of a slice that XLA would refuse; jaxlib makes that copy only on the CPU."""
+    return flat.clone() if flat.data_ptr() % host_arrays.ALIGNMENT else flat
 
 
 def _jax_device() -> str:

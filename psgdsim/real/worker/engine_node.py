@@ -3,6 +3,7 @@
 A backend needs the collectives of a group in the same order on all members, and cannot tell a slow member from a lost
 one. So each collective begins over TCP: the members tell the lowest rank that they are ready, and it tells them all to
 go. Its order is the order of all. Until then, waits, losses and deadlocks are those of ordinary messages.
+NCCL also needs one order across groups, for which the members exchange a second pair of messages (`engine.order`).
 """
 
 from __future__ import annotations
@@ -10,18 +11,20 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import PeerLost, ProtocolError
+from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Payload
 from psgdsim.core import wire
 from psgdsim.core.fast_paths import Exchange
 from psgdsim.core.node import Message
 from psgdsim.core.views.protocol import Request, View, tag_in
-from psgdsim.real.engine.backends import first_line
+from psgdsim.real.engine.backends import device_conflict
 from psgdsim.real.engine.operations import Description, Operation, operation_for
+from psgdsim.real.engine.order import Ticket
 from psgdsim.real.engine.teams import Engine, Team
 from psgdsim.real.net.connection import ConnectionEnded
 from psgdsim.real.worker.node import RealNode
@@ -30,13 +33,16 @@ from psgdsim.real.worker.views import Decision
 _MARK: Final = "@"
 """The start of the tags of the messages before a collective."""
 
+_ORDER_MARK: Final = 2 * _MARK
+
 
 class _Ready(NamedTuple):
-    """A member's message to the lowest rank: its team's token, its payload's description, and the time [s]."""
+    """A member's message to the lowest rank: its team's token, its payload's description, the time [s], its GPU."""
 
     token: str
     description: Any
     time: float
+    exclusive_device: str
 
 
 class _Go(NamedTuple):
@@ -48,6 +54,7 @@ class _Go(NamedTuple):
         places: which of them each member has.
         latest: the member that was ready last.
         time: when it was [s].
+        conflict: why the backend cannot serve these members, if so. All then fail, or an elastic run would continue.
     """
 
     name: str
@@ -55,6 +62,7 @@ class _Go(NamedTuple):
     places: list[int]
     latest: int
     time: float
+    conflict: str | None
 
 
 class EngineNode(RealNode):
@@ -87,26 +95,33 @@ class EngineNode(RealNode):
 
     async def _perform(self, team: Team, operation: Operation, tag: str) -> Any:
         members = operation.members
-        ready = _Ready(team.token, np.frombuffer(operation.description, np.uint8), self.now)
+        ready = _Ready(
+            team.token, np.frombuffer(operation.description, np.uint8), self.now, self._engine.exclusive_device
+        )
         agree = self._lead if self.rank == members[0] else self._follow
-        go = await agree(members, ready, _MARK + tag_in(self.view.number, tag, len(_MARK)))
-        # Nothing is awaited from the answer to `submit`, and tasks wake in the order of their messages.
+        view_tag = tag_in(self.view.number, tag, len(_ORDER_MARK))
+        go = await agree(members, ready, _MARK + view_tag)
+        if go.conflict is not None:
+            raise PsgdsimError(go.conflict)
+        # Only a turn is awaited from the answer to `submit`, and tasks wake in the order of their messages.
         distinct = [Description.decode(each.tobytes()) for each in go.descriptions]
         described = [distinct[place] for place in go.places]
-        result = self._engine.group(team, members, go.name).submit(lambda group: operation.run(group, described))
-        with self.log.during("transfer"), self.busy():
-            value = await self._result_of(asyncio.wrap_future(result), tag)
+        async with self._turn(members, _ORDER_MARK + view_tag):
+            result = self._engine.group(team, members, go.name).submit(lambda group: operation.run(group, described))
+            with self.log.during("transfer"), self.busy():
+                value = await self._result_of(asyncio.wrap_future(result), tag)
         self._count(members, tag, go, operation.sent_nbytes(described))
         return value
 
     async def _lead(self, members: Sequence[int], own: _Ready, tag: str) -> _Go:
         received = [await self.recv(member, tag=tag) for member in members[1:]]
         answers = [own, *(_Ready(*message.payload) for message in received)]
+        conflict = device_conflict({rank: ready.exclusive_device for rank, ready in zip(members, answers, strict=True)})
         name = hashlib.sha256(" ".join(each.token for each in answers).encode()).hexdigest()
         known: dict[bytes, int] = {}
         places = [known.setdefault(each.description.tobytes(), len(known)) for each in answers]
         time, latest = max((each.time, member) for each, member in zip(answers, members, strict=True))
-        go = _Go(name, [np.frombuffer(each, np.uint8) for each in known], places, latest, time)
+        go = _Go(name, [np.frombuffer(each, np.uint8) for each in known], places, latest, time, conflict)
         self._tell(members[1:], tuple(go), tag)
         return go
 
@@ -114,6 +129,23 @@ class EngineNode(RealNode):
         self._tell(members[:1], tuple(own), tag)
         answer = await self.recv(members[0], tag=tag)
         return _Go(*answer.payload)
+
+    def _turn(self, members: Sequence[int], tag: str) -> AbstractAsyncContextManager[None]:
+        if not self._engine.backend.needs_common_order:
+            return nullcontext()
+        return self._engine.order.turn(partial(self._latest_ticket, members, tag))
+
+    async def _latest_ticket(self, members: Sequence[int], tag: str, proposal: Ticket) -> Ticket:
+        leader, *followers = members
+        latest: Ticket
+        if self.rank == leader:
+            proposals = [(await self.recv(member, tag=tag)).payload for member in followers]
+            latest = max(proposal, *proposals)
+            self._tell(followers, latest, tag)
+        else:
+            self._tell([leader], proposal, tag)
+            latest = (await self.recv(leader, tag=tag)).payload
+        return latest
 
     def _tell(self, dsts: Sequence[int], payload: Payload, tag: str) -> None:
         """Queue a small message without waiting; its bytes are not counted as the program's."""
@@ -133,7 +165,7 @@ class EngineNode(RealNode):
             await asyncio.sleep(self._engine.grace)
             raise ProtocolError(
                 f"rank {self.rank}: {self._engine.backend.name} failed in {tag!r}, although no rank is lost: "
-                f"{first_line(error)}; it needs all ports open between the machines, unlike real.collectives: tcp"
+                f"{self._engine.backend.explain(error)}"
             ) from None
 
     def _count(self, members: Sequence[int], tag: str, go: _Go, nbytes: int) -> None:

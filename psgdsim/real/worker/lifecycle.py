@@ -325,7 +325,8 @@ class Participant:
         store = self._channel.remote[0], welcome.store_port
         backend = Backend(settings.collectives, store, settings.join_timeout)
         await self._in_thread(backend.check)
-        return Engine(backend, self._mesh, grace=2 * welcome.heartbeat_timeout)
+        device = await self._in_thread(backend.exclusive_device)
+        return Engine(backend, self._mesh, grace=2 * welcome.heartbeat_timeout, exclusive_device=device)
 
     def _rejoin(self, node: RealNode) -> None:
         """Replace a lost process without a warm-up, because the other ranks are already training."""

@@ -53,9 +53,10 @@ def check_packages() -> Verdict:
 
 
 def trials_on(device: str, engine: str) -> list[Trial]:
-    """Return the trials of both libraries: simulated, in real mode, and in real mode with an engine for collectives."""
+    """Return the trials of both libraries: simulated, in real mode, and with an engine; then the collectives."""
     ways = dict.fromkeys([("sim", "tcp"), ("real", "tcp"), ("real", engine)])
-    return [Trial(library, mode, device, each) for mode, each in ways for library in ("jax", "PyTorch")]
+    models = [Trial(library, mode, device, each) for mode, each in ways for library in ("jax", "PyTorch")]
+    return [*models, Trial("collectives", "real", device, engine)]
 
 
 def check_trials(trials: list[Trial], num_gpus: int) -> Iterator[Verdict]:
@@ -76,10 +77,12 @@ def check_trials(trials: list[Trial], num_gpus: int) -> Iterator[Verdict]:
 
 
 def _reference(trial: Trial) -> Trial:
-    return Trial(trial.library, "sim", "cpu")
+    return Trial(trial.library, "sim", "cpu") if trial.trains else trial
 
 
 def _name(trial: Trial) -> str:
+    if not trial.trains:
+        return f"all collectives on {trial.engine}"
     mode = "simulation" if trial.mode == "sim" else "real mode"
     return f"{trial.library}, {mode}" + f" on {trial.engine}" * (trial.engine != "tcp")
 
@@ -95,7 +98,7 @@ def _skipped(trial: Trial, num_gpus: int) -> Verdict | None:
 
 def _verdict(trial: Trial, run: Future[Trained], reference: Future[Trained]) -> Verdict:
     try:
-        expected = reference.result()
+        expected = reference.result() if trial.trains else None
     except PsgdsimError as error:
         return Verdict(_name(trial), "fails", f"even on the CPU: {error}", "install psgdsim in a new environment")
     try:
@@ -104,12 +107,14 @@ def _verdict(trial: Trial, run: Future[Trained], reference: Future[Trained]) -> 
         return Verdict(_name(trial), "fails", str(error), _advice(trial, str(error)))
 
 
-def compare(trial: Trial, found: Trained, expected: Trained) -> Verdict:
-    """Return the verdict on a trial that has completed."""
+def compare(trial: Trial, found: Trained, expected: Trained | None) -> Verdict:
+    """Return the verdict on a trial that has completed; one without a reference has checked its own results."""
     if trial.device != "cpu" and "cpu" in found.devices:
         return Verdict(_name(trial), "fails", "it has computed on the CPU", _advice(trial, "jax cannot use"))
-    difference = _difference(found.params, expected.params)
     where = ", ".join(found.devices)
+    if expected is None:
+        return Verdict(_name(trial), "works", f"on {where}, exact at odd lengths")
+    difference = _difference(found.params, expected.params)
     if difference <= TOLERANCE:
         return Verdict(_name(trial), "works", f"on {where}, within {difference:.1g} of the CPU")
     advice = f"expected at most {TOLERANCE:g}; do not trust such runs, and try another GPU or driver"

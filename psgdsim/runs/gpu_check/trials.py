@@ -25,6 +25,7 @@ TIMEOUT: Final = 180.0
 WORLD_SIZE: Final = 2
 
 _PLUGIN: Final = f"{__package__}.torch_models"
+_COLLECTIVES_PLUGIN: Final = f"{__package__}.every_collective"
 
 _FULL_PRECISION: Final = {"JAX_DEFAULT_MATMUL_PRECISION": "highest", "NVIDIA_TF32_OVERRIDE": "0"}
 """TF32 has three digits, and would hide a small error."""
@@ -37,21 +38,27 @@ class Trial(NamedTuple):
     """A short run.
 
     Attributes:
-        library: what computes the model.
+        library: what computes the model; `collectives` tries all of those instead of training.
         mode: `sim` or `real`.
         device: `cpu` or `cuda`.
         engine: the scenario's `real.collectives`.
     """
 
-    library: Literal["jax", "PyTorch"]
+    library: Literal["jax", "PyTorch", "collectives"]
     mode: str
     device: str
     engine: str = "tcp"
+
+    @property
+    def trains(self) -> bool:
+        """Whether its result is a model, to be compared with the CPU's."""
+        return self.library != "collectives"
 
     def scenario(self) -> dict[str, Any]:
         """Return the content of its scenario file."""
         of_jax = {"model": {"kind": "cnn", "kernel_size": 3, "hidden": [32], "activation": "tanh"}}
         of_torch = {"model": {"kind": f"{_PLUGIN}.on_{self.device}"}, "plugins": [_PLUGIN]}
+        of_collectives = {"strategy": {"kind": "every_collective"}, "plugins": [_COLLECTIVES_PLUGIN], "max_steps": 1}
         return {
             "name": "gpu-check",
             "world_size": WORLD_SIZE,
@@ -61,7 +68,7 @@ class Trial(NamedTuple):
             "optimizer": {"kind": "sgd", "learning_rate": 0.1},
             "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
             "strategy": {"kind": "all_reduce"},
-            **(of_jax if self.library == "jax" else of_torch),
+            **{"jax": of_jax, "PyTorch": of_torch, "collectives": of_jax | of_collectives}[self.library],
             **({} if self.engine == "tcp" else {"real": {"collectives": self.engine}}),
         }
 

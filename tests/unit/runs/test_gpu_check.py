@@ -63,12 +63,14 @@ def test_with_one_gpu_nccl_is_skipped(doctor):
         f"{'':37}is 1",
         f"PyTorch, real mode on nccl  {skipped}",
         f"{'':37}is 1",
+        f"all collectives on nccl     {skipped}",
+        f"{'':37}is 1",
     ]
 
 
 def test_without_pytorch_only_jax_over_tcp_is_tried(doctor):
     result = doctor("0,1", "--json", has_torch=False)
-    assert statuses(result) == ["works", "works", "skipped", "works", "skipped", "skipped", "skipped"]
+    assert statuses(result) == ["works", "works", "skipped", "works", *["skipped"] * 4]
 
 
 def test_a_crash_hides_no_other_check(doctor):
@@ -76,7 +78,7 @@ def test_a_crash_hides_no_other_check(doctor):
         raise PsgdsimError("killed by SIGSEGV")
 
     result = doctor("0,1", "--json", of_jax=crash)
-    assert statuses(result) == ["works", "fails", *["works"] * 5]
+    assert statuses(result) == ["works", "fails", *["works"] * 6]
     assert str(result.exception) == "1 problem found"
 
 

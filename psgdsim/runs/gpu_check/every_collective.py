@@ -1,0 +1,100 @@
+"""The plugin with a strategy that tries every collective on arrays of jax's device, and checks each result."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import ProgramError
+from psgdsim.base.lazy import jax, jnp, np
+from psgdsim.base.types import Array, Payload
+from psgdsim.core import collectives
+from psgdsim.core.collectives.base import offsets
+from psgdsim.core.collectives.direct import gather_stacked, swap_stacked
+from psgdsim.core.node import Kernel, Node
+from psgdsim.core.task import Task
+from psgdsim.strategies.base import Strategy, register_strategy
+
+LENGTHS: Final = (1, 7, 4099)
+"""Odd, so that the ranks' parts are unequal or empty, and begin at addresses that are not aligned."""
+
+
+class _Case(NamedTuple):
+    """A collective, with one rank's contribution and its right result."""
+
+    collective: Callable[..., Awaitable[Any]]
+    given: Payload
+    expected: Payload
+
+
+@register_strategy("every_collective")
+def every_collective() -> Strategy:
+    """Try every collective in each step, and leave the model as it is."""
+
+    async def worker(node: Node, task: Task) -> None:
+        state = await node.compute(task.init, 0, None)
+        for step in task.steps():
+            for length in LENGTHS:
+                for case in _cases(node.rank, node.world_size, length):
+                    await _try(node, case, length)
+            if not await node.checkpoint(step, [state.params]):
+                return
+
+    return Strategy(worker)
+
+
+def _cases(rank: int, world_size: int, length: int) -> list[_Case]:
+    """Return a rank's cases; their numbers are small integers, whose sums are exact in any order."""
+    matrices = np.arange(world_size * world_size * length, dtype=np.float32).reshape(world_size, world_size, length)
+    vectors = matrices[:, -1]
+    own, total = vectors[rank], vectors.sum(axis=0)
+    start, stop = offsets(length, world_size)[rank : rank + 2]
+    payloads = [_payload(vector) for vector in vectors]
+    return [
+        *(_Case(all_reduce, own, total) for all_reduce in _all_reduces(world_size)),
+        _Case(collectives.ring_reduce_scatter, own, total[start:stop]),
+        _Case(collectives.halving_reduce_scatter, own, total[start:stop]),
+        _Case(collectives.reduce, own, total if rank == 0 else None),
+        _Case(collectives.ring_all_gather, payloads[rank], payloads),
+        _Case(collectives.all_gather, payloads[rank], payloads),
+        _Case(collectives.broadcast, payloads[rank], payloads[0]),
+        _Case(collectives.scatter_broadcast, own, vectors[0]),
+        _Case(gather_stacked, payloads[rank], _payload(vectors)),
+        _Case(swap_stacked, _payload(matrices[rank]), _payload(matrices[:, rank])),
+    ]
+
+
+def _all_reduces(world_size: int) -> list[Callable[..., Awaitable[Any]]]:
+    return [
+        collectives.ring_all_reduce,
+        collectives.direct_all_reduce,
+        collectives.tree_all_reduce,
+        collectives.pipelined_tree_all_reduce,
+        collectives.recursive_doubling_all_reduce,
+        collectives.halving_doubling_all_reduce,
+        partial(collectives.hierarchical_all_reduce, group_size=world_size),
+        partial(collectives.leader_all_reduce, group_size=world_size),
+    ]
+
+
+def _payload(values: Array) -> Payload:
+    """Return floats after an odd number of bytes, as a codec might."""
+    return (values % 100).astype(np.uint8), values
+
+
+def _on_device(payload: Payload) -> Payload:
+    return jax.tree.map(jnp.array, payload)
+
+
+def _are_equal(result: Payload, expected: Payload) -> bool:
+    """Compare on the device, because only a kernel notices a buffer that it cannot read."""
+    return bool(jax.tree.all(jax.tree.map(jnp.array_equal, result, expected)))
+
+
+async def _try(node: Node, case: _Case, length: int) -> None:
+    name = getattr(case.collective, "func", case.collective).__name__
+    given = await node.compute(Kernel("to device", _on_device), case.given)
+    result = await case.collective(node, given, tag=name)
+    if not await node.compute(Kernel(f"check {name}", _are_equal), result, case.expected):
+        raise ProgramError(f"{name} gives a wrong result for a length of {length}")
