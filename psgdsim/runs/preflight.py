@@ -155,8 +155,8 @@ def check_collectives(resolved: Scenario) -> None:
             raise ScenarioError(
                 f"real.collectives: expected tcp beside {key}; got {real.collectives}, whose messages cannot be {lack}"
             )
-    if lack := torch_versions.unmet_requirement():
-        raise ScenarioError(f"real.collectives: {real.collectives} {lack}")
+    if requirement := torch_versions.unmet_requirement():
+        raise ScenarioError(f"real.collectives: {real.collectives} {requirement}")
 
 
 def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> Path:

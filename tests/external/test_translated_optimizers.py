@@ -9,6 +9,7 @@ import jax
 import numpy as np
 import pytest
 
+from psgdsim.base import torch_versions
 from psgdsim.core.optimizers import cosine, linear_decay
 from psgdsim.core.optimizers.pytorch import translated
 from psgdsim.scenario.experiment import build
@@ -77,7 +78,12 @@ def assert_equal(tiny):
         whole(optim.SGD, lr=0.0),
         whole(optim.SGD, lr=0.1, momentum=0.8, nesterov=True, weight_decay=0.1),
         whole(optim.Adam, lr=torch.tensor(0.01), betas=(0.5, 0.9), weight_decay=0.1),
-        whole(optim.Adam, weight_decay=0.1, decoupled_weight_decay=True),
+        pytest.param(
+            whole(optim.Adam, weight_decay=0.1, decoupled_weight_decay=True),
+            marks=pytest.mark.skipif(
+                torch_versions.is_before((2, 7)), reason="the Adam of PyTorch 2.6 lacks this option"
+            ),
+        ),
         whole(optim.AdamW),
         whole(optim.RMSprop, centered=True, momentum=0.5),
         whole(optim.Adagrad, lr_decay=0.3, initial_accumulator_value=0.2),
@@ -101,6 +107,7 @@ def test_an_optimizer_makes_pytorchs_steps(assert_equal, make):
         lambda opt: schedulers.SequentialLR(opt, [schedulers.LinearLR(opt), schedulers.StepLR(opt, 2)], [3]),
     ],
 )
+@pytest.mark.filterwarnings("ignore:The epoch parameter")  # from the SequentialLR of older releases
 def test_a_scheduler_gives_each_group_its_rates(assert_equal, make, schedule):
     assert_equal(make, schedule)
 

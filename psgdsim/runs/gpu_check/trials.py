@@ -60,6 +60,7 @@ class Trial(NamedTuple):
         of_jax = {"model": {"kind": "cnn", "kernel_size": 3, "hidden": [32], "activation": "tanh"}}
         of_torch = {"model": {"kind": f"{_PLUGIN}.on_{self.device}"}, "plugins": [_PLUGIN]}
         of_collectives = {"strategy": {"kind": "every_collective"}, "plugins": [_COLLECTIVES_PLUGIN], "max_steps": 1}
+        parts: dict[str, Any] = {"jax": of_jax, "PyTorch": of_torch, "collectives": of_jax | of_collectives}
         return {
             "name": "gpu-check",
             "world_size": WORLD_SIZE,
@@ -69,7 +70,7 @@ class Trial(NamedTuple):
             "optimizer": {"kind": "sgd", "learning_rate": 0.1},
             "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
             "strategy": {"kind": "all_reduce"},
-            **{"jax": of_jax, "PyTorch": of_torch, "collectives": of_jax | of_collectives}[self.library],
+            **parts[self.library],
             **({} if self.engine == "tcp" else {"real": {"collectives": self.engine}}),
         }
 
