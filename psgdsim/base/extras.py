@@ -1,14 +1,20 @@
-"""The command that installs an extra of psgdsim, however psgdsim itself was installed."""
+"""The extras: the versions that they need, and the command that installs one, however psgdsim was installed."""
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
 import shlex
 import shutil
 import sys
 from importlib import metadata
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
+
+CORE_REQUIREMENTS: Final = Path(__file__).parents[1] / "requirements.txt"
+"""The `dependencies` of pyproject.toml, as a file for an installer's `-r`."""
 
 _NAME: Final = "psgdsim"
 _OF_EXTRA: Final = re.compile(r"(?P<requirement>[^;]+?) *; *extra == ['\"](?P<extra>[\w-]+)['\"]")
@@ -19,17 +25,43 @@ def install_command(extra: str, *, without: str | None = None) -> str:
     """Return a command that installs an extra's libraries, except the one named `without`, into this environment.
 
     It names the libraries, and never psgdsim: that is not on PyPI, so a package of this name there is a stranger's.
+    It also names the core requirements. An installer ignores the needs of installed packages that its command leaves
+    out, and would replace their libraries with any version that the extra asks for.
     """
     try:
         distribution = metadata.distribution(_NAME)
     except metadata.PackageNotFoundError:
-        return _from_source(extra)
+        return _from_source(extra, installer="")
+    installer = (distribution.read_text("INSTALLER") or "").strip()
     requirements = _requirements(distribution.requires or [], extra)
     if not requirements:  # the metadata of an editable install may be older than the extra
-        return _from_source(extra)
-    requirements = [each for each in requirements if re.split(r"[^\w.-]", each)[0] != without]
-    installer = (distribution.read_text("INSTALLER") or "").strip()
-    return " ".join([_installing(installer), *(f'"{each}"' for each in requirements)])
+        return _from_source(extra, installer)
+    libraries = [f'"{each}"' for each in requirements if _name_of(each) != without]
+    return " ".join([_installing(installer), *libraries, "-r", _quote(str(CORE_REQUIREMENTS))])
+
+
+def check_versions(extra: str, *libraries: str) -> None:
+    """Raise `ValueError` if one of these libraries is installed in a version below the extra's lower bound.
+
+    No installer has checked the bound of a library that was installed without the extra.
+    """
+    with contextlib.suppress(metadata.PackageNotFoundError):
+        for requirement in _requirements(metadata.requires(_NAME) or [], extra):
+            name = _name_of(requirement)
+            bound = re.search(r">=([\d.]+)", requirement)
+            if name not in libraries or bound is None:
+                continue
+            installed = metadata.version(name)
+            if _numbers_of(installed) < _numbers_of(bound[1]):
+                raise ValueError(f"needs {name} {bound[1]} or later, not {installed}: {install_command(extra)}")
+
+
+def _numbers_of(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)]
+
+
+def _name_of(requirement: str) -> str:
+    return re.split(r"[^\w.-]", requirement)[0]
 
 
 def _requirements(declared: list[str], extra: str) -> list[str]:
@@ -48,18 +80,35 @@ def _installing(installer: str) -> str:
     """Return the command without its packages. The environments of pipx and uv have no pip of their own."""
     environment = Path(sys.prefix)
     if (environment / "pipx_metadata.json").exists():
-        return f"pipx inject {shlex.quote(environment.name)}"
-    if installer == "uv":
-        return f"uv pip install --python {shlex.quote(sys.executable)}"
-    return f"{_python()} -m pip install"
+        return f"pipx runpip {_quote(environment.name)} install"  # `inject` would resolve each requirement alone
+    has_pip = find_spec("pip") is not None
+    has_uv = shutil.which("uv") is not None
+    if has_pip and not (installer == "uv" and has_uv):
+        return f"{_python()} -m pip install"
+    if installer == "uv" or has_uv:
+        return f"uv pip install --python {_quote(sys.executable)}"
+    return f"pip --python {_quote(sys.executable)} install"
 
 
-def _from_source(extra: str) -> str:
-    return f"{_python()} -m pip install -e {shlex.quote(f'{Path(__file__).parents[2]}[{extra}]')}"
+def _from_source(extra: str, installer: str) -> str:
+    project = f"{Path(__file__).parents[2]}[{extra}]"
+    return f"{_installing(installer)} -e {_quote(project)}"
 
 
 def _python() -> str:
     """Return how a shell starts this interpreter. Links are not followed: they lead out of a virtual environment."""
     found = shutil.which("python")
     is_on_path = found is not None and Path(found).parent == Path(sys.executable).parent
-    return "python" if is_on_path and Path(sys.executable).samefile(str(found)) else shlex.quote(sys.executable)
+    if is_on_path and Path(sys.executable).samefile(str(found)):
+        return "python"
+    program = _quote(sys.executable)
+    # PowerShell starts a quoted program only after `&`, which cmd refuses. Of the two, only cmd sets PROMPT.
+    needs_operator = program.startswith('"') and "PROMPT" not in os.environ
+    return f"& {program}" if needs_operator else program
+
+
+def _quote(word: str) -> str:
+    """Return a word as the system's shells read it. cmd knows only double quotes."""
+    if sys.platform != "win32":
+        return shlex.quote(word)
+    return word if re.fullmatch(r"[\w.:~\\/-]+", word) else f'"{word}"'

@@ -12,7 +12,9 @@ _PATH_WITH_SPACES: Final = r"(?<![^\s'\"(])/\S*[^\s,;:.](?:(?: [\w.-]+){0,2} [\w
 _BRACES: Final = r"\{(?:[^{}]|\{[^{}]*\})*\}"
 _OVERRIDE: Final = rf"(?<![\w.])(?:--[a-z-]+ )?[\w.'\"]+=(?:{_BRACES}|\"[^\"]*\"|'[^']*'|[^\s{{]+(?: {_BRACES})?)"
 
-_CALL: Final = r"psgdsim [a-z]+ (?=\S*[/._\d'-]|\S+$|\S+ --)|psgdsim\.\w+\(|(?:\S+ -m |uv )?pipx? (?:un)?in"
+_PROGRAM: Final = r"(?:& )?\"[^\"]+\"|'[^']+'|\S+"
+_INSTALL: Final = rf"(?:(?:{_PROGRAM}) -m |uv )?pipx? (?:(?:un)?in|runpip|--python)"
+_CALL: Final = rf"psgdsim [a-z]+ (?=\S*[/._\d'-]|\S+$|\S+ --)|psgdsim\.\w+\(|{_INSTALL}"
 
 COMMAND: Final = re.compile(rf"`(?:psgdsim|python|pip|make) [^`]+`|(?:(?<=: )|(?<=:\n  ))(?:{_CALL}).*")
 """A command in backticks, or one that follows a colon and ends the line."""

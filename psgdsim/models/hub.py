@@ -77,6 +77,7 @@ def _found(name: str, revision: str | None, patterns: tuple[str, ...]) -> Path:
 def _downloaded(name: str, revision: str | None, patterns: tuple[str, ...]) -> Path:
     try:
         import huggingface_hub
+        from huggingface_hub.constants import HF_HUB_OFFLINE
         from huggingface_hub.utils import tqdm
     except ImportError:
         advice = missing_extra(needs_peft=patterns != (CONFIG,))
@@ -90,9 +91,14 @@ def _downloaded(name: str, revision: str | None, patterns: tuple[str, ...]) -> P
         if huggingface_hub.try_to_load_from_cache(name, CONFIG, revision=revision) is None:
             what = f"the configuration of {name}" if patterns == (CONFIG,) else name
             logger.info(f"model: downloading {what} from the Hugging Face hub")
-        return Path(
-            huggingface_hub.snapshot_download(name, revision=revision, allow_patterns=list(patterns), tqdm_class=Silent)
+        folder = huggingface_hub.snapshot_download(
+            name,
+            revision=revision,
+            allow_patterns=list(patterns),
+            local_files_only=HF_HUB_OFFLINE,  # some versions ask the hub about a commit even then
+            tqdm_class=Silent,
         )
+        return Path(folder)
     except Exception as error:  # the hub's own errors, and those of its HTTP client
         if GENERATION in patterns:  # offline, the cache may have all but this file
             return _downloaded(name, revision, FILES)

@@ -217,6 +217,8 @@ def test_the_image_processor_does_what_training_did(preprocess, torch, transform
     data, lora = {"kind": "digits", "standardize": not preprocess}, {"rank": 2, "targets": ["convolution"]}
     given = scenario("resnet", data, preprocess=preprocess, lora=lora) | {"evaluate": {"every": None, "max_rows": 4}}
     _, said = exported(given, "hugging_face", "peft")
+    if getattr(transformers.AutoImageProcessor, "is_dummy", False):
+        pytest.skip("this version of transformers needs torchvision for AutoImageProcessor")
     assert said.count("AutoImageProcessor gives the same pixels") == 2
     task, plain = task_of(given), from_dict(given | {"data": {"kind": "digits"}})
     expected = jax.nn.softmax(task.model.apply(psgdsim.load_run("run").params, task.dataset.test_inputs[:1]))[0]

@@ -20,7 +20,7 @@ class Run:
         self._earlier = list(subject.folder.glob("wandb/offline-run-*"))
         self._run = wandb.init(
             mode="offline",
-            dir=subject.folder,
+            dir=str(subject.folder),
             project="psgdsim",
             group=subject.experiment,
             name=subject.folder.name,

@@ -38,7 +38,10 @@ def test_it_stays_whole_at_every_width(whole):
         "psgdsim.what_if('runs/a', {'compute.time': '20 ms'})",
         'python -m pip install "torch>=2.6" "peft>=0.18"',
         'uv pip install --python /venv/bin/python "torch>=2.6"',
-        'pipx inject psgdsim "torch>=2.6"',
+        'pipx runpip psgdsim install "torch>=2.6"',
+        "pip --python /venv/bin/python install torch",
+        "'/my env/bin/python' -m pip install torch",
+        '& "C:/my env/python.exe" -m pip install torch',
     ],
 )
 def test_a_command_at_the_end_gets_a_line_of_its_own(command):

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from psgdsim.base.extras import check_versions
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import DataPath
 from psgdsim.models import hub
@@ -58,6 +59,7 @@ def hugging_face(
             )
         if not all(map(importlib.util.find_spec, ("torch", "transformers", "peft"))):
             raise ValueError(hub.missing_extra())
+        check_versions("hugging-face", "transformers", "peft")  # older ones give wrong adapters and exports
         task = task_of(problem)
         loss, is_correct = losses_of(task.predict)
         model = replace(

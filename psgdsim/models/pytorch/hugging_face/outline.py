@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import shown
+from psgdsim.base.extras import check_versions
 from psgdsim.base.io.files import read_text
 from psgdsim.base.layout import matrix_shape
 from psgdsim.models import hub
@@ -47,6 +48,7 @@ def outline_of(file: Path) -> Outline:
     written = _read(file)
     if not (importlib.util.find_spec("transformers") and importlib.util.find_spec("torch")):
         raise ValueError(f"{file}: a configuration {hub.missing_extra(needs_peft=False)}")
+    check_versions("hugging-face", "transformers")  # with 5.0, tied weights would count twice
     if written["model_type"] not in transformers.CONFIG_MAPPING:
         got = f"got {shown(written['model_type'])}, and psgdsim never runs a model's own code"
         raise ValueError(f"{file}: model_type: expected one of transformers {transformers.__version__}; {got}")
