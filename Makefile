@@ -1,4 +1,4 @@
-# Everything a person does with the project. Needs make, a C compiler and Python 3.11 or newer; the rest is installed
+# Shortcuts for working on the project. Needs make and Python 3.11 or newer; the rest is installed
 # into $(VENV). Choose another interpreter with `make test PYTHON=python3.12`.
 
 PYTHON ?= $(shell for p in python3 python3.13 python3.12 python3.11; do \
@@ -8,13 +8,12 @@ RUNS ?= runs
 BIN = $(VENV)/bin
 PIP_INSTALL = $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
-# On every core, but the tests that start processes of their own (marked `real`) one after the other.
 PYTEST_WORKERS ?= auto
 PYTEST_FLAGS ?=
-PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) --dist loadgroup --no-loadscope-reorder $(PYTEST_FLAGS)
+PYTEST = $(BIN)/python -m pytest -n $(PYTEST_WORKERS) $(PYTEST_FLAGS)
 
 .DEFAULT_GOAL := help
-.PHONY: help install install-dev demo test test-slow lint format bench bench-peers faults reference verification docs clean
+.PHONY: help install install-dev demo test test-slow lint format bench bench-peers faults reference verification constraints docs clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*##  *\(.*\)/\1|\2/p' Makefile | awk -F'|' '{printf "make %-12s %s\n", $$1, $$2}'
@@ -74,6 +73,9 @@ reference: $(VENV)/core.stamp  ## write docs/reference/ from the docstrings of t
 
 verification: $(VENV)/dev.stamp  ## compare psgdsim with closed forms and published numbers, and write docs/evidence/checks.md
 	$(BIN)/python docs/make_verification.py
+
+constraints:  ## write constraints.txt from VENV, an environment in which the gate has passed
+	$(BIN)/python .ci/constraints.py
 
 docs: $(VENV)/docs.stamp  ## build the documentation as HTML into docs/_build/html
 	$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet docs docs/_build/html

@@ -1,8 +1,11 @@
-"""`make demo`: compare ccdc_8nodes with one worker, with a ring, and with a real run on its links.
+"""The demo: compare ccdc_8nodes with one worker, with a ring, and with a real run on its links.
 
-python docs/make_demo.py FOLDER
+python docs/make_demo.py [FOLDER]
+
+Without a folder, it replaces runs/demo.
 """
 
+import shutil
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -13,6 +16,7 @@ from psgdsim.base.display import Table
 from psgdsim.cli.output import show
 from psgdsim.report.units import bytes_text
 
+DEFAULT_FOLDER = Path("runs/demo")
 RING = {"strategy": {"kind": "all_reduce", "algorithm": "ring"}}
 
 RUNS = {
@@ -35,7 +39,7 @@ def main(folder: Path) -> None:
     print("\nCCDC has learnt the same parameters in both modes, bit for bit")
     print("the measured time also has the cost of 8 workers sharing this machine's cores")
     print("to see each worker's timeline, open these files in https://ui.perfetto.dev:")
-    print(f"  {folder}/sim/trace.json  {folder}/real/trace.json\n", flush=True)
+    print(f"  {folder / 'sim/trace.json'}  {folder / 'real/trace.json'}\n", flush=True)
     rows = [row_of(RUNS[name][0], summary, summaries["alone"]) for name, summary in summaries.items()]
     show(Table(("5 epochs at 100 Mbit/s", "time", "speed-up", "sent", "accuracy"), rows, right=(1, 2, 3, 4)))
 
@@ -49,4 +53,8 @@ def row_of(title: str, summary: Mapping[str, Any], alone: Mapping[str, Any]) -> 
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    if len(sys.argv) > 1:
+        main(Path(sys.argv[1]))
+    else:
+        shutil.rmtree(DEFAULT_FOLDER, ignore_errors=True)
+        main(DEFAULT_FOLDER)

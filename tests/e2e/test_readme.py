@@ -8,8 +8,8 @@ The blocks of a page run in order, in one folder of their own that has the repos
 - ```console and ```json are only to be read, except in the README: there, each `$` line is run, and prints the lines
   below it. `...` stands for any lines, and a measured time for any other.
 
-`make demo` is run for real, with an environment that is installed already and XLA's default flags; of `make test` only
-the command is looked at, since it is what runs this file.
+The README's first block installs psgdsim and runs this file, so `.ci/run` runs it. The demo is run for real, with XLA's
+default flags.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -153,7 +154,7 @@ def marks_of(page: Path) -> list[pytest.MarkDecorator]:
 def test_examples_run(page: Path, place: Path, bin_folder: Path) -> None:
     for block in blocks(page):
         is_session = block.language == "console" and page == README
-        if (block.language in READ_ONLY and not is_session) or block.content.startswith("make "):
+        if (block.language in READ_ONLY and not is_session) or block.content.startswith(("make ", "python3 -m venv ")):
             continue
         try:
             (perform_session if is_session else perform)(block, place, bin_folder)
@@ -205,7 +206,10 @@ def test_pages_that_the_package_names_exist() -> None:
 
 
 def test_first_commands_of_the_readme() -> None:
-    assert next(blocks(README)).content.splitlines() == ["make demo", "make test"]
+    install, test = next(blocks(README)).content.splitlines()
+    assert install == 'python3 -m venv .venv && .venv/bin/python -m pip install -e ".[dev]"'
+    workflow = (ROOT / ".github/workflows/platforms.yml").read_text(encoding="utf-8")
+    assert f"run: {test.removeprefix('.venv/bin/')}\n" in workflow
 
 
 def test_the_readme_shows_the_scenario_that_it_runs() -> None:
@@ -216,20 +220,19 @@ def test_the_readme_shows_the_scenario_that_it_runs() -> None:
 @pytest.mark.real
 @pytest.mark.timeout(2 * TIMEOUT)
 def test_make_demo(tmp_path: Path, bin_folder: Path) -> None:
-    (tmp_path / "bin").symlink_to(bin_folder)
-    (tmp_path / "core.stamp").touch()
     runs = tmp_path / "runs"
-    command = ["make", "--no-print-directory", "demo", f"VENV={tmp_path}", f"RUNS={runs}"]
-    ended = execute(command, ROOT, bin_folder, users_environment())
+    command = [str(bin_folder / "python"), str(DOCS / "make_demo.py")]
+    ended = execute(command, tmp_path, bin_folder, users_environment())
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "the same parameters in both modes, bit for bit" in ended.stdout
     table = next(block.content for block in blocks(README) if block.language == "text")
     assert re.search("".join(map(pattern_of, table.splitlines())) + "$", ended.stdout), ended.stdout
     for mode in ("sim", "real"):
         assert json.loads((runs / "demo" / mode / "summary.json").read_text(encoding="utf-8"))["mode"] == mode
-        assert f"{runs}/demo/{mode}/trace.json" in ended.stdout
+        assert str(Path("runs/demo", mode, "trace.json")) in ended.stdout
 
 
+@pytest.mark.skipif(sys.platform == "win32" or not shutil.which("make"), reason="needs make and a Unix shell")
 def test_make_test_installs_and_runs_pytest(tmp_path: Path, bin_folder: Path) -> None:
     ended = execute(["make", "--dry-run", "test", f"VENV={tmp_path / 'new'}"], ROOT, bin_folder)
     assert ended.returncode == 0, ended.stderr
