@@ -109,15 +109,16 @@ def _text() -> dict[str, Any]:
     tokenizer.pre_tokenizer = pre_tokenizers.Whitespace()
     tokenizer.save("tokenizer.json")
     Path("text.txt").write_text("a b c\n" * 1000, encoding="utf-8")
-    return {"kind": "text", "path": "text.txt", "tokenizer": "tokenizer.json", "length": 8}
+    return {"kind": "text", "path": "text.txt", "tokenizer": "tokenizer.json", "context": 8}
 
 
 def _torch() -> None:
     from torch import nn
 
-    from psgdsim.models import from_torch
+    import psgdsim
 
-    _train(model=from_torch(lambda: nn.Sequential(nn.Flatten(), nn.Linear(64, 10))))
+    model = psgdsim.models.from_torch(lambda: nn.Sequential(nn.Flatten(), nn.Linear(64, 10)))
+    assert psgdsim.run(SCENARIO, model=model).summary["status"] == "completed"
 
 
 def _hugging_face() -> None:
