@@ -36,20 +36,8 @@ jobs:
       - name: Install
         id: install
         run: python -m pip install -e ".[dev]" -c constraints.txt
-      - name: Simulate
-        run: psgdsim run ccdc_8nodes --mode sim --out runs/sim
-      - name: Run over TCP
-        run: psgdsim run ccdc_8nodes --mode real --out runs/real
-      - name: Compare the parameters of both modes
-        shell: python
-        run: |
-          import json
-          from pathlib import Path
-
-          summaries = [json.loads(Path("runs", mode, "summary.json").read_bytes()) for mode in ("sim", "real")]
-          simulated, real = (summary["params_sha256"] for summary in summaries)
-          print(simulated, real)
-          assert simulated and simulated == real
+      - name: Both modes give the same parameters
+        run: python .ci/both_modes.py
       - name: Quick tests
         if: ${{ !cancelled() && steps.install.outcome == 'success' }}
         run: python -m pytest -n auto -m "not slow" --ignore=tests/external

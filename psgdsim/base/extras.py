@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
-import shlex
 import shutil
 import sys
 from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
+
+from psgdsim.base.system import shell
 
 CORE_REQUIREMENTS: Final = Path(__file__).parents[1] / "requirements.txt"
 """The `dependencies` of pyproject.toml, as a file for an installer's `-r`."""
@@ -37,7 +37,7 @@ def install_command(extra: str, *, without: str | None = None) -> str:
     if not requirements:  # the metadata of an editable install may be older than the extra
         return _from_source(extra, installer)
     libraries = [f'"{each}"' for each in requirements if _name_of(each) != without]
-    return " ".join([_installing(installer), *libraries, "-r", _quote(str(CORE_REQUIREMENTS))])
+    return " ".join([_installing(installer), *libraries, "-r", shell.quote(str(CORE_REQUIREMENTS))])
 
 
 def check_versions(extra: str, *libraries: str) -> None:
@@ -80,19 +80,19 @@ def _installing(installer: str) -> str:
     """Return the command without its packages. The environments of pipx and uv have no pip of their own."""
     environment = Path(sys.prefix)
     if (environment / "pipx_metadata.json").exists():
-        return f"pipx runpip {_quote(environment.name)} install"  # `inject` would resolve each requirement alone
+        return f"pipx runpip {shell.quote(environment.name)} install"  # `inject` would resolve each requirement alone
     has_pip = find_spec("pip") is not None
     has_uv = shutil.which("uv") is not None
     if has_pip and not (installer == "uv" and has_uv):
         return f"{_python()} -m pip install"
     if installer == "uv" or has_uv:
-        return f"uv pip install --python {_quote(sys.executable)}"
-    return f"pip --python {_quote(sys.executable)} install"
+        return f"uv pip install --python {shell.quote(sys.executable)}"
+    return f"pip --python {shell.quote(sys.executable)} install"
 
 
 def _from_source(extra: str, installer: str) -> str:
     project = f"{Path(__file__).parents[2]}[{extra}]"
-    return f"{_installing(installer)} -e {_quote(project)}"
+    return f"{_installing(installer)} -e {shell.quote(project)}"
 
 
 def _python() -> str:
@@ -101,14 +101,4 @@ def _python() -> str:
     is_on_path = found is not None and Path(found).parent == Path(sys.executable).parent
     if is_on_path and Path(sys.executable).samefile(str(found)):
         return "python"
-    program = _quote(sys.executable)
-    # PowerShell starts a quoted program only after `&`, which cmd refuses. Of the two, only cmd sets PROMPT.
-    needs_operator = program.startswith('"') and "PROMPT" not in os.environ
-    return f"& {program}" if needs_operator else program
-
-
-def _quote(word: str) -> str:
-    """Return a word as the system's shells read it. cmd knows only double quotes."""
-    if sys.platform != "win32":
-        return shlex.quote(word)
-    return word if re.fullmatch(r"[\w.:~\\/-]+", word) else f'"{word}"'
+    return shell.quote_program(sys.executable)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.system import shell
 from psgdsim.base.wording import for_caller
 from psgdsim.core.run_checkpoints import saved_steps
 
@@ -50,7 +50,7 @@ def _line(purpose: str, command: str) -> str:
 
 def _call(command: str, folder: Path, options: str = "", arguments: str = "", function: str = "") -> str:
     return for_caller(
-        f"psgdsim {command} {shlex.quote(str(folder))}{options}",
+        f"psgdsim {command} {shell.quote(folder)}{options}",
         f"psgdsim.{function or command}({str(folder)!r}{arguments})",
     )
 

@@ -6,6 +6,8 @@ import os
 
 import node_laws
 
+from psgdsim.base.system import signals
+
 _wait = node_laws.wait_to_be_lost
 
 

@@ -66,10 +66,16 @@ def map_arrays(path: Path) -> dict[str, np.ndarray]:
 
 
 def _unpacked(archive: zipfile.ZipFile, name: str) -> np.ndarray:
-    with archive.open(name) as member, tempfile.NamedTemporaryFile() as file:
+    """Return a member, mapped from a temporary file; `np.load` would open that again, which Windows refuses."""
+    with archive.open(name) as member, tempfile.TemporaryFile() as file:
         shutil.copyfileobj(member, file)
-        file.flush()
-        return _mapped(Path(file.name))
+        file.seek(0)
+        if np.lib.format.read_magic(file) == (1, 0):  # later versions are only for unusual records
+            shape, is_fortran, dtype = np.lib.format.read_array_header_1_0(file)
+            if not dtype.hasobject:
+                return np.asarray(np.memmap(file, dtype, "r", file.tell(), shape, "F" if is_fortran else "C"))
+        file.seek(0)
+        return np.lib.format.read_array(file)
 
 
 def _mapped(path: Path) -> np.ndarray:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import mmap
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -73,11 +74,13 @@ def map_table(files: Sequence[Path]) -> Any:
     try:
         if files[0].suffix == ".arrow":
             return pyarrow.Table.from_batches([first, *batches])
-        with tempfile.NamedTemporaryFile() as file:
-            with pyarrow.ipc.new_stream(file.name, first.schema) as writer:
+        with tempfile.TemporaryFile() as file:  # Windows could not open it again by its name
+            with pyarrow.ipc.new_stream(file, first.schema) as writer:
                 for batch in itertools.chain([first], batches):
                     writer.write_batch(batch)
-            return pyarrow.ipc.open_stream(pyarrow.memory_map(file.name)).read_all()
+            file.flush()
+            mapped = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        return pyarrow.ipc.open_stream(pyarrow.py_buffer(mapped)).read_all()
     except (pyarrow.ArrowException, OSError) as error:
         raise ValueError(f"{files[0].parent}: cannot be read as one table: {str(error).splitlines()[0]}") from None
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from psgdsim.base.system import shell
 from psgdsim.runs.tracking.trackers import Point, Subject
 
 MAX_METRICS: Final = 1000
@@ -44,7 +44,7 @@ class Run:
         run = self._client.create_run(number, self._moment(0.0), {FOLDER: folder}, subject.folder.name)
         self._id = run.info.run_id
         store = mlflow.get_tracking_uri()
-        self.place = store if store.startswith("http") else f"mlflow ui --backend-store-uri {shlex.quote(store)}"
+        self.place = store if store.startswith("http") else f"mlflow ui --backend-store-uri {shell.quote(store)}"
         self._end = self._moment(0.0)
         self._names: dict[str, str] = {}
         with self._or_failed():

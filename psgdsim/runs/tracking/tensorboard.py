@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import secrets
-import shlex
 from collections.abc import Sequence
 from typing import Final
 
+from psgdsim.base.system import shell
 from psgdsim.runs.tracking.trackers import Point, Subject
 
 SUFFIX: Final = ".psgdsim"
@@ -27,7 +27,7 @@ class Run:
         from tensorboardX.summary import hparams
 
         self._earlier = list(subject.folder.glob(f"events.out.tfevents.*{SUFFIX}"))
-        self.place = f"tensorboard --logdir {shlex.quote(str(subject.sweep or subject.folder))}"
+        self.place = f"tensorboard --logdir {shell.quote(subject.sweep or subject.folder)}"
         self._began = subject.began
         self._writer = SummaryWriter(str(subject.folder), filename_suffix=f".{secrets.token_hex(4)}{SUFFIX}")
         results = dict.fromkeys([*RESULTS, *subject.metrics], 0.0)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 from collections.abc import Sequence
 
+from psgdsim.base.system import shell
 from psgdsim.runs.tracking.trackers import Point, Subject
 
 
@@ -31,7 +31,7 @@ class Run:
             ),
         )
         self._run.define_metric("*", step_metric="step")
-        runs = f"{shlex.quote(str(subject.sweep))}/*" if subject.sweep else shlex.quote(str(subject.folder))
+        runs = f"{shell.quote(subject.sweep)}/*" if subject.sweep else shell.quote(subject.folder)
         self.place = f"wandb sync {runs}/wandb/offline-run-*"
 
     def log(self, points: Sequence[Point]) -> None:

@@ -16,6 +16,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError
+from psgdsim.base.system import signals
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import append, live
 from psgdsim.runs.results.append import GrowingTable, Note
@@ -109,7 +110,8 @@ def test_an_interrupted_run_has_all_its_evaluations(case: str, tiny: dict[str, A
 
 def test_a_killed_run_can_be_opened(tmp_path: Path) -> None:
     code = """if True:
-        import os, pathlib, signal, sys
+        import pathlib, sys
+        from psgdsim.base.system import signals
         from psgdsim.runs.results.live import Live
         live = Live(pathlib.Path(sys.argv[1]), {"scenario": "killed"})
         live.add_line("said before")
@@ -118,7 +120,7 @@ def test_a_killed_run_can_be_opened(tmp_path: Path) -> None:
         signals.die_of(signals.KILL)
     """
     done = subprocess.run([sys.executable, "-c", code, str(tmp_path)], check=False)
-    assert done.returncode == -signal.SIGKILL
+    assert signals.signed(done.returncode) == -signals.KILL
     run = psgdsim.load_run(tmp_path)
     assert (run.summary["status"], run.summary["scenario"]) == ("killed", "killed")
     assert run.steps["rank"].tolist() == [0, 1]

@@ -11,6 +11,7 @@ import sys
 
 import numpy as np
 import pytest
+from systems import needs_unix
 
 import psgdsim
 from psgdsim.base.errors import Deadlock, ProgramError, PsgdsimError, StrategyError
@@ -400,6 +401,7 @@ def test_a_message_put_back_goes_to_one_who_waits():
     assert mailbox.unread == []
 
 
+@needs_unix("SIGHUP")
 def test_a_model_without_accuracy_is_evaluated_once_per_step():
     outcome = Simulation(build(from_dict({**QUADRATIC, "evaluate": {"every": "2 steps"}}))).run()
     assert [row["step"] for row in outcome.evals] == [2, 4, 6]

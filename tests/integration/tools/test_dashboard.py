@@ -147,10 +147,10 @@ def test_of_a_growing_table_only_new_rows_are_read(tmp_path):
     assert len(runs.open(tmp_path).steps["step"]) == 0
     add(1, 2)
     assert runs.open(tmp_path).steps["step"].tolist() == [1, 2]
-    with (tmp_path / "live" / "steps.csv").open("a") as file:
+    with (tmp_path / "live" / "steps.csv").open("a", newline="") as file:
         file.write("0,")  # half a row
     assert runs.open(tmp_path).steps["step"].tolist() == [1, 2]
-    with (tmp_path / "live" / "steps.csv").open("a") as file:
+    with (tmp_path / "live" / "steps.csv").open("a", newline="") as file:
         file.write("3" + "," * (len(run._steps._columns) - 2) + "\n")
     found = runs.open(tmp_path).steps
     np.testing.assert_array_equal(found["loss"], [1, 0.5, np.nan])

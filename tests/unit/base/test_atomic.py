@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from systems import needs_linux, needs_unix
 
 from psgdsim.base.io.atomic import write_whole
 
@@ -54,6 +55,7 @@ write_whole(pathlib.Path(sys.argv[1]), lambda file: (file.write(b"half"), file.f
     assert path.read_bytes() == b"old"
 
 
+@needs_linux("/proc")
 def test_the_file_and_then_its_name_are_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "a.bin"
     path.write_bytes(b"old")
@@ -68,6 +70,7 @@ def test_the_file_and_then_its_name_are_on_the_disk(tmp_path: Path, monkeypatch:
     assert synced == [(False, b"old"), (True, b"new")]
 
 
+@needs_unix("umask")
 def test_others_may_read_what_the_umask_lets_them(tmp_path):
     before = os.umask(0o027)
     try:

@@ -8,6 +8,8 @@ import sys
 import zlib
 from itertools import cycle
 
+from systems import needs_unix
+
 from psgdsim.base.xla.compile_cache import remove_damaged, shrink
 
 RUN = """
@@ -54,6 +56,7 @@ def test_intact_and_unknown_entries_stay_and_old_ones_are_not_read_again(tmp_pat
     assert sorted(path.name for path in tmp_path.glob("*-cache")) == ["intact-cache", "old-cache", "unknown-cache"]
 
 
+@needs_unix("times of access")
 def test_programs_that_were_not_used_for_the_longest_time_make_room(tmp_path):
     folder = tmp_path / "jaxlib-1-x"
     folder.mkdir()

@@ -7,6 +7,7 @@ import subprocess
 import sys
 
 import pytest
+from systems import needs_unix
 
 from psgdsim.base.xla.jit import own_cache
 
@@ -31,6 +32,7 @@ CHOICES = ("PSGDSIM_CACHE_DIR", "JAX_COMPILATION_CACHE_DIR", "XDG_CACHE_HOME", "
         ({"XDG_CACHE_HOME": "relative", "HOME": "relative"}, "None"),
     ],
 )
+@needs_unix("its paths")
 def test_the_cache_is_where_the_user_says(settings, expected, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     for name in CHOICES:

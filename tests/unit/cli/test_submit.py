@@ -8,10 +8,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from systems import needs_unix
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.cli.submit import submit
+
+pytestmark = needs_unix("Slurm")
 
 CASE, OUT = Path("case.yaml"), Path("my run")
 

@@ -8,6 +8,7 @@ import tracemalloc
 from pathlib import Path
 
 import pytest
+from systems import needs_unix
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.data.reading.files import DataFile, load_file, read_bounded, search_folders
@@ -61,6 +62,7 @@ def test_files_are_found_in_order_gzipped_or_not(tmp_path):
     assert load_file(data_file("f", content), folders, "advice") == content
 
 
+@needs_unix("its paths")
 def test_folders_are_searched_from_the_most_particular_to_the_system_s(monkeypatch):
     monkeypatch.setenv("PSGDSIM_DATA_DIR", "/data")
     monkeypatch.setenv("XDG_CACHE_HOME", "relative/is/ignored")

@@ -13,6 +13,7 @@ import pyarrow
 import pytest
 from PIL import Image
 from pyarrow import parquet
+from systems import needs_unix
 
 from psgdsim import data
 from psgdsim.base.errors import DatasetError
@@ -154,6 +155,7 @@ def test_splits_are_no_classes():
         data.images(".").load(0)
 
 
+@needs_unix("symbolic links")
 def test_links_are_followed_once():
     put("texts/a.txt", "aaaa")
     put("texts/cover.png", png(0))

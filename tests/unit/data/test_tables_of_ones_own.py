@@ -166,6 +166,7 @@ def test_lines_of_json_with_lists_of_numbers(tmp_path):
 
 def test_a_file_of_excel_for_windows_in_the_home_folder(tiny, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("USERPROFILE", str(tmp_path))
     (tmp_path / "a.csv").write_bytes("Güte;m²\r\nmäßig;1,5\r\ngut;2,5\r\n".encode("cp1252"))
     tiny["data"] = {"kind": "table", "path": "~/a.csv", "target": "Güte", "in_order": True, "test_share": 0.0}
     data = scenario.from_dict(tiny).data.build().load(0)

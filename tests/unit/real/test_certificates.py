@@ -5,8 +5,10 @@ import shutil
 import pytest
 from cryptography import x509
 from msgspec.structs import replace
+from systems import needs_unix
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
+from psgdsim.base.system.platforms import IS_WINDOWS
 from psgdsim.cli.certs import certs
 from psgdsim.real.doctor.examine import HostReport
 from psgdsim.real.doctor.facts import Facts
@@ -26,7 +28,7 @@ def test_machines_that_are_added_later_have_the_same_authority_and_never_its_key
     assert (found.not_valid_after_utc - found.not_valid_before_utc).days == 31
     assert not found.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     assert sorted(path.name for path in (tmp_path / "node1").iterdir()) == ["ca.pem", "cert.pem", "key.pem"]
-    assert {path.stat().st_mode & 0o077 for path in tmp_path.rglob("*")} == {0}
+    assert IS_WINDOWS or {path.stat().st_mode & 0o077 for path in tmp_path.rglob("*")} == {0}
 
 
 @pytest.mark.parametrize(
@@ -35,7 +37,7 @@ def test_machines_that_are_added_later_have_the_same_authority_and_never_its_key
         (".", "all", "all is there already; to renew"),
         (".", "../up", "expected the name of a machine"),
         ("all", "node1", "expected ca.pem and ca.key as `psgdsim certs` has made them"),
-        ("ca.pem", "node1", "ca.pem: File exists"),
+        ("ca.pem", "node1", "ca.pem: .*exists"),
     ],
 )
 def test_nothing_is_overwritten(tmp_path, folder, name, error):
@@ -53,6 +55,7 @@ def test_certificates_that_cannot_be_used_are_an_error(tmp_path, monkeypatch, fo
         tls.load_context(is_acceptor=True)
 
 
+@needs_unix("ssh")
 def test_hosts_look_where_this_machine_does_unless_they_name_a_folder(monkeypatch):
     monkeypatch.setenv("PSGDSIM_CERTS", "/shared")
     hosts = Host(name="a"), Host(name="b", environment={"PSGDSIM_CERTS": "/own"})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import signal
 from types import SimpleNamespace
 
 import no_waiting
@@ -14,6 +13,7 @@ from quiet_group import member
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
 from psgdsim.base.log import messages_to
+from psgdsim.base.system.signals import KILL
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.members import Exited, Joined, Left, Said
 from psgdsim.real.launchers import launch
@@ -80,7 +80,7 @@ def test_the_loss_of_an_expendable_rank_is_told_once_and_its_process_ends(first)
         assert await group.supervisor.next() == heard[1]
         assert [worker.rank for worker in group.membership.present] == [0, 2]
         assert log == [f"rank 1 is lost: {lost.cause}; the run continues"]
-        assert signals == [signal.SIGKILL]
+        assert signals == [KILL]
         assert lost.member.channel.is_closed
 
     asyncio.run(main())

@@ -155,7 +155,7 @@ def test_workers_of_one_machine_listen_on_the_ports_after_the_coordinators():
 def test_a_range_of_ports_is_kept_to():
     async def main():
         taken = Listener("127.0.0.1", 0)
-        with pytest.raises(PsgdsimError, match=r"cannot listen on .*in use"):
+        with pytest.raises(PsgdsimError, match=r"cannot listen on .*another port"):
             listen_within("127.0.0.1", range(taken.port, taken.port + 1))
         found = listen_within("127.0.0.1", range(taken.port, taken.port + 20))
         assert taken.port < found.port < taken.port + 20

@@ -183,7 +183,9 @@ def test_a_silent_socket_is_dropped(monkeypatch):
 def test_a_port_in_use_is_an_error_that_names_it():
     async def main():
         async with server() as serving:
-            with pytest.raises(PsgdsimError, match=f"cannot listen on 127.0.0.1:{serving.port}: .*in use.*0 for any"):
+            with pytest.raises(
+                PsgdsimError, match=f"cannot listen on 127.0.0.1:{serving.port}: .*another port, or 0 for any"
+            ):
                 Listener("127.0.0.1", serving.port)
 
     asyncio.run(main())

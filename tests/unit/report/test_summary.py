@@ -66,7 +66,8 @@ def last_line(tmp_path, summary, files):
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
-    return as_text(summary_blocks(SUMMARY | summary, tmp_path)).splitlines()[-1].replace(str(tmp_path), "RUN")
+    line = as_text(summary_blocks(SUMMARY | summary, tmp_path)).splitlines()[-1]
+    return line.replace(repr(str(tmp_path)), "'RUN'").replace(str(tmp_path), "RUN")
 
 
 @pytest.mark.parametrize(

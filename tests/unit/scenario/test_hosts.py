@@ -21,7 +21,7 @@ hosts:
 
 def write(tmp_path, text):
     path = tmp_path / "hosts.yaml"
-    path.write_text(text)
+    path.write_bytes(text.encode())
     return path
 
 

@@ -44,10 +44,10 @@ def test_what_is_written_needs_the_file_no_more(load):
 @pytest.mark.parametrize(
     ("named", "machine", "message"),
     [
-        ("machine.yaml", "\nseed: -1", r"^work/machine.yaml:2:7: seed: expected at least 0; got -1\n    seed: -1\n"),
-        ("machine.yaml", "sede: 1", r"^work/machine.yaml:1:1: .*did you mean 'seed'"),
-        ("machine.yaml", "[1]", r"^work/machine.yaml:1:1: expected .*mapping"),
-        ("machin.yaml", "", r"^work/mine.yaml:\d+:10: include: .*no such file; did you mean 'machine.yaml'"),
+        ("machine.yaml", "\nseed: -1", r"^work.machine.yaml:2:7: seed: expected at least 0; got -1\n    seed: -1\n"),
+        ("machine.yaml", "sede: 1", r"^work.machine.yaml:1:1: .*did you mean 'seed'"),
+        ("machine.yaml", "[1]", r"^work.machine.yaml:1:1: expected .*mapping"),
+        ("machin.yaml", "", r"^work.mine.yaml:\d+:10: include: .*no such file; did you mean 'machine.yaml'"),
         ("3", "", "include: expected a file such as machine.yaml, or a list of files; got 3"),
         ("machine.yaml", "include: machine.yaml", "does machine.yaml include itself"),
     ],

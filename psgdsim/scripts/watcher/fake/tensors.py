@@ -9,19 +9,17 @@ from __future__ import annotations
 
 import ctypes
 import itertools
-import mmap
-import sys
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import torch
 
+from psgdsim.base.system.memory import address_range
 from psgdsim.scripts.watcher.fake.memory import Memory
 from psgdsim.scripts.watcher.patches import Wrapper, around
 
 _CPU: Final = torch.device("cpu")
 _RESERVED_NBYTES: Final = 2**41
-_NO_RESERVE: Final = 0x4000 if sys.platform == "linux" else 0
 """`MAP_NORESERVE`, which Python names from 3.13 on."""
 
 _ALIGNMENT: Final = 64
@@ -78,7 +76,7 @@ class Allocator:
 
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
-        self._reserved = mmap.mmap(-1, _RESERVED_NBYTES, flags=mmap.MAP_PRIVATE | _NO_RESERVE)
+        self._reserved = address_range(_RESERVED_NBYTES)
         self._start = ctypes.addressof(ctypes.c_char.from_buffer(self._reserved))
         self._numbers = itertools.count()
         around(torch.UntypedStorage, "resize_")(_resize)
