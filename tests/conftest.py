@@ -40,7 +40,7 @@ if hasattr(_providers, "_local_constants"):
     _providers._get_local_constants = lambda: _providers._local_constants
 
 if IS_WINDOWS:  # `asyncio.run` in a test gets the loop of real mode
-    asyncio.events.new_event_loop = event_loop.new_loop
+    asyncio.new_event_loop = asyncio.events.new_event_loop = event_loop.new_loop
 
 TINY: dict[str, Any] = {
     "name": "tiny",

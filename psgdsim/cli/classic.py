@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from psgdsim.base.errors import ScenarioError
+from psgdsim.base.system import shell
 from psgdsim.cli import output
 from psgdsim.cli.run import Out, run_and_print
 from psgdsim.cli.scenarios import AsJson, Mode, Overrides
@@ -154,7 +155,7 @@ def _print_assumptions(text: str, *, has_address: bool) -> None:
     written = parse(text, "the flags").data
     output.print_message("the simulated times assume these settings, which you can change:")
     for key in _SIMULATED_CLUSTER:
-        output.print_message(f"  --set '{key}={as_yaml(written.get(key))}'")
+        output.print_message("  --set " + shell.quote(f"{key}={as_yaml(written.get(key))}"))
     if has_address:
         output.print_message("--ip and --working-ports are only used with --mode real")
 

@@ -6,7 +6,6 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,13 +14,13 @@ from typing import Any, Final, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import CheckpointError, ScenarioError
 from psgdsim.base.log import log_finding, log_progress, logger, messages_to
-from psgdsim.base.system import budget
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, Progress, Watcher
 from psgdsim.real.launchers import devices
 from psgdsim.runs.folder import Start, create, discard, record_device, write_results
 from psgdsim.runs.judge import check_divergence, judge
+from psgdsim.runs.machine_limits import within_limits
 from psgdsim.runs.of_scripts.execute import execute_script
 from psgdsim.runs.preflight import Mode, refuse_if_ended
 from psgdsim.runs.restarts import Attempts
@@ -91,12 +90,6 @@ def execute(
         prepared = prepare(resolved, mode, start, stage)
         refuse_if_ended(folder, replace(prepared.experiment, resumed=start.state))
         return execute_prepared(prepared, folder, start, machines, progress, stage, is_named=is_named)
-
-
-def within_limits(resolved: Scenario, mode: Mode, machines: Hosts | None) -> AbstractContextManager[None]:
-    """Return a block in which a run, with the ranks that it starts on this machine, keeps to the limit on threads."""
-    starts_ranks = mode == "real" and machines is None and resolved.real.processes == "local"
-    return budget.fitting_thread_limit(resolved.num_ranks if starts_ranks else 0)
 
 
 def prepare(resolved: Scenario, mode: Mode, start: Start, stage: Callable[[str], None] | None) -> Prepared:

@@ -31,9 +31,10 @@ from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
 from psgdsim.runs.console import Console, console
-from psgdsim.runs.execute import Prepared, execute_prepared, prepare, within_limits
+from psgdsim.runs.execute import Prepared, execute_prepared, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
+from psgdsim.runs.machine_limits import within_limits
 from psgdsim.runs.preflight import check_collectives, read_hosts, refuse_if_ended
 from psgdsim.runs.restarts import describe_loss, earlier_losses, is_final, last_checkpoint, note_losses
 from psgdsim.runs.results import RunResult, backup, recovery

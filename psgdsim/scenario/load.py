@@ -181,6 +181,8 @@ def read_text(path: str | Path) -> str:
         raise ScenarioError(f"{path}: no such file{_neighbours(file)}") from None
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or str(error)
+        if os.path.isdir(file):  # noqa: PTH112 - any text, without an error
+            reason = "Is a directory"  # Windows would blame the permissions
         raise ScenarioError(f"{path}: cannot be read: {reason}") from None
     return decode(data, str(path))
 

@@ -19,6 +19,6 @@ def check_simulated(experiment: Experiment) -> None:
     if strategy.needs.plain_ring and experiment.world_size > 1 and not has_fluid_messages(experiment):
         raise ScenarioError(
             "network: expected neither model: fifo nor message_overhead.cpu, burst or send_buffer beside "
-            "strategy.chunk or strategy.shard, whose rings are not simulated message by message; --set 'network={}' "
+            'strategy.chunk or strategy.shard, whose rings are not simulated message by message; --set "network={}" '
             "leaves them out of a calibration"
         )

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ import psgdsim
 from psgdsim.base.system import files, platforms, processes
 from psgdsim.cli import main
 from psgdsim.errors import PsgdsimError
+from psgdsim.real import launch
 
 WITHOUT_UNIX = """
 import importlib, os, pkgutil, select, signal, sys
@@ -121,6 +123,13 @@ def test_a_real_run_is_stopped_from_another_terminal_and_resumed(tiny):
         assert process.wait(60) == 143
     last = {"max_steps": _steps_of("real") + 5}
     assert hash_of(psgdsim.resume("real", overrides=last)) == hash_of(psgdsim.run(tiny | last, out="sim"))
+
+
+@pytest.mark.real
+def test_ranks_start_without_a_fork_server_if_the_system_refuses_its_socket(tiny, monkeypatch):
+    monkeypatch.setattr("psgdsim.real.launchers.forks.ForkServer", Mock(side_effect=PermissionError))
+    with launch.kept_template():
+        assert hash_of(psgdsim.run(tiny, mode="real", out="real")) == hash_of(psgdsim.run(tiny, out="sim"))
 
 
 def _steps_of(folder):

@@ -207,7 +207,7 @@ def test_pages_that_the_package_names_exist() -> None:
 
 def test_first_commands_of_the_readme() -> None:
     install, test = next(blocks(README)).content.splitlines()
-    assert install == 'python3 -m venv .venv && .venv/bin/python -m pip install -e ".[dev]"'
+    assert install.endswith('-m pip install -e ".[dev]" && .venv/bin/python docs/make_demo.py')
     workflow = (ROOT / ".github/workflows/platforms.yml").read_text(encoding="utf-8")
     assert f"run: {test.removeprefix('.venv/bin/')}\n" in workflow
 

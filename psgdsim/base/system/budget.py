@@ -21,6 +21,9 @@ MIN_CORES: Final = 8
 PROCESS_NBYTES: Final = 400e6
 """The memory of a process that has trained a tiny model."""
 
+LEAST_PROCESS_NBYTES: Final = 100e6
+"""The part of that which even a fork does not share with others."""
+
 THREAD_LIMIT: Final = "the limit on threads (ulimit -u, or TasksMax)"
 
 _FIXED_THREADS: Final = 16

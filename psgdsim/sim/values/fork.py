@@ -55,8 +55,12 @@ class Fork:
         self._death = ""
         with theirs:
             files = [theirs.fileno(), self._shared.file, self._sized.file]
-            self._process = None if start is None else start(len(others), files)
-            self._pid = self._fork(compute, others, files) if self._process is None else self._process.pid
+            try:
+                self._process = None if start is None else start(len(others), files)
+                self._pid = self._fork(compute, others, files) if self._process is None else self._process.pid
+            except OSError:
+                self._close_files()
+                raise
 
     def _fork(self, compute: Callable[[Call], None], others: Sequence[Fork], files: list[int]) -> int:
         _flush()  # otherwise the fork would inherit the buffered output, and print it again
@@ -124,6 +128,9 @@ class Fork:
         if not self._death:
             with contextlib.suppress(OSError):
                 self._exit_code()
+        self._close_files()
+
+    def _close_files(self) -> None:
         self._pipe.close()
         os.close(self._shared.file)
         os.close(self._sized.file)

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 import sys
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 from systems import needs_linux
 
+from psgdsim import scenario
 from psgdsim.base.log import messages_to
 from psgdsim.base.system import affinity, budget, limits, pools, processes
 from psgdsim.base.system.budget import Share
+from psgdsim.models.host import Call
+from psgdsim.runs.machine_limits import within_limits
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.shares import with_shares
 from psgdsim.runs.sweeps.workers import ProcessWorker
+from psgdsim.sim.values import forks
 
 LONG_SUMS = """
 import sys
@@ -85,6 +91,26 @@ def test_ranks_that_exceed_the_limit_on_threads_get_fewer_cores(cores, monkeypat
         assert (cores, pools.size()) == (list(range(16)), 16)
     assert len(cores) == 128
     assert "room for 16 of 128 cores" in said[0]
+
+
+@pytest.mark.parametrize(("mode", "num_warnings"), [("sim", 0), ("real", 1)])
+def test_ranks_that_lack_memory_get_a_warning(monkeypatch, tiny, mode, num_warnings):
+    monkeypatch.setattr(limits, "machine_memory", lambda: 2e9)
+    said = []
+    with messages_to(said.append):
+        within_limits(scenario.from_dict(tiny | {"world_size": 65}), mode, None)
+    assert ["65 ranks need" in line for line in said] == [True] * num_warnings
+
+
+@needs_linux("forks")
+def test_calls_stay_in_this_process_if_the_system_refuses_a_fork(monkeypatch):
+    monkeypatch.setattr("os.fork", Mock(side_effect=BlockingIOError("no room")))
+    monkeypatch.setattr(forks, "WARM_UP", 0)
+    made, said = [], []
+    with messages_to(said.append), contextlib.closing(forks.Forks(made.append, 2)) as pool:
+        pool.run([Call("gradient", {}, {})] * 4)
+    assert len(made) == 4
+    assert ["refuses to start one: no room" in line for line in said] == [True]
 
 
 @needs_linux("pinning")

@@ -12,6 +12,7 @@ import pytest
 
 from psgdsim.base import extras
 from psgdsim.base.extras import install_command
+from psgdsim.base.system import platforms
 
 ROOT = Path(__file__).parents[3]
 
@@ -33,7 +34,8 @@ def environment(tmp_path, monkeypatch):
     """An environment with the metadata of psgdsim, whose interpreter is not on the path."""
     (tmp_path / "METADATA").write_text(METADATA)
     monkeypatch.setattr(metadata, "distribution", lambda name: metadata.PathDistribution(tmp_path))
-    system = SimpleNamespace(prefix=str(tmp_path), executable="/my env/bin/python", platform="linux")
+    system = SimpleNamespace(prefix=str(tmp_path), executable="/my env/bin/python")
+    monkeypatch.setattr(platforms, "IS_WINDOWS", False)
     monkeypatch.setattr(extras, "sys", system)
     monkeypatch.setattr(extras, "CORE_REQUIREMENTS", "core.txt")
     monkeypatch.setattr(extras, "find_spec", lambda name: name)
@@ -82,7 +84,7 @@ def test_pipx_resolves_all_requirements_together(environment):
     ],
 )
 def test_paths_are_quoted_for_the_shells_of_windows(environment, monkeypatch, shell, folder, program, file):
-    extras.sys.platform = "win32"
+    monkeypatch.setattr(platforms, "IS_WINDOWS", True)
     extras.sys.executable = rf"{folder}\python.exe"
     monkeypatch.setattr(extras, "CORE_REQUIREMENTS", rf"{folder}\core.txt")
     monkeypatch.delenv("PROMPT", raising=False)
