@@ -114,7 +114,7 @@ def test_what_cannot_be_tracked_is_refused_before_the_run(tmp_path: Path, monkey
     with pytest.raises(PsgdsimError, match=r"^no tracker is called 'tensorbord'; did you mean 'tensorboard'"):
         psgdsim.run("ring_8nodes", out=tmp_path / "run", track="tensorbord")
     monkeypatch.setattr(trackers, "TRACKERS", {"mlflow": "not_installed"})
-    with pytest.raises(PsgdsimError, match=r'^mlflow needs .*: .* install .*"mlflow>=[\d.]+"$'):
+    with pytest.raises(PsgdsimError, match=r'^mlflow needs .*: .* install .*"mlflow>=[\d.]+" -r '):
         check("mlflow")
     assert not (tmp_path / "run").exists()
 

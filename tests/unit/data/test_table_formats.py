@@ -67,7 +67,7 @@ def test_a_workbook(read, tmp_path, monkeypatch):
     book.save(tmp_path / "a")
     assert read(None).train_inputs.tolist() == [[-1, 1], [1, -1]]
     monkeypatch.setitem(sys.modules, "openpyxl", None)
-    with pytest.raises(DatasetError, match=r' install .*"openpyxl>=[\d.]+"$'):
+    with pytest.raises(DatasetError, match=r' install .*"openpyxl>=[\d.]+" -r '):
         read(None)
 
 

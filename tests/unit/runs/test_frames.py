@@ -62,7 +62,7 @@ def test_what_is_not_installed_is_named(tmp_path: Path, monkeypatch: pytest.Monk
     for module in ("pandas", "pyarrow"):
         monkeypatch.setitem(sys.modules, module, None)
     (tmp_path / "evals.csv").write_text("step\n1\n")
-    with pytest.raises(PsgdsimError, match=r'^to_pandas needs pandas: .* install .*"pandas>=[\d.]+"$'):
+    with pytest.raises(PsgdsimError, match=r'^to_pandas needs pandas: .* install .*"pandas>=[\d.]+" -r '):
         psgdsim.RunResult(tmp_path, {}).to_pandas()
     write_parquet(tmp_path / "a.parquet", TABLE)
     assert not (tmp_path / "a.parquet").exists()
