@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.system import shell
 from psgdsim.base.wording import on_the_command_line
 from psgdsim.cli import (
     calibrate,
@@ -65,7 +66,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # KeyboardInterrupt could be swallowed by a library's callback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     output.complete_streams()
-    given = list(sys.argv[1:] if arguments is None else arguments)
+    given = list(shell.expanded(sys.argv[1:]) if arguments is None else arguments)
     is_debugging = "--debug" in given
     try:
         app(args=[argument for argument in given if argument != "--debug"], prog_name="psgdsim")
@@ -74,8 +75,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
             raise
         output.print_error(error)
         sys.exit(error.exit_code)
-    except OSError as error:  # only standard output can fail here: a full disk or a closed pipe
-        output.give_up_stdout(error)
+    except OSError as error:
+        if error.filename is None:  # standard output, on a full disk or a closed pipe
+            output.give_up_stdout(error)
+        else:
+            output.print_error(PsgdsimError(f"{error.filename}: {error.strerror}"))
         sys.exit(CANNOT_WRITE)
 
 

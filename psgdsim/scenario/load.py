@@ -16,6 +16,7 @@ from typing import Any, Final
 from pydantic_core import ValidationError
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest, shown
+from psgdsim.base.system.files import why_unreadable
 from psgdsim.base.wording import for_caller
 from psgdsim.scenario.checks import broken_rules
 from psgdsim.scenario.examples import bundled, examples, use_bundled_files
@@ -180,10 +181,7 @@ def read_text(path: str | Path) -> str:
     except FileNotFoundError:
         raise ScenarioError(f"{path}: no such file{_neighbours(file)}") from None
     except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or str(error)
-        if os.path.isdir(file):  # noqa: PTH112 - any text, without an error
-            reason = "Is a directory"  # Windows would blame the permissions
-        raise ScenarioError(f"{path}: cannot be read: {reason}") from None
+        raise ScenarioError(f"{path}: cannot be read: {why_unreadable(path, error)}") from None
     return decode(data, str(path))
 
 

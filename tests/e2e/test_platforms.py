@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 import psgdsim
-from psgdsim.base.system import files, platforms, processes
+from psgdsim.base.system import files, platforms, processes, shell
 from psgdsim.cli import main
 from psgdsim.errors import PsgdsimError
 from psgdsim.real import launch
@@ -65,6 +65,21 @@ def started(*arguments):
             process.kill()
 
 
+@contextlib.contextmanager
+def open_in_excel(path):
+    """Keep a file open; on other systems than Windows, pretend that this keeps it from being renamed or replaced."""
+    replace = files.replace
+
+    def as_on_windows(source, target):
+        if path in (source, target) and not platforms.IS_WINDOWS:
+            raise PermissionError(13, "Sharing violation", str(source))
+        replace(source, target)
+
+    with path.open("a"), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(files, "replace", as_on_windows)
+        yield
+
+
 def hash_of(run):
     return run.summary["params_sha256"]
 
@@ -75,22 +90,14 @@ def test_a_simulation_needs_nothing_that_only_unix_has():
 
 
 @pytest.mark.real
-def test_a_sweep_outlasts_a_program_that_has_its_table_open(tiny, monkeypatch):
+def test_a_sweep_outlasts_a_program_that_has_its_table_open(tiny):
     """Its worker also leaves no pipe on standard input, where it would make imports hang on Windows."""
     Path("checks_its_input.py").write_text(CHECKS_ITS_INPUT)
     tiny["plugins"] = ["checks_its_input"]
     table = Path("sweep/sweep.csv")
     table.parent.mkdir()
-    replace = files.replace
-
-    def as_on_windows(source, target):
-        if target == table and not platforms.IS_WINDOWS:
-            raise PermissionError
-        replace(source, target)
-
     said = []
-    with table.open("w"), monkeypatch.context() as patch:
-        patch.setattr(files, "replace", as_on_windows)
+    with open_in_excel(table):
         done = psgdsim.sweep(tiny, seeds=2, jobs=1, out="sweep", announce=said.append)
     assert list(done.table["status"]) == ["completed"] * 2
     assert sum("is open in another program" in line for line in said) == 1
@@ -130,6 +137,26 @@ def test_ranks_start_without_a_fork_server_if_the_system_refuses_its_socket(tiny
     monkeypatch.setattr("psgdsim.real.launchers.forks.ForkServer", Mock(side_effect=PermissionError))
     with launch.kept_template():
         assert hash_of(psgdsim.run(tiny, mode="real", out="real")) == hash_of(psgdsim.run(tiny, out="sim"))
+
+
+def test_resume_names_an_open_file_and_changes_nothing(tiny):
+    run = psgdsim.run(tiny | {"checkpoint": {"every": "2 steps"}}, out="run")
+    before = sorted(run.folder.iterdir())
+    with open_in_excel(Path("run/evals.csv")), pytest.raises(PsgdsimError, match=r"evals.csv: resume cannot"):
+        psgdsim.resume("run", overrides="max_steps=6")
+    assert sorted(run.folder.iterdir()) == before
+    assert psgdsim.resume("run", overrides="max_steps=6").summary["steps"] == 6
+
+
+def test_wildcards_are_expanded_on_windows(monkeypatch):
+    monkeypatch.setattr(platforms, "IS_WINDOWS", True)
+    assert shell.expanded(["check", "t*.yaml", "data.path=*.csv"]) == ["check", "tiny.yaml", "data.path=*.csv"]
+
+
+@pytest.mark.parametrize("path", [r"C:\Users\a.csv", r"data\train.csv"])
+def test_backslashes_in_double_quotes_are_explained(path):
+    with pytest.raises(PsgdsimError, match="write a path with /"):
+        psgdsim.run("tiny.yaml", overrides=f'data={{kind: table, path: "{path}", target: y}}')
 
 
 def _steps_of(folder):

@@ -8,6 +8,8 @@ import re
 from pathlib import Path
 from typing import Final
 
+from psgdsim.base.system.files import why_unreadable
+
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF16_LE, "utf-16"),
@@ -31,7 +33,7 @@ def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
         with Path(path).open("rb") as file:
             data = file.read(limit + 1)
     except (OSError, ValueError) as error:
-        raise ValueError(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
+        raise ValueError(f"{path}: cannot be read: {why_unreadable(path, error)}") from None
     if len(data) > limit:
         raise ValueError(f"{path}: expected at most {limit} bytes; there are more")
     return data

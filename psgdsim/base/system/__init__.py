@@ -6,6 +6,6 @@ signals, lifetime, pid                     watching and ending them
 locks, files, memory                       what processes share
 limits, control_groups, affinity           what this process may use
 budget, pools                              how its children divide that
-shell                                      commands for the user to paste
+shell                                      quotes and wildcards
 event_loop, interfaces, machine            sockets, addresses and the identity of the machine
 """

@@ -21,6 +21,8 @@ CAN_RENAME_OPEN: Final = not IS_WINDOWS
 HAS_CHANGE_TIME: Final = not IS_WINDOWS
 """Whether every write changes a file's `st_ctime`; on Windows, that is the time of creation."""
 
+BACKSLASH_ADVICE: Final = "within double quotes, \\ begins an escape: write a path with /, or without the quotes"
+
 BUSY_TIMEOUT: Final = 2.0 if IS_WINDOWS else 0.0
 """How long to wait for a reader or a virus scanner to close a file [s]."""
 
@@ -45,7 +47,21 @@ def _when_closed(operation: Callable[[], object]) -> None:
             operation()
             return
         time.sleep(0.02)
-    operation()
+    try:
+        operation()
+    except PermissionError as error:
+        if IS_WINDOWS:
+            error.strerror = f"{error.strerror}; if another program has the file open, close it"
+        raise
+
+
+def why_unreadable(path: str | os.PathLike[str], error: Exception) -> str:
+    """Return the cause of an error in reading a file, also where Windows names a misleading one."""
+    if os.path.isdir(path):  # noqa: PTH112 - any text, without an error
+        return "Is a directory"
+    reason = getattr(error, "strerror", None) or str(error)
+    has_escape = any("\a" <= letter < " " for letter in os.fspath(path))
+    return f"{reason}; {BACKSLASH_ADVICE}" if has_escape else reason
 
 
 def sync_folder(folder: Path) -> None:

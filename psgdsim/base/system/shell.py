@@ -1,10 +1,12 @@
-"""Quoting for the commands that psgdsim advises, so that the user can paste them."""
+"""The user's shell: quotes for the commands that psgdsim advises, and wildcards."""
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 import shlex
+from collections.abc import Sequence
 
 from psgdsim.base.system import platforms
 
@@ -23,3 +25,13 @@ def quote_program(path: str) -> str:
     # PowerShell starts a quoted program only after `&`, which cmd refuses. Of the two, only cmd sets PROMPT.
     needs_operator = program.startswith('"') and "PROMPT" not in os.environ
     return f"& {program}" if needs_operator else program
+
+
+def expanded(arguments: Sequence[str]) -> list[str]:
+    """Return a command's arguments with the files that a `*` matches; only the shells of Unix do that themselves."""
+    words: list[str] = []
+    for argument in arguments:
+        is_pattern = platforms.IS_WINDOWS and "*" in argument
+        matches = sorted(glob.glob(argument)) if is_pattern else []  # noqa: PTH207 - it may be absolute
+        words += matches or [argument]
+    return words

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import IO, Final, TypeVar
 
 from psgdsim.base.io.files import compression_of, encoding_of, undecodable
+from psgdsim.base.system.files import why_unreadable
 from psgdsim.base.tables import cells
 
 MAX_LINE: Final = 2**26
@@ -34,7 +35,7 @@ def first_bytes(path: Path) -> bytes:
         with path.open("rb") as file:
             return file.read(8)
     except (OSError, ValueError) as error:
-        raise ValueError(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
+        raise ValueError(f"{path}: cannot be read: {why_unreadable(path, error)}") from None
 
 
 def unpacked_begin(path: Path) -> bytes:

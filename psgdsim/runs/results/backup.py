@@ -55,7 +55,7 @@ def set_aside(folder: Path) -> None:
     If an earlier resume was killed, the existing backup is kept, and so are the stop rules that it had set.
 
     Raises:
-        PsgdsimError: the user has a folder of this name.
+        PsgdsimError: the user has a folder of this name, or a file cannot be moved; nothing has changed then.
     """
     kept = folder / BEFORE
     if kept.exists():
@@ -65,7 +65,11 @@ def set_aside(folder: Path) -> None:
         return
     kept.mkdir()
     (kept / _MOVING).touch()
-    _move(folder, kept, RESULTS)
+    try:
+        _move(folder, kept, RESULTS)
+    except PermissionError as error:
+        _restore(folder)
+        raise PsgdsimError(f"{error.filename}: resume cannot replace it: {error.strerror}") from None
     (kept / _MOVING).rename(kept / _MARK)
 
 

@@ -125,8 +125,8 @@ class Table:
             if path not in self._busy:
                 self._busy.add(path)
                 logger.warning(
-                    f"{path} is open in another program, so the table goes to {path.stem}.new*{path.suffix}; "
-                    "to update the first, close it and repeat the sweep"
+                    f"{path} is open in another program, so the table goes to a numbered copy beside it; "
+                    "close the file and repeat the sweep to update it"
                 )
 
 

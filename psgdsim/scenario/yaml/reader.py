@@ -14,6 +14,7 @@ from typing import Any, Final, NoReturn
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.io import files
+from psgdsim.base.system.files import BACKSLASH_ADVICE
 from psgdsim.scenario.yaml.document import Document, Mark, Path, quote
 from psgdsim.scenario.yaml.scalars import scalar
 from psgdsim.scenario.yaml.writer import write
@@ -115,6 +116,8 @@ class _Reader:
             mark = error.problem_mark or error.context_mark
             place = Mark(1, 1) if mark is None else Mark(mark.line + 1, mark.column + 1)
             reason = ", ".join(part for part in (error.context, error.problem) if part)
+            if "escape" in reason:
+                reason += f"; {BACKSLASH_ADVICE}"
             self.fail(place, f"not valid YAML: {' '.join(reason.split())}")
         except (YAMLError, RecursionError) as error:
             self.fail(Mark(1, 1), f"not valid YAML: {' '.join(str(error).split())[:200]}")
