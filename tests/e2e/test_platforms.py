@@ -21,7 +21,7 @@ from psgdsim.real import launch
 
 WITHOUT_UNIX = """
 import importlib, os, pkgutil, select, signal, sys
-import asyncio, jax, psutil  # they know which system this is
+import asyncio, jax  # they know which system this is
 for module, names in {
     signal: "SIGALRM SIGCHLD SIGCONT SIGHUP SIGKILL SIGSTOP SIGUSR1 alarm setitimer pthread_sigmask",
     os: "fork killpg memfd_create pidfd_open sched_getaffinity sched_setaffinity O_DIRECTORY pread pwrite",

@@ -97,7 +97,7 @@ def num_within_threads(wanted: int, processes_each: int = 1) -> int:
 
 def num_within_memory(wanted: int, nbytes: float) -> int:
     """Return how many of the wanted children fit into memory, each with arrays of `nbytes`; at least one."""
-    return max(1, min(wanted, int(own_memory() // (PROCESS_NBYTES + nbytes))))
+    return max(1, int(min(wanted, own_memory() / (PROCESS_NBYTES + nbytes))))
 
 
 @contextlib.contextmanager
@@ -121,6 +121,8 @@ def fitting_thread_limit(num_children: int) -> Iterator[None]:
 
 
 def _cores_within_threads(num_cores: int, num_children: int) -> int:
+    if num_cores <= 1:
+        return num_cores
     room = limits.free_threads() + psutil.Process().num_threads()
     while num_cores > 1 and threads_of(1, num_cores) + threads_of(num_children, num_cores) > room:
         num_cores //= 2  # coarse, so that a few threads more or less leave the results as they are

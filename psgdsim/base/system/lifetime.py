@@ -12,8 +12,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
 
-import psutil
-
+from psgdsim.base.lazy import psutil
 from psgdsim.base.system import signals
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import PARENT_VARIABLE

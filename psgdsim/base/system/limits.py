@@ -27,8 +27,11 @@ def num_cores() -> int:
 
 
 def machine_memory() -> float:
-    """Return the memory of this machine, or less if a control group says so [byte]."""
-    return float(min([psutil.virtual_memory().total, *filter(None, control_groups.memory_limits())]))
+    """Return the memory of this machine, or less if a control group says so [byte]; infinity if unknown."""
+    limits = [math.inf, *filter(None, control_groups.memory_limits())]
+    with contextlib.suppress(ImportError, OSError):  # a sandbox may not say
+        limits.append(psutil.virtual_memory().total)
+    return float(min(limits))
 
 
 def address_limit() -> int | None:

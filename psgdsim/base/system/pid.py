@@ -27,7 +27,7 @@ def this_process() -> dict[str, Any] | None:
 
 def _start_time(pid: int) -> int | None:
     """Return when a process has started [10 ms], or None if it has ended or the time is unavailable."""
-    with suppress(psutil.Error, OSError):
+    with suppress(ImportError), suppress(psutil.Error, OSError):  # a simulation can do without psutil
         origin = psutil.boot_time() if IS_LINUX else 0.0  # there, both times move when the clock is set
         process = psutil.Process(pid)
         if process.status() != psutil.STATUS_ZOMBIE:
