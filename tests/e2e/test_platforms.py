@@ -17,7 +17,7 @@ import psgdsim
 from psgdsim.base.system import files, platforms, processes, shell
 from psgdsim.cli import main
 from psgdsim.errors import PsgdsimError
-from psgdsim.real import launch
+from psgdsim.real.launchers import launch
 
 WITHOUT_UNIX = """
 import importlib, os, pkgutil, select, signal, sys
@@ -146,6 +146,12 @@ def test_resume_names_an_open_file_and_changes_nothing(tiny):
         psgdsim.resume("run", overrides="max_steps=6")
     assert sorted(run.folder.iterdir()) == before
     assert psgdsim.resume("run", overrides="max_steps=6").summary["steps"] == 6
+
+
+def test_ranks_that_are_not_forked_get_time_for_their_imports(monkeypatch):
+    monkeypatch.setattr(launch, "IS_LINUX", False)
+    monkeypatch.setattr(launch, "num_cores", lambda: 2)
+    assert (launch.join_timeout(2), launch.join_timeout(8)) == (60, 240)
 
 
 def test_wildcards_are_expanded_on_windows(monkeypatch):

@@ -59,7 +59,7 @@ class Rendezvous:
             elif isinstance(event, Launched):
                 await processes.wait_until_started()
                 if layout.is_launched_here:
-                    timeout = launch.JOIN_TIMEOUT
+                    timeout = launch.join_timeout(layout.num_ranks)
                     membership.expect_join(timeout)
             elif isinstance(event, Left) and not layout.is_launched and event.member is not membership.relay:
                 await self._free_rank(event)

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import socket
 import sys
@@ -16,6 +17,7 @@ from typing import Final
 from psgdsim.base.system import signals
 from psgdsim.base.system.children import Process, spawn
 from psgdsim.base.system.event_loop import MAX_PEERS_ON_WINDOWS
+from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.platforms import IS_LINUX, require_unix
 from psgdsim.base.system.processes import child_environment
 from psgdsim.real.launchers.forks import Forks, is_one_kept, kept
@@ -199,6 +201,11 @@ def some_template() -> AbstractContextManager[None]:
 def _is_to_be_forked(command: Sequence[str]) -> bool:
     is_plain = len(command) > 1 and command[0] == sys.executable and (command[1] == "-m" or command[1][:1] != "-")
     return is_plain and IS_LINUX
+
+
+def join_timeout(num_ranks: int) -> float:
+    """Return how long to wait for the next local rank [s]; without a fork server, all import their libraries first."""
+    return JOIN_TIMEOUT if IS_LINUX else JOIN_TIMEOUT * math.ceil(num_ranks / num_cores())
 
 
 def asked_rank() -> int | None:
