@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from psgdsim.base.io.csv_files import read_lines
 from psgdsim.base.lazy import np
@@ -31,39 +32,44 @@ class LiveRuns:
             try:
                 tail = tail or _Tail(folder / "live" / "steps.csv")
                 vars(run)["steps"] = tail.read()  # the value of a cached property
-                self._tails[folder], tail = tail, None
+                self._tails[folder] = tail
             except (OSError, ValueError):
                 pass  # the run has just ended or restarted; `RunResult` reads the tables itself
-        if tail is not None:
-            tail.close()
         while len(self._tails) > MAX_RUNS:
-            self._tails.pop(next(iter(self._tails))).close()
+            del self._tails[next(iter(self._tails))]
         return run
 
 
 class _Tail:
-    """A growing CSV file."""
+    """A growing CSV file. It is closed between reads, or the run could not replace it on Windows."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._file = path, path.open("rb")
-        self._header = self._file.readline()
-        self._table = read_lines([self._header.decode("utf-8")])
+        self._path = path
+        self._identity: tuple[int, bytes] | None = None
+        self._last_line = b""
+        self._position = 0
+        self._table: dict[str, np.ndarray] = {}
 
     def read(self) -> dict[str, np.ndarray]:
         """Return the columns of all rows written so far."""
-        if not os.fstat(self._file.fileno()).st_nlink:  # the run has replaced the file
-            self.close()
-            self.__init__(self._path)  # type: ignore[misc]
-        begin, lines = self._file.tell(), self._file.readlines()
-        if lines and not lines[-1].endswith(b"\n"):
-            self._file.seek(begin + sum(map(len, lines[:-1])))
-            del lines[-1]
+        with self._path.open("rb") as file:
+            header = file.readline()
+            self._seek_new_rows(file, header)
+            lines = [line for line in io.BytesIO(file.read()) if line.endswith(b"\n")]
         if lines:
-            new = read_lines(line.decode("utf-8") for line in [self._header, *lines])
+            self._position += sum(map(len, lines))
+            self._last_line = lines[-1]
+            new = read_lines(line.decode("utf-8") for line in [header, *lines])
             old = [self._table] if len(self._table["step"]) else []
             self._table = {name: np.concatenate([table[name] for table in [*old, new]]) for name in new}
         return dict(self._table)
 
-    def close(self) -> None:
-        """Close the file."""
-        self._file.close()
+    def _seek_new_rows(self, file: BinaryIO, header: bytes) -> None:
+        """Go to the end of the last read, or start over if the run has replaced the file."""
+        identity = os.fstat(file.fileno()).st_ino, header
+        file.seek(self._position - len(self._last_line))
+        if identity != self._identity or file.readline() != self._last_line:  # a new file may get the old number
+            self._identity = identity
+            self._last_line = header
+            self._position = file.seek(len(header))
+            self._table = read_lines([header.decode("utf-8")])
