@@ -22,6 +22,7 @@ from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import HeldRowFile
 from psgdsim.base.log import logger
 from psgdsim.base.meaning import Meaning
+from psgdsim.base.system.files import remove
 from psgdsim.base.system.pid import this_process
 from psgdsim.base.types import Params
 from psgdsim.core import run_checkpoints
@@ -253,7 +254,7 @@ class Live:
         if name in self._files:
             file = self._files.pop(name)
             file.close()
-            file.path.unlink()
+            remove(file.path)
 
     def end(self) -> None:
         """Close the remaining files, and remove `live/` if the final results supersede all of it."""
