@@ -42,7 +42,7 @@ PERIOD: Final = 1.0
 class Request(NamedTuple):
     """A run: its resolved scenario, that as the user wrote it, its mode, folder and hosts, and parts of `Start`.
 
-    `modules` register parts of the scenario, and are not among its `plugins`. `share` is a `budget.Share`.
+    `modules` register parts of the scenario, and are not among its `plugins`. `share` is a `budget.MachineShare`.
     """
 
     text: str
@@ -102,7 +102,7 @@ def main(arguments: list[str]) -> None:
     cache = TaskCache()
     while True:
         request = Request(**json.loads(lines.get()))
-        with budget.within(budget.Share(*request.share)):
+        with budget.within(budget.MachineShare(*request.share)):
             send(_run(request, cache=cache)._asdict())
 
 

@@ -19,15 +19,3 @@ def pin(cores: Sequence[int]) -> None:
     for thread in psutil.Process().threads() if cores else ():
         with contextlib.suppress(OSError):
             os.sched_setaffinity(thread.id, cores)
-
-
-def share_of(cores: Sequence[int], place: int, num: int) -> Sequence[int]:
-    """Return the cores of process `place` of the `num` on a machine, or all if they cannot be divided evenly.
-
-    Example:
-        >>> share_of([0, 1, 2, 3, 4], 1, 2), share_of([0, 1], 3, 4), share_of([0, 1], 0, 3)
-        ([2, 3, 4], [1], [0, 1])
-    """
-    if num <= len(cores):
-        return cores[place * len(cores) // num : (place + 1) * len(cores) // num]
-    return cores if num % len(cores) else [cores[place % len(cores)]]

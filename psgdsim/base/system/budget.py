@@ -31,7 +31,7 @@ _MAX_COMPILER_THREADS: Final = 32
 _MAX_BLAS_THREADS: Final = 64
 
 
-class Share(NamedTuple):
+class MachineShare(NamedTuple):
     """The part of the budget for child `place` of `num`."""
 
     place: int = 0
@@ -44,7 +44,21 @@ class Share(NamedTuple):
         starts = [group * self.num // num_groups for group in range(num_groups + 1)]
         first = max(start for start in starts if start <= self.place)
         end = min(start for start in starts if start > self.place)
-        return of[first * len(of) // self.num : end * len(of) // self.num]
+        return self._part(of, first, end)
+
+    def separate_cores(self, of: Sequence[int]) -> Sequence[int]:
+        """Return cores that it shares with as few others as possible, or all if they cannot be divided evenly.
+
+        Example:
+            >>> MachineShare(1, 2).separate_cores([0, 1, 2, 3, 4]), MachineShare(3, 4).separate_cores([0, 1])
+            ([2, 3, 4], [1])
+        """
+        if self.num <= len(of):
+            return self._part(of, self.place, self.place + 1)
+        return of if self.num % len(of) else [of[self.place % len(of)]]
+
+    def _part(self, cores: Sequence[int], first: int, end: int) -> Sequence[int]:
+        return cores[first * len(cores) // self.num : end * len(cores) // self.num]
 
 
 class _Taken(NamedTuple):
@@ -66,7 +80,7 @@ def own_memory() -> float:
 
 
 @contextlib.contextmanager
-def within(share: Share) -> Iterator[None]:
+def within(share: MachineShare) -> Iterator[None]:
     """Keep this process to a share in a block. The first such block must begin before jax computes."""
     before = affinity.allowed()
     _taken.append(_Taken(max(1, own_cores() // share.num), own_memory() / share.num))
@@ -84,7 +98,7 @@ def within(share: Share) -> Iterator[None]:
 def threads_of(num: int, num_cores: int) -> int:
     """Estimate from above the threads of `num` processes that share some cores."""
     undivided = 2 * min(num_cores, pools.size()) + min(num_cores, _MAX_BLAS_THREADS)
-    shares = [len(Share(place, num).cores(range(num_cores))) for place in range(num)]
+    shares = [len(MachineShare(place, num).cores(range(num_cores))) for place in range(num)]
     return sum(_FIXED_THREADS + undivided + seen + 2 * min(seen, _MAX_COMPILER_THREADS) for seen in shares)
 
 

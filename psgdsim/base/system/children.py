@@ -17,7 +17,7 @@ MAX_LINE_NBYTES: Final = 2**20
 _READ_NBYTES: Final = 2**16
 
 
-class Process:
+class AsyncProcess:
     """A spawned, forked or remote process, with the needed part of the interface of an `asyncio` process.
 
     Attributes:
@@ -45,12 +45,12 @@ class Process:
         return self.returncode
 
 
-def spawn(command: Sequence[str], environment: Mapping[str, str], *, is_detached: bool = False) -> Process:
+def spawn(command: Sequence[str], environment: Mapping[str, str], *, is_detached: bool = False) -> AsyncProcess:
     """Start a process without input, whose output and errors share one stream (see `processes.start`)."""
     loop = asyncio.get_running_loop()
     streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     started = processes.start(command, env=environment, is_detached=is_detached, bufsize=0, **streams)
-    process = Process(started.pid, asyncio.StreamReader(MAX_LINE_NBYTES), partial(processes.send_signal, started))
+    process = AsyncProcess(started.pid, asyncio.StreamReader(MAX_LINE_NBYTES), partial(processes.send_signal, started))
 
     def in_loop(function: Callable[..., None], *arguments: object) -> None:
         with contextlib.suppress(RuntimeError):  # the loop has ended

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 
 from psgdsim.base.system import affinity
-from psgdsim.base.system.budget import Share
+from psgdsim.base.system.budget import MachineShare
 from psgdsim.real import fingerprint
 from psgdsim.real.launchers import launch
 
@@ -22,10 +22,11 @@ class RankCores:
     def __init__(self, rank: int, neighbours: Sequence[int]) -> None:
         self._cores = affinity.allowed()
         is_pinned = launch.LAUNCHER_VARIABLE in os.environ and len(self._cores) != os.cpu_count()
-        self.share = Share() if is_pinned or rank not in neighbours else Share(neighbours.index(rank), len(neighbours))
+        has_all = is_pinned or rank not in neighbours
+        self.share = MachineShare() if has_all else MachineShare(neighbours.index(rank), len(neighbours))
 
     def keep_apart(self) -> None:
         """Pin all threads to cores that no other rank has, as far as there are any, if jax computes on the CPU."""
         # XLA sizes its pool by the cores that it sees at start-up, which is here at the latest.
         if self.share.num > 1 and self._cores and fingerprint.is_on_host():
-            affinity.pin(affinity.share_of(self._cores, *self.share))
+            affinity.pin(self.share.separate_cores(self._cores))

@@ -16,7 +16,7 @@ import msgspec
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.system import affinity, search_path, signals
-from psgdsim.base.system.children import Process
+from psgdsim.base.system.children import AsyncProcess
 from psgdsim.base.system.processes import start_module
 from psgdsim.real.launchers import forkserver
 
@@ -74,14 +74,14 @@ class Forks:
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._server = _kept if _kept is not None and _kept.take(environment) else ForkServer(environment)
-        self._running: dict[int, Process] = {}
+        self._running: dict[int, AsyncProcess] = {}
         self._output = asyncio.StreamReader()
-        self._begun: asyncio.Future[Process] | None = None
+        self._begun: asyncio.Future[AsyncProcess] | None = None
         self._is_lost = False
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._server.channel, self._receive)
 
-    async def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> Process:
+    async def start(self, arguments: Sequence[str], environment: Mapping[str, str]) -> AsyncProcess:
         """Fork a process; the next may be asked for when this returns.
 
         Args:
@@ -136,7 +136,7 @@ class Forks:
         elif isinstance(reply, forkserver.Failed):
             self._refuse(reply.reason)
         elif self._begun is not None and not self._begun.done():
-            fork = Process(reply.pid, self._output, lambda signum: self._ask(forkserver.Signal(reply.pid, signum)))
+            fork = AsyncProcess(reply.pid, self._output, lambda signum: self._ask(forkserver.Signal(reply.pid, signum)))
             self._running[reply.pid] = fork
             self._begun.set_result(fork)
 

@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Final
 
 from psgdsim.base.system import signals
-from psgdsim.base.system.children import Process, spawn
+from psgdsim.base.system.children import AsyncProcess, spawn
 from psgdsim.base.system.event_loop import MAX_PEERS_ON_WINDOWS
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.platforms import IS_LINUX, require_unix
@@ -60,7 +60,7 @@ class Child:
         on_exit: called when it has ended.
     """
 
-    def __init__(self, number: int, name: str, process: Process, on_output: OnOutput, on_exit: OnExit) -> None:
+    def __init__(self, number: int, name: str, process: AsyncProcess, on_output: OnOutput, on_exit: OnExit) -> None:
         self.number, self.name, self.pid = number, name, process.pid
         self._process, self._on_output = process, on_output
         self._last_line = ""

@@ -103,7 +103,7 @@ class Machine:
             PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" * (len(ports) > 1),
         }
         self.forks = {
-            number: children.Process(0, asyncio.StreamReader(), partial(self._send_signal, number))
+            number: children.AsyncProcess(0, asyncio.StreamReader(), partial(self._send_signal, number))
             for number in numbers
         }
         self._process: Process | None = None

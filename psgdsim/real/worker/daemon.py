@@ -11,7 +11,7 @@ import sys
 from typing import Any, Final
 
 from psgdsim.base.system import event_loop
-from psgdsim.base.system.children import Process, spawn
+from psgdsim.base.system.children import AsyncProcess, spawn
 from psgdsim.base.system.processes import child_environment, module_command
 from psgdsim.base.system.signals import TERMINATE, signals_to
 from psgdsim.real.worker import main
@@ -59,7 +59,7 @@ class _Stay:
         await reading
         return await process.wait()
 
-    async def _pass_on(self, process: Process) -> None:
+    async def _pass_on(self, process: AsyncProcess) -> None:
         """Forward a process's output until it ends."""
         while True:
             try:

@@ -16,7 +16,7 @@ def with_shares(workers: Sequence[Worker], jobs: Sequence[Job], mode: str, say: 
     chosen = list(workers[:num])
     for place, worker in enumerate(chosen):
         if isinstance(worker, ProcessWorker):
-            worker.share = budget.Share(place, num)
+            worker.share = budget.MachineShare(place, num)
     return chosen
 
 

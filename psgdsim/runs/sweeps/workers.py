@@ -15,7 +15,7 @@ from typing import IO, Final, Protocol
 
 from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.system import signals
-from psgdsim.base.system.budget import Share
+from psgdsim.base.system.budget import MachineShare
 from psgdsim.base.system.processes import send_signal, start_module
 from psgdsim.runs.head_start import TaskCache
 from psgdsim.runs.sweeps.plan import Job
@@ -52,7 +52,7 @@ class ProcessWorker:
     """
 
     def __init__(self, prefix: Sequence[str], lock: IO[str], variables: Callable[[Job, str], dict[str, str]]) -> None:
-        self.share = Share()
+        self.share = MachineShare()
         self._prefix, self._lock = prefix, lock.fileno()
         self._variables_for, self._variables = variables, dict[str, str]()
         self._process: subprocess.Popen[str] | None = None

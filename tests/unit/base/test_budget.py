@@ -14,7 +14,7 @@ from systems import needs_linux
 from psgdsim import scenario
 from psgdsim.base.log import messages_to
 from psgdsim.base.system import affinity, budget, limits, pools, processes
-from psgdsim.base.system.budget import Share
+from psgdsim.base.system.budget import MachineShare
 from psgdsim.models.host import Call
 from psgdsim.runs.machine_limits import within_limits
 from psgdsim.runs.sweeps.plan import plan
@@ -26,7 +26,7 @@ LONG_SUMS = """
 import sys
 from psgdsim.base.system import affinity, budget
 budget.MIN_CORES = 1
-with budget.within(budget.Share(0, int(sys.argv[1]))):
+with budget.within(budget.MachineShare(0, int(sys.argv[1]))):
     import jax, numpy
     values = numpy.random.default_rng(0).normal(size=(20000, 16))
     product = jax.jit(lambda x: x.T @ x)(values)
@@ -50,7 +50,7 @@ def cores(monkeypatch):
 @pytest.mark.parametrize("num_cores", [2, 8, 12, 20, 128])
 @pytest.mark.parametrize("num", [1, 2, 3, 9, 65, 300])
 def test_shares_cover_all_cores_evenly(num_cores, num):
-    groups = Counter(Share(place, num).cores(range(num_cores)) for place in range(num))
+    groups = Counter(MachineShare(place, num).cores(range(num_cores)) for place in range(num))
     assert [core for group in groups for core in group] == list(range(num_cores))
     for group, num_sharing in groups.items():
         assert len(group) >= min(num_cores, budget.MIN_CORES)
@@ -65,7 +65,7 @@ def test_children_get_the_pool_size_of_their_parent(cores, monkeypatch, asked, h
 
 
 def test_a_share_lasts_for_its_block(cores):
-    with budget.within(Share(1, 4)):
+    with budget.within(MachineShare(1, 4)):
         assert (cores, budget.own_cores(), budget.own_memory()) == (list(range(32, 64)), 32, 16e9)
     assert (len(cores), budget.own_cores(), budget.own_memory()) == (128, 128, 64e9)
 

@@ -8,21 +8,21 @@ import sys
 
 import pytest
 
-from psgdsim.base.system.affinity import share_of
+from psgdsim.base.system.budget import MachineShare
 from psgdsim.real.launchers.cores import RankCores
 from psgdsim.real.launchers.launch import LAUNCHER_VARIABLE
 
 
 @pytest.mark.parametrize(("num_cores", "num_ranks"), [(1, 1), (2, 2), (5, 2), (16, 3), (64, 64)])
 def test_ranks_share_out_all_cores_and_none_twice(num_cores, num_ranks):
-    shares = [share_of(range(num_cores), place, num_ranks) for place in range(num_ranks)]
+    shares = [MachineShare(place, num_ranks).separate_cores(range(num_cores)) for place in range(num_ranks)]
     assert [core for share in shares for core in share] == list(range(num_cores))
     assert max(map(len, shares)) - min(map(len, shares)) <= 1
 
 
 def test_more_ranks_than_cores_are_dealt_out_only_if_that_is_even():
-    assert [list(share_of([3, 7], place, 4)) for place in range(4)] == [[3], [7], [3], [7]]
-    assert [list(share_of([3, 7], place, 3)) for place in range(3)] == [[3, 7]] * 3
+    assert [list(MachineShare(place, 4).separate_cores([3, 7])) for place in range(4)] == [[3], [7], [3], [7]]
+    assert [list(MachineShare(place, 3).separate_cores([3, 7])) for place in range(3)] == [[3, 7]] * 3
 
 
 @pytest.mark.parametrize(("num_cores", "expected"), [(8, set()), (4, {(0, 1)})])
