@@ -51,13 +51,21 @@ def check_versions(extra: str, *libraries: str) -> None:
             bound = re.search(r">=([\d.]+)", requirement)
             if name not in libraries or bound is None:
                 continue
-            installed = metadata.version(name)
-            if _numbers_of(installed) < _numbers_of(bound[1]):
+            if is_older(name, _numbers_of(bound[1])):
+                installed = metadata.version(name)
                 raise ValueError(f"needs {name} {bound[1]} or later, not {installed}: {install_command(extra)}")
 
 
-def _numbers_of(version: str) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", version)]
+def is_older(library: str, release: tuple[int, ...]) -> bool:
+    """Return whether a library is known to be older than a release, without importing it."""
+    try:
+        return _numbers_of(metadata.version(library)) < release
+    except metadata.PackageNotFoundError:
+        return False
+
+
+def _numbers_of(version: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", version)))
 
 
 def _name_of(requirement: str) -> str:

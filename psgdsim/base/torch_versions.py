@@ -3,37 +3,21 @@
 from __future__ import annotations
 
 import importlib.util
-import re
-from importlib import metadata
-from typing import Final
 
-from psgdsim.base.extras import install_command
-
-Release = tuple[int, int]
-
-OLDEST: Final = (2, 6)
-"""The bound of the extra `torch`."""
+from psgdsim.base.extras import check_versions, install_command, is_older
 
 
-def installed() -> Release | None:
-    """Return the major and minor version; None if no package declares one."""
-    try:
-        major, minor = re.findall(r"\d+", metadata.version("torch"))[:2]
-    except metadata.PackageNotFoundError:
-        return None
-    return int(major), int(minor)
-
-
-def is_before(release: Release) -> bool:
+def is_before(release: tuple[int, int]) -> bool:
     """Return whether PyTorch is known to be older than a release."""
-    return (installed() or release) < release
+    return is_older("torch", release)
 
 
 def unmet_requirement() -> str | None:
     """Return the rest of a refusal, after the feature's name, if PyTorch is missing or too old."""
     if importlib.util.find_spec("torch") is None:
         return f"needs PyTorch: {install_command('torch')}"
-    if is_before(OLDEST):
-        oldest = ".".join(map(str, OLDEST))
-        return f"needs PyTorch {oldest} or later; got {metadata.version('torch')}: {install_command('torch')}"
+    try:
+        check_versions("torch", "torch")
+    except ValueError as error:
+        return str(error)
     return None

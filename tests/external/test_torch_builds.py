@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import weakref
-from types import SimpleNamespace
+from importlib.metadata import version
 
 import pytest
 from script_records import SCRIPTS
 
 import psgdsim
-from psgdsim.base import torch_versions
 from psgdsim.errors import ScenarioError
 from psgdsim.models.pytorch import devices
 
@@ -72,8 +71,8 @@ def test_a_script_that_names_no_back_end_gets_gloo(build, mode, device, tmp_path
 
 
 def test_a_release_that_is_too_old_is_named(tmp_path, monkeypatch):
-    monkeypatch.setattr(torch_versions, "metadata", SimpleNamespace(version=lambda _: "2.5.1"))
-    with pytest.raises(ScenarioError, match=r"script: needs PyTorch 2\.6 or later; got 2\.5\.1: .* install"):
+    monkeypatch.setattr("importlib.metadata.version", lambda name: "2.5.1" if name == "torch" else version(name))
+    with pytest.raises(ScenarioError, match=r"script: needs torch 2\.6 or later, not 2\.5\.1: .* install"):
         output_of("", tmp_path, 1)
 
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from psgdsim.base import torch_versions
 from psgdsim.base.torch_store import serve_store
 
 
@@ -24,6 +23,6 @@ def test_the_server_is_one_that_takes_a_socket(version, libuv, attempts, monkeyp
             raise NotImplementedError
         return master_listen_fd
 
-    monkeypatch.setattr(torch_versions, "metadata", SimpleNamespace(version=lambda _: version))
+    monkeypatch.setattr("importlib.metadata.version", lambda _: version)
     monkeypatch.setitem(sys.modules, "torch.distributed", SimpleNamespace(TCPStore=store))
     assert (serve_store("127.0.0.1", 0, 7), tried) == (7, attempts)
