@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import read_lines, table_text, unguarded
+from psgdsim.base.io.numbered_copies import newest_version, write_or_copy
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
 from psgdsim.runs.results import RunResult, load_run, write_text
@@ -111,35 +112,17 @@ class Table:
         self._due = ended + max(MIN_PERIOD, 20 * (ended - started))
 
     def _replace(self, path: Path, write: Callable[[Path], None]) -> None:
-        """Write a file; on Windows, a newer one beside it while another program, such as Excel, has it open."""
-        older = _newer_versions(path)
-        try:
-            write(path)
-            for number in sorted(older):  # readers prefer these, so none may stay
-                older[number].unlink()
-        except PermissionError:
-            write(path.with_stem(f"{path.stem}.new{max(older, default=0) + 1}"))
-            for each in older.values():
-                with suppress(OSError):  # it is open too
-                    each.unlink()
-            if path not in self._busy:
-                self._busy.add(path)
-                logger.warning(
-                    f"{path} is open in another program, so the table goes to a numbered copy beside it; "
-                    "close the file and repeat the sweep to update it"
-                )
-
-
-def _newer_versions(path: Path) -> dict[int, Path]:
-    """Return the files that were written in place of an open one, by their numbers."""
-    found = {each.stem.rpartition(".new")[2]: each for each in path.parent.glob(f"{path.stem}.new*{path.suffix}")}
-    return {int(number): each for number, each in found.items() if number.isdecimal()}
+        if write_or_copy(path, write) != path and path not in self._busy:
+            self._busy.add(path)
+            logger.warning(
+                f"{path} is open in another program, so the table goes to a numbered copy beside it; "
+                "close the file and repeat the sweep to update it"
+            )
 
 
 def table_file(folder: Path) -> Path:
     """Return the file with the current table of a sweep."""
-    versions = {0: folder / TABLE} | _newer_versions(folder / TABLE)
-    return versions[max(versions)]
+    return newest_version(folder / TABLE)
 
 
 def write_planned(folder: Path, num: int, added: Sequence[str]) -> None:
