@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.system import machine
+from psgdsim.base.system import machine, pools
 
 LIMIT: Final = 2 * 2**30
 """The total size limit of psgdsim's cache, across all jaxlib versions and CPU types [byte]."""
@@ -80,7 +80,7 @@ def shrink(folder: Path, limit: int = LIMIT) -> None:
     """Evict least recently used programs once the cache exceeds `limit`, until it fills 3/4 of the limit.
 
     Args:
-        folder: contains one subfolder per jaxlib version and CPU type.
+        folder: contains one subfolder per `folder_name`.
         limit: how large all files may be together [byte].
     """
     files = []
@@ -100,10 +100,13 @@ def shrink(folder: Path, limit: int = LIMIT) -> None:
 
 
 def folder_name() -> str:
-    """Return the name of the cache folder for this jaxlib version and CPU."""
+    """Return the name of the cache folder for this jaxlib version, CPU and thread pool.
+
+    XLA divides a program's loops among the threads when it compiles, but their number is not in jax's key.
+    """
     from importlib import metadata  # slow to import, and reading a table does not need it
 
-    return f"jaxlib-{metadata.version('jaxlib')}-{_processor()}"
+    return f"jaxlib-{metadata.version('jaxlib')}-{_processor()}-{pools.size()}"
 
 
 def _processor() -> str:

@@ -157,8 +157,8 @@ def compile_clock() -> CompileClock:
 def use_cache_on_disk() -> Path | None:
     """Enable jax's persistent compilation cache in the user's cache folder; call it before anything is compiled.
 
-    The folder is `$PSGDSIM_CACHE_DIR`, or `psgdsim` in the user's cache folder, with one subfolder per jaxlib version
-    and CPU type. An empty `PSGDSIM_CACHE_DIR` disables the cache. A cache already configured for jax takes precedence.
+    The folder is `$PSGDSIM_CACHE_DIR`, or `psgdsim` in the user's cache folder, with one subfolder per `folder_name`.
+    An empty `PSGDSIM_CACHE_DIR` disables the cache. A cache already configured for jax takes precedence.
     Nothing is cached if the folder is not writable.
 
     Returns:

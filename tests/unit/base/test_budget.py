@@ -15,6 +15,7 @@ from psgdsim import scenario
 from psgdsim.base.log import messages_to
 from psgdsim.base.system import affinity, budget, limits, pools, processes
 from psgdsim.base.system.budget import MachineShare
+from psgdsim.base.xla import compile_cache
 from psgdsim.models.host import Call
 from psgdsim.runs.machine_limits import within_limits
 from psgdsim.runs.sweeps.plan import plan
@@ -62,6 +63,14 @@ def test_children_get_the_pool_size_of_their_parent(cores, monkeypatch, asked, h
     monkeypatch.setenv(pools.VARIABLE, asked)
     pools.limit_size(has_started=has_started)
     assert processes.child_environment()[pools.VARIABLE] == str(size)
+
+
+def test_programs_that_were_compiled_for_one_thread_are_not_reused_with_many(cores, monkeypatch):
+    for_many = compile_cache.folder_name()
+    with budget.within(MachineShare(1, 16)):
+        assert compile_cache.folder_name() == for_many
+    monkeypatch.setenv(pools.VARIABLE, "1")
+    assert compile_cache.folder_name() != for_many
 
 
 def test_a_share_lasts_for_its_block(cores):
