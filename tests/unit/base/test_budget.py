@@ -93,6 +93,15 @@ def test_a_sweep_starts_the_workers_that_fit(cores, monkeypatch, tiny, tmp_path,
     assert [reason in line for line in said] == [True] * bool(reason)
 
 
+def test_each_worker_of_a_sweep_needs_room_for_the_data(cores, monkeypatch, tiny, tmp_path):
+    monkeypatch.setattr(budget, "PROCESS_NBYTES", 0)
+    monkeypatch.setattr(limits, "machine_memory", lambda: 1e6)
+    file = tmp_path / "rows.csv"
+    file.write_bytes(b"x,y\n" + b"1,0\n2,1\n" * 50_000)
+    jobs, _ = plan(tiny | {"data": {"kind": "table", "path": str(file), "target": "y"}}, {}, 4, "sim", None)
+    assert len(with_shares([Mock()] * 4, jobs, "sim", print)) == 2
+
+
 def test_ranks_that_exceed_the_limit_on_threads_get_fewer_cores(cores, monkeypatch):
     monkeypatch.setattr(limits, "free_threads", lambda: 850)
     said = []
