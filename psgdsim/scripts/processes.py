@@ -46,7 +46,7 @@ LOGOUT: Final = 3.0
 """How long a login may take to end the processes on its machine, and to pass on their last output [s]."""
 
 ECHO: Final = 1.0
-"""How long to wait for the cause of an error that only says that a peer is gone [s]."""
+"""How long to wait after an error for the others' reports: their last steps, and perhaps the error's cause [s]."""
 
 _PEER_IS_GONE: Final = ("closed by peer", "reset by peer", "Broken pipe", "Connection was likely closed")
 
@@ -158,6 +158,7 @@ class Processes:
         self._launcher = launcher
         self._output = output
         self._reports = SimpleQueue[tuple[int, Report]]()
+        self._failures: list[tuple[int, Ending]] = []
         self._deadline = float("inf")
         self._must_stop = False
 
@@ -255,9 +256,12 @@ class Processes:
         if report.port is not None and self._job.engine != "fake":
             for other in self.ranks.keys() - {number}:
                 self._give_job(other, {"MASTER_PORT": str(report.port)})
-        rank.ending = rank.ending or report.ending
+        if rank.ending is None and report.ending is not None:
+            rank.ending = report.ending
+            if report.ending.message:
+                self._failures.append((number, report.ending))
         if rank.ending is not None and rank.ending.message and not self._has_stopped:
-            self._deadline = min(self._deadline, time.monotonic() + ECHO * _is_echo(rank.ending))
+            self._deadline = min(self._deadline, time.monotonic() + ECHO)
         elif self._has_stopped and self._has_all_steps:
             self._deadline = min(self._deadline, time.monotonic() + GRACE)
 
@@ -272,14 +276,15 @@ class Processes:
         return any(rank.ending is not None and rank.ending.how == "stopped" for rank in self.ranks.values())
 
     def _raise_failure(self) -> None:
-        failed = [(number, rank, rank.ending) for number, rank in self.ranks.items() if rank.ending]
-        failed = [each for each in failed if each[2].message and not (self._has_stopped and _is_echo(each[2]))]
+        """Raise the first failure that does not merely say that a peer is gone, or else the first of all."""
+        causes = [(number, ending) for number, ending in self._failures if not _is_echo(ending)]
+        failed = causes if causes or self._has_stopped else self._failures
         if not failed:
             return
-        number, rank, ending = min(failed, key=lambda each: _is_echo(each[2]))
+        number, ending = failed[0]
         if ending.how == "refused":
             raise ScenarioError(f"script: rank {number}: {ending.message}")
-        raise RankFailed(f"rank {number}", f"script {self._job.target}", _cause(rank, ending))
+        raise RankFailed(f"rank {number}", f"script {self._job.target}", _cause(self.ranks[number], ending))
 
 
 def how_ended(code: int) -> str:
