@@ -30,6 +30,7 @@ from survival import may_fail
 import psgdsim
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
 from psgdsim.base.per_rank import Parted
+from psgdsim.base.system import budget
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
 from psgdsim.runs.results import personal
@@ -189,7 +190,8 @@ def _check_resume(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
         return
     with monkeypatch.context() as patch:
         store_early(patch, block_rows=1, interval=1)
-        stopped = case.run("resumed", interrupt, checkpoint=case.saving)
+        with budget.within(budget.MachineShare(0, 65)):  # begun in a large sweep, and resumed alone
+            stopped = case.run("resumed", interrupt, checkpoint=case.saving)
         resumed = stopped if stopped.error is None else psgdsim.resume(stopped.folder)
     _assert_same(resumed, case.plain)
     for got, expected in ((resumed.steps, case.plain.steps), (resumed.evals, case.plain.evals)):

@@ -20,8 +20,6 @@ from psgdsim.scripts.watcher.patches import Wrapper, around
 
 _CPU: Final = torch.device("cpu")
 _RESERVED_NBYTES: Final = 2**41
-"""`MAP_NORESERVE`, which Python names from 3.13 on."""
-
 _ALIGNMENT: Final = 64
 _NUM_ADDRESSES: Final = 2**30
 
