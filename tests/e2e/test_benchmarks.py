@@ -258,5 +258,5 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
     command = [bin_folder / "python", "-c", AS_SCRIPT, FOLDER / script, *shlex.split(arguments)]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stderr
-    is_text = check in (notices, distant_coordinator, many_ranks, estimates)
+    is_text = check in (notices, distant_coordinator, many_cores, many_ranks, estimates)
     check(ended.stdout if is_text else json.loads(ended.stdout)["results"])
