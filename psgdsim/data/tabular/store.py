@@ -164,7 +164,8 @@ def _encoded(
             raise ValueError(f"{path}: {error}") from None
         for column in columns:
             column.num_blank += len(rows) if column.kind is None else 0
-        source.drop(no_target(target), len(kept) - len(rows))
+        source.drop(no_target(target), np.isnan(targets).sum())
+        source.drop(f"an infinite value in the column {shown(target.name)}", np.isinf(targets).sum())
         yield rows
 
 

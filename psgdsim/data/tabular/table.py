@@ -21,6 +21,7 @@ from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.memory import within_memory
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import some_rows, stretches
+from psgdsim.data.tabular.missing import record_missing
 from psgdsim.data.tabular.reading import TIME_NAMES, Request, Table, read_table
 from psgdsim.data.tabular.store import Column, no_target
 
@@ -125,6 +126,7 @@ def table(
             inputs = _token_inputs(found, seen[0], tokenizer, length)
         found.source.drop("the first window of a series", len(kept) - len(order))
         _record(found, seen, len(kept))
+        record_missing(found, seen, kept)
         first, second = (some_rows(lambda ids: inputs(kept[sources(ids)]), ids, stream=stream) for ids in (train, test))
         data = Dataset(
             first, targets[train], second, targets[test], num_outputs, source=found.source, tokenizer=tokenizer

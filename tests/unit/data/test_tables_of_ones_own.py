@@ -53,6 +53,26 @@ def test_numbers_are_scaled_by_the_rows_to_train_on_and_missing_ones_are_the_mea
     assert (data.train_targets.tolist(), data.train_targets.dtype) == ([0.5, 1.5, 2.5], np.float32)
 
 
+def test_missing_and_infinite_cells_are_counted_where_the_model_sees_them(tmp_path):
+    rows = [
+        "a,b,colour,unused,y",
+        "1,,red,,0.5",
+        "3,NA,,inf,1.5",
+        ",2,blue,1,2.5",
+        "-inf,4,red,2,3.5",
+        ",,,3,inf",
+        ",,,4,",
+    ]
+    data = read(tmp_path, "\n".join(rows), leave_out=["unused"])
+    assert data.train_inputs.tolist() == [[-1, 0, 0, 1], [1, 0, 0, 0], [0, -1, 1, 0], [0, 1, 0, 1]]
+    assert data.source.guesses[-2:] == [
+        "the column's mean for missing numbers (2 in b, 1 in a)",
+        "no category for missing words (1 in colour)",
+    ]
+    assert "infinite numbers count as missing, and become the column's mean (1 in a)" in data.source.warnings[-1]
+    assert data.source.dropped == {"no value in the column 'y'": 1, "an infinite value in the column 'y'": 1}
+
+
 def test_whole_numbers_are_classes_unless_there_are_many(tmp_path):
     few, many = ("x,y\n" + "".join(f"{i},{5 * (i % num)}\n" for i in range(200)) for num in (3, 150))
     assert read(tmp_path, few).num_outputs == 3
