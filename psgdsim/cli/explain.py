@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from psgdsim.base.log import messages_to
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
@@ -45,7 +47,8 @@ def explain(
         return
     from psgdsim.report.explain.timeline import mark
 
-    explanation = explanations.explain(run)
+    with messages_to(output.print_note, logging.WARNING):
+        explanation = explanations.explain(run)
     with suppress(OSError):  # the run folder may be read-only
         mark(run, explanation.marks)
     if as_json:

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.cli.output import print_note
 from psgdsim.cli.scenarios import Folders
 
 
@@ -58,7 +59,7 @@ def plot(
     """Plot runs and sweeps."""
     from psgdsim.base.log import messages_to
     from psgdsim.base.units import TIME
-    from psgdsim.cli.output import check_target, print_message
+    from psgdsim.cli.output import check_target
     from psgdsim.report.compare.groups import read_named
     from psgdsim.report.compare.plans import plan_among
     from psgdsim.report.plots.dispatch import default_kind
@@ -70,7 +71,7 @@ def plot(
         end = None if until is None else TIME.parse(until)
     except ValueError as error:
         raise typer.BadParameter(str(error), param_hint="'--until'") from None
-    with messages_to(lambda line: print_message(f"note: {line}")):
+    with messages_to(print_note):
         axes = draw(
             *folders, kind=kind, target=target, over=over, title=title, y=y, x=x, best_of=best_of, by=by, log=log,
             until=end, size=size, csv=csv, all_models=all_models,

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.cli.output import print_note
 from psgdsim.cli.scenarios import Folders, Metric
 
 
@@ -29,10 +30,10 @@ def report(
     The page is one file that also opens offline.
     """
     from psgdsim.base.log import messages_to
-    from psgdsim.cli.output import check_target, print_message
+    from psgdsim.cli.output import check_target
     from psgdsim.report.html import save_report
 
     check_target(target, metric, "--metric")
-    with messages_to(lambda line: print_message(f"note: {line}")):
+    with messages_to(print_note):
         page = save_report(*folders, out=out, target=target, title=title, metric=metric, best_of=best_of, by=by)
     typer.echo(page)

@@ -14,7 +14,7 @@ from psgdsim.base.log import logger
 from psgdsim.report.compare.differences import SEED, as_resumed, differences
 from psgdsim.report.compare.plans import STAGE_KEYS, Listing, counted_runs, is_plan, plan_among, plan_warnings
 from psgdsim.runs.results import RunResult, load_run
-from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, version_mix
+from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, provenance_warnings
 from psgdsim.runs.sweeps import SweepResult, load_sweep, outcome
 from psgdsim.runs.sweeps.result import resumed_runs
 from psgdsim.runs.sweeps.table import RECORD, TABLE, read_left_out
@@ -101,21 +101,21 @@ class Reading(NamedTuple):
         runs: the completed or stopped runs, without duplicate simulations; if there are none, the runs named
             explicitly.
         unfinished: the other runs: failed, killed or still running.
-        warnings: warnings about omitted runs, and a mix of versions or of kinds of bytes, one line each.
-        mix: the warning about a mix of versions, if any.
+        warnings: warnings about omitted runs, a mix of kinds of bytes, and those of `provenance`, one line each.
+        provenance: the warnings about a mix of versions, and about emulations that fell behind.
         plan: the question of the plan that the runs answer, if they are those of one.
     """
 
     runs: list[Run]
     unfinished: list[Run]
     warnings: list[str]
-    mix: str | None = None
+    provenance: Sequence[str] = ()
     plan: Listing | None = None
 
     def announced(self) -> Reading:
-        """Log the warning about a mix of versions, if any, and return the reading."""
-        if self.mix:
-            logger.warning(self.mix)
+        """Log the warnings of `provenance`, and return the reading."""
+        for line in self.provenance:
+            logger.warning(line)
         return self
 
 
@@ -185,9 +185,10 @@ def read(folders: Iterable[Source]) -> Reading:
     warnings += _unfinished_warnings(every, used)
     if len({has_modelled_bytes(run.result) for run in runs}) > 1:
         warnings.append("the bytes of real runs on gloo or nccl are modelled, and lack the headers that others count")
-    if mix := version_mix(run.result for run, _ in every if run.result.folder in used or run.result.folder in named):
-        warnings.insert(0, mix)
-    return Reading(_once_per_seed(_with_status(runs), warnings), unfinished, warnings, mix, plan)
+    counted = used | named
+    provenance = provenance_warnings([run.result for run, _ in every if run.result.folder in counted])
+    warnings = [*provenance, *warnings]
+    return Reading(_once_per_seed(_with_status(runs), warnings), unfinished, warnings, provenance, plan)
 
 
 def _settings(

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from psgdsim.base.display import Block, as_html, as_text, page_of_str
+from psgdsim.base.log import logger
 from psgdsim.base.terminal import Page
 from psgdsim.models.base import Model
 from psgdsim.report.explain.explanation import Bound as Bound
@@ -18,6 +19,7 @@ from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.report.scripts import waits_of
 from psgdsim.report.units import number_text
 from psgdsim.runs.results import load_run
+from psgdsim.runs.results.provenance import lateness
 from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.parts.local_code import holding_code
@@ -94,6 +96,8 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
         ...     print(f"{bound.part:.0%} {bound.what}")
     """
     run = load_run(folder)
+    if warning := lateness([run]):
+        logger.warning(warning)
     how = "simulated" if run.summary["mode"] == "sim" else "real"
     waits = waits_of(run.summary)
     if waits and not read_timeline(run.folder)[0]:

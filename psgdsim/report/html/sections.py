@@ -37,7 +37,7 @@ def of_runs(reading: Reading, asked: Question) -> Iterator[str]:
     if len(reading.runs) > 1:
         return _of_settings(reading, asked)
     run = reading.runs[0].result
-    return of_run(run, reading.warnings if run.summary["status"] == "completed" else [*filter(None, [reading.mix])])
+    return of_run(run, reading.warnings if run.summary["status"] == "completed" else reading.provenance)
 
 
 def of_run(run: RunResult, warnings: Sequence[str] = ()) -> Iterator[str]:

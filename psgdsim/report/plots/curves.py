@@ -29,7 +29,7 @@ from psgdsim.report.plots.presence import draw_presence
 from psgdsim.report.plots.text import as_label, as_typed, in_words, with_ranges
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
 from psgdsim.report.units import axis_time_unit, time_text
-from psgdsim.runs.results.provenance import version_mix
+from psgdsim.runs.results.provenance import provenance_warnings
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -187,8 +187,8 @@ def _plot_metric(results: Mapping[str, RunResult], metric: str, x: Quantity, ax:
         raise PsgdsimError(f"x: got {x!r}; {nearest(x, AXIS_LABELS)}")
     if x == "epsilon":
         require_epsilon({name: [result] for name, result in results.items()})
-    if mix := version_mix(results.values()):
-        logger.warning(mix)
+    for line in provenance_warnings(results.values()):
+        logger.warning(line)
     axes = new_axes(ax)
     ends, styles = {}, method_styles(results, results.values())
     for name, result in results.items():

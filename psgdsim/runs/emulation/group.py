@@ -19,6 +19,7 @@ from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.runs.emulation.faults import FaultInjector
 from psgdsim.runs.emulation.kernel_links import COORDINATOR, KernelLinks
 from psgdsim.runs.emulation.pacer import Pacer
+from psgdsim.runs.results.provenance import TOO_SLOW
 
 ADVICE: Final = "its seconds are too long: ask for fewer ranks, a smaller model, slower links or a longer compute time"
 
@@ -103,4 +104,4 @@ class EmulatedGroup(ProcessGroup):
         if not self._is_behind:
             self._is_behind = True
             logger.info(f"this machine does not keep up: {who} {text}")
-            self.membership.warnings.append(f"this machine was too slow for the scenario, so {ADVICE}")
+            self.membership.warnings.append(f"{TOO_SLOW}, so {ADVICE}")

@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from psgdsim.runs.preflight import Mode
+from psgdsim.runs.results.provenance import SLOW_LINKS
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Host, Hosts
@@ -56,7 +57,7 @@ def _on_links(scenario: Scenario, here: OnThisMachine, closing: ExitStack, notes
     from psgdsim.runs.of_scripts.links import OnLinks
 
     def note_lateness(text: str) -> None:
-        notes.append(f"this machine does not keep up: the links were {text}")
+        notes.append(f"{SLOW_LINKS} {text}")
 
     notes.append(NOT_PACED)
     topology = network(scenario).build(scenario.world_size)

@@ -1,13 +1,14 @@
-"""How the figures of a run came about: the versions of psgdsim that computed it, and whether bytes were counted."""
+"""How the figures of a run came about: which versions computed it, and whether its bytes and times hold."""
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from psgdsim._version import LAST_CORRECTION
+from psgdsim.base.errors import listed
 from psgdsim.base.wording import for_caller
 from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
 from psgdsim.runs.results.identity import read_identity
@@ -15,6 +16,29 @@ from psgdsim.runs.results.read import RunResult
 
 MODELLED_BYTES: Final = "its bytes are modelled as a ring's and not counted"
 """In the warnings of a real run on gloo or NCCL."""
+
+TOO_SLOW: Final = "this machine was too slow for the scenario"
+"""In the warnings of an emulated run that fell behind."""
+
+SLOW_LINKS: Final = "this machine does not keep up: the links were"
+"""In the warnings of a script whose emulated links fell behind."""
+
+
+def provenance_warnings(runs: Collection[RunResult]) -> list[str]:
+    """Return the warnings that belong to any table or plot of some runs."""
+    return [line for line in (version_mix(runs), lateness(runs)) if line]
+
+
+def lateness(runs: Iterable[RunResult]) -> str | None:
+    """Return a warning if some runs were emulated on a machine that fell behind, otherwise None."""
+    names = [run.folder.name for run in runs if _is_late(run)]
+    if not names:
+        return None
+    return f"the times of {listed(names, 3)} are too long, because the machine was too slow for the emulation"
+
+
+def _is_late(run: RunResult) -> bool:
+    return any(line.startswith((TOO_SLOW, SLOW_LINKS)) for line in run.summary.get("remarks", ()))
 
 
 def has_modelled_bytes(run: RunResult) -> bool:

@@ -1,0 +1,33 @@
+"""The times of an emulation that fell behind are never shown without saying so."""
+
+import json
+
+import pytest
+from typer.testing import CliRunner
+
+import psgdsim
+from psgdsim.cli.app import app
+
+# As released versions have stored them.
+OF_RANKS = "this machine was too slow for the scenario, so its seconds are too long: ask for fewer ranks"
+OF_SCRIPTS = "this machine does not keep up: the links were late for 0.25 s of the first 0.32 s"
+
+
+@pytest.mark.parametrize(
+    ("command", "warning"),
+    [
+        ("compare punctual late", OF_RANKS),
+        ("compare punctual late", OF_SCRIPTS),
+        ("plot punctual late", OF_RANKS),
+        ("report punctual late", OF_RANKS),
+        ("explain late", OF_RANKS),
+    ],
+    ids=["compare", "script", "plot", "report", "explain"],
+)
+def test_the_late_run_is_named_once(command, warning, tiny, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    psgdsim.run(tiny, out="punctual")
+    late = psgdsim.run(tiny, out="late", overrides="seed=7")
+    (late.folder / "summary.json").write_text(json.dumps({**late.summary, "remarks": [warning]}), encoding="utf-8")
+    said = CliRunner().invoke(app, command, catch_exceptions=False).stderr
+    assert said.count("note: the times of late are too long") == 1
