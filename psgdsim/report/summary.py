@@ -153,7 +153,8 @@ def _steps(summary: Mapping[str, Any]) -> str | None:
 def _wall_time(seconds: float | None, *, is_real: bool) -> str | None:
     if seconds is None:
         return None
-    return f"{number_text(seconds)} s, {'measured with the start-up' if is_real else 'measured while simulating'}"
+    how = "with the start of the ranks" if is_real else "while simulating"
+    return f"{number_text(seconds)} s, measured {how}"
 
 
 def _step(summary: Mapping[str, Any]) -> str | None:

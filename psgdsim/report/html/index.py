@@ -7,13 +7,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.compare.differences import differences
 from psgdsim.report.compare.groups import Group
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.liveness import is_alive
+from psgdsim.runs.results.pace import completed_part
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.run import LOCK
 from psgdsim.runs.sweeps.table import TABLE, num_planned
@@ -107,7 +108,7 @@ def _ended(folder: Path, changed: float) -> State:
 
 def _state_of_run(folder: Path, changed: float) -> State:
     summary = load_run(folder).summary
-    status, part = summary["status"], _part(summary)
+    status, part = summary["status"], completed_part(summary)
     how, stage = "simulated" if summary["mode"] == "sim" else "over TCP", summary.get("stage", "")
     return State(
         status,
@@ -116,7 +117,7 @@ def _state_of_run(folder: Path, changed: float) -> State:
             summary.get("error", {}).get("message") or (stage if not part or stage.startswith("paused") else "")
         ),
         part=part,
-        left=summary["wall_s"] * (1 - part) / part if part and status == "running" else None,
+        left=summary.get("left_s") if status == "running" else None,
         accuracy=summary["final"]["test_accuracy"],
         changed=changed,
         scenario=str(summary["scenario"]),
@@ -151,14 +152,6 @@ def _cached_labels(folders: tuple[Path, ...], _versions: tuple[int, ...]) -> Seq
     """Return the settings in which runs differ; a list is refreshed every few seconds, and may have thousands."""
     found = differences([load_run(folder) for folder in folders])
     return [Group(each, ()).name if each else "" for each in found]
-
-
-def _part(summary: Mapping[str, Any]) -> float | None:
-    """Return the completed fraction of a run, or None if its end is unknown."""
-    parts = [
-        summary[now] / summary[end] for now, end in (("steps", "last_step"), ("time_s", "max_time")) if summary.get(end)
-    ]
-    return min(1.0, max(parts)) if parts else None
 
 
 def _state_of_sweep(folder: Path) -> State:

@@ -39,7 +39,7 @@ class ProgressLine:
         self._stage, self._since = "starting", self._start
         self._line = ""  # empty until this stage reports progress
         self._has_clock = False  # whether the line on a screen begins with the time since the start
-        self._first: tuple[int, float] | None = None  # the first step that this stage has reported, and when
+        self._left = math.inf  # the wall time to the end [s]
         self._accuracy: float | None = None
         self._trouble: Mapping[str, str] = {}
         self._has_ended = threading.Event()
@@ -71,28 +71,22 @@ class ProgressLine:
     def enter(self, stage: str) -> None:
         """Record the current stage, and show it on a terminal."""
         self._stage, self._since, self._line, self._trouble = stage, clock.monotonic(), "", {}
-        self._first = None
+        self._left = math.inf
         self._has_clock = False
         self._show()
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
         """Show the run's progress; see `Progress` for the arguments."""
-        now = clock.monotonic()
-        if now - self._shown < REFRESH_SECONDS:
+        if clock.monotonic() - self._shown < REFRESH_SECONDS:
             return
-        left = self._time_left(step, last_step, now)
-        self._line = progress_line(time, step, loss, nbytes, last_step=last_step, left=left, accuracy=self._accuracy)
+        self._line = progress_line(
+            time, step, loss, nbytes, last_step=last_step, left=self._left, accuracy=self._accuracy
+        )
         self._show()
 
-    def _time_left(self, step: int, last_step: float, now: float) -> float:
-        """Return the wall time to the end at the pace since the first report [s]; infinite while that is unknown."""
-        if self._first is None or step < self._first[0]:  # a resumed run begins late, and a restart goes back
-            self._first = step, now
-        first_step, since = self._first
-        return (now - since) * (last_step - step) / (step - first_step) if step > first_step else math.inf
-
     def note(self, state: Mapping[str, Any]) -> None:
-        """Record the accuracy and the rank problems to show next to the progress."""
+        """Record the time left, the accuracy and the rank problems to show next to the progress."""
+        self._left = state.get("left_s") or math.inf
         self._accuracy, self._trouble = state["final"]["test_accuracy"], state.get("trouble", {})
 
     def _show(self) -> None:

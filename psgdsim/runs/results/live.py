@@ -32,6 +32,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Findings
 from psgdsim.runs.results.append import GrowingFile, GrowingTable, Note
 from psgdsim.runs.results.best import BestModel
+from psgdsim.runs.results.pace import Pace
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, final_metrics, finite, worker_rows
 
 SHARE: Final = 0.005
@@ -100,6 +101,7 @@ class Live:
         self._next = self._begin + INTERVAL
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
         self._num_evals = 0
+        self._pace = Pace()
         self.row_file = HeldRowFile(run_checkpoints.row_file(folder).path)
         self._has_warned = False
         self._has_restarted = False
@@ -149,12 +151,20 @@ class Live:
 
     def enter(self, stage: str, steps: int | None = None) -> None:
         """Report the run's current stage, and the steps of a stage that has no other findings."""
-        self._facts |= {} if steps is None else {"steps": steps}
+        if steps is None:
+            self._pace = Pace()
+            self._facts["left_s"] = None
+        else:
+            self._advance({"steps": steps})
         self._facts["stage"] = stage
         self._write_status()
         self._warn_if_unwritten()
         if self._stage is not None:
             self._stage(stage)
+
+    def _advance(self, progress: Mapping[str, Any]) -> None:
+        self._facts |= progress
+        self._facts["left_s"] = self._pace.time_left(self._facts, monotonic())
 
     @property
     def is_due(self) -> bool:
@@ -171,7 +181,7 @@ class Live:
             self._write_steps(findings, num_rows)
             for file in self._files.values():
                 file.flush()
-            self._facts |= findings.state()
+            self._advance(findings.state())
             if evals:
                 self._facts["final"] = final_metrics(evals)
             self._write_status()

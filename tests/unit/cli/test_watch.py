@@ -60,7 +60,7 @@ def test_a_run_is_watched_and_stopped_from_outside(
     command = [bin_folder / "psgdsim", "run", str(tmp_path / "long.json"), "--out", str(folder)]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as running:
         while running.poll() is None:
-            if (folder / "live" / "status.json").exists() and psgdsim.load_run(folder).summary["steps"]:
+            if (folder / "live" / "status.json").exists() and psgdsim.load_run(folder).summary.get("left_s"):
                 break
             time.sleep(0.1)
         call("status", str(folder))

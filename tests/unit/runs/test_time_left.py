@@ -1,16 +1,36 @@
-"""The time left follows from the steps that this command has made."""
+"""The time left follows from the steps that this command has made, and is the same in every display."""
 
+import math
 from types import SimpleNamespace
 
+import pytest
+
+from psgdsim.report.html.index import state
 from psgdsim.runs.console import progress
+from psgdsim.runs.results import live
 
 
-def test_the_steps_before_a_resume_do_not_count(monkeypatch):
+def findings(step):
+    return SimpleNamespace(
+        state=lambda: {"steps": step, "time_s": step / 10}, evals=list, num_rows=int, rows=lambda _: []
+    )
+
+
+@pytest.mark.parametrize(("last_step", "max_time", "left"), [(1000, None, 60), (1000, 50.0, 10), (math.inf, 50.0, 10)])
+def test_the_start_up_and_the_steps_before_a_resume_do_not_count(last_step, max_time, left, tmp_path, monkeypatch):
     lines, now = [], [0.0]
+    monkeypatch.setattr(live, "monotonic", lambda: now[-1])
     monkeypatch.setattr(progress, "clock", SimpleNamespace(monotonic=lambda: now[-1]))
     monkeypatch.setattr(progress, "open_screen", lambda: SimpleNamespace(write=lines.append, close=lambda: None))
+    facts = {"scenario": "resumed", "world_size": 1, "mode": "sim", "wall_s": 500.0}
+    journal = live.Live(tmp_path, facts | {"last_step": last_step, "max_time": max_time})
     with progress.ProgressLine() as line:
-        for seconds, step in [(5.0, 300), (15.0, 400)]:
+        journal.on_status = line.note
+        for seconds, step in [(1.0, 0), (90.0, 300), (100.0, 400)]:
             now.append(seconds)
-            line(0.0, step, 1000, None, 0)
-    assert lines[-1].endswith("  60 s left")
+            journal.write(findings(step))
+            line(0.0, step, last_step, None, 0)
+    listed = state(tmp_path)
+    journal.end()
+    assert lines[-1].endswith(f"  {left} s left")
+    assert listed.left == pytest.approx(left)
