@@ -41,11 +41,6 @@ def for_simulation() -> str:
     return for_caller("--mode sim", 'mode="sim"')
 
 
-def for_resuming(folder: object) -> str:
-    """Return how the caller resumes a run."""
-    return for_caller(f"`psgdsim resume {folder}`", f"psgdsim.resume({str(folder)!r})")
-
-
 @contextmanager
 def on_the_command_line() -> Iterator[None]:
     """Let advice name flags for the duration of a block."""

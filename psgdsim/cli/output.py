@@ -15,6 +15,7 @@ import typer
 from psgdsim.base.display import Block, Displayed, Table, as_text
 from psgdsim.base.errors import notes_of
 from psgdsim.base.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
+from psgdsim.base.system import shell
 from psgdsim.base.system.streams import occupy_standard_streams, print_utf8
 from psgdsim.base.terminal import Page, page_of
 from psgdsim.base.text_tables import Styled
@@ -85,7 +86,8 @@ def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
         result.error.add_note(f"partial results are in {result.folder}")
         if steps := saved_steps(result.folder):
             later = " or a later one" * (result.summary["mode"] == "real")  # ranks may have saved by themselves
-            result.error.add_note(f"to continue after step {steps[-1]}{later}: psgdsim resume {result.folder}")
+            command = f"psgdsim resume {shell.quote(result.folder)}"
+            result.error.add_note(f"to continue after step {steps[-1]}{later}: {command}")
         raise result.error
 
 

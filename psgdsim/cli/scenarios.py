@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError
+from psgdsim.base.system import shell
 from psgdsim.cli import output
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def init(
     from psgdsim.scenario.examples import copy_example, needed_files
 
     file, needed = copy_example(name, preset), needed_files(name)
-    output.show(f"wrote {' and '.join(map(str, [file, *needed]))}; `psgdsim run {file}` runs it")
+    output.show(f"wrote {' and '.join(map(str, [file, *needed]))}; `psgdsim run {shell.quote(file)}` runs it")
 
 
 def check(

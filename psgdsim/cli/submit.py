@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.base.system import shell
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.cli.scenarios import File, Overrides
 
@@ -46,5 +47,5 @@ def submit(
         typer.echo(job.file("sbatch"))
         return
     number = job.submit()
-    typer.echo(f"output: {job.file('log')}\nonce it runs: psgdsim status {job.folder}", err=True)
+    typer.echo(f"output: {job.file('log')}\nonce it runs: psgdsim status {shell.quote(job.folder)}", err=True)
     typer.echo(number)

@@ -36,8 +36,8 @@ def next_step(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: b
 
 def _about_results(folder: Path, *, is_script: bool, has_free_gradients: bool) -> str:
     if has_free_gradients:
-        change = f"'compute={COMPUTE}'"
-        call = _call("explain", folder, f" --what-if {change}", f", {change}", "what_if")
+        change = f"compute={COMPUTE}"
+        call = _call("explain", folder, f" --what-if {shell.quote(change)}", f", {change!r}", "what_if")
         return _line(f"try {_BATCH_TIME} per gradient", call)
     if is_script or _has_timeline(folder):
         return _line("see where the time went", _call("explain", folder))

@@ -9,8 +9,9 @@ from typing import Literal
 
 from psgdsim.base import torch_versions
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.system import shell
 from psgdsim.base.system.platforms import require_unix
-from psgdsim.base.wording import for_caller, for_real_mode, for_resuming, for_simulation, setting_advice
+from psgdsim.base.wording import for_caller, for_real_mode, for_simulation, setting_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.real.net.tls import CERTS_VARIABLE
 from psgdsim.runs.emulation import limits
@@ -183,3 +184,8 @@ def _about_content(folder: Path) -> str:
     if status in ("stopped", "failed"):
         return f"; its run has {status}, and {for_resuming(folder)} continues it"
     return for_caller("", f"; psgdsim.load_run({str(folder)!r}) opens its run") if status == "completed" else ""
+
+
+def for_resuming(folder: Path) -> str:
+    """Return how the caller resumes a run."""
+    return for_caller(f"`psgdsim resume {shell.quote(folder)}`", f"psgdsim.resume({str(folder)!r})")

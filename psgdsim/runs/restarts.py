@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any, Final
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
-from psgdsim.base.wording import for_resuming
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Outcome, Restart
 from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.core.views.history import History
+from psgdsim.runs.preflight import for_resuming
 from psgdsim.runs.results import worker_totals, write_text
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.totals import STATUS_KEY, Totals

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from psgdsim.base.system import shell
 from psgdsim.base.wording import for_caller
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.estimates import figure
@@ -34,7 +35,7 @@ def notes(job: Job, experiment: Experiment, rows: Sequence[Row], axis: Axis) -> 
     if "fit" not in job.assumptions:
         yield f"{ERROR} {option('steps')} calibrates with your own step times."
     file = min(rows, key=lambda row: row.seconds_per_step).scenario
-    command = for_caller(f"psgdsim run {file}", f"psgdsim.run({str(file)!r})")
+    command = for_caller(f"psgdsim run {shell.quote(file)}", f"psgdsim.run({str(file)!r})")
     yield f"Each row has a scenario to edit and run: {command}"
     if axis.key:
         yield f"The plot is {file.with_name(figure.FILES[0])}"

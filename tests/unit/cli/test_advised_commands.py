@@ -1,0 +1,31 @@
+"""A command that psgdsim advises can be pasted into the user's shell."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from finished_run import write_run
+
+import psgdsim
+from psgdsim.base.errors import Interrupted
+from psgdsim.base.system import platforms
+from psgdsim.base.wording import on_the_command_line
+from psgdsim.cli import output
+from psgdsim.runs.preflight import for_resuming
+
+
+@pytest.mark.parametrize(("is_windows", "quote"), [(False, "'"), (True, '"')], ids=["unix", "windows"])
+def test_words_with_spaces_are_quoted(is_windows, quote, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    run = psgdsim.load_run(write_run(Path("my run")))
+    with (run.folder / "scenario.yaml").open("a") as file:
+        file.write("compute: {kind: constant, time: 0 s}")
+    monkeypatch.setattr(output, "saved_steps", lambda _: [3])
+    monkeypatch.setattr(platforms, "IS_WINDOWS", is_windows)
+    resume = f"psgdsim resume {quote}{run.folder}{quote}"
+    with on_the_command_line():
+        assert resume in for_resuming(run.folder)
+        with pytest.raises(Interrupted) as raised:
+            output.finish(replace(run, error=Interrupted(2)), is_json=False)
+    assert raised.value.__notes__[-1].endswith(resume)
+    assert f"--what-if {quote}compute=" in capsys.readouterr().out
