@@ -111,8 +111,28 @@ def _wrapped(wrapper: Any) -> list[Any]:
 def _of_class(kind: type) -> list[Any]:
     if is_library(kind.__module__):
         return [kind.__module__, kind.__qualname__]
-    own = [(name, each) for name, each in vars(kind).items() if isinstance(each, FunctionType) or name[:2] != "__"]
+    defined = _as_defined(kind).items()
+    own = [(name, each) for name, each in defined if isinstance(each, FunctionType) or name[:2] != "__"]
     return [kind.__qualname__, kind.__bases__, *own]
+
+
+def _as_defined(kind: type) -> dict[str, Any]:
+    """Return a class's attributes, without the wrapper that PyTorch gives an optimizer's `step` at its first use."""
+    attributes = dict(vars(kind))
+    step = attributes.get("step")
+    original = _unhooked(step)
+    if original is step:
+        return attributes
+    if any(_unhooked(vars(base).get("step")) is original for base in kind.__mro__[1:]):
+        del attributes["step"]
+    else:
+        attributes["step"] = original
+    return attributes
+
+
+def _unhooked(step: Any) -> Any:
+    is_hooked = isinstance(step, FunctionType) and "hooked" in vars(step)
+    return getattr(step, "__wrapped__", step) if is_hooked else step
 
 
 def _of_function(function: FunctionType) -> list[Any]:

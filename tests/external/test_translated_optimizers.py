@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from psgdsim.base import torch_versions
+from psgdsim.base.content import content_digest
 from psgdsim.core.optimizers import cosine, linear_decay
 from psgdsim.core.optimizers.pytorch import translated
 from psgdsim.scenario.experiment import build
@@ -173,3 +174,19 @@ def test_a_warmup_from_zero_is_that_of_transformers(ours, name, warmup_steps):
         assert float(factor(step)) == pytest.approx(scheduler.get_last_lr()[0], abs=1e-6)
         optimizer.step()
         scheduler.step()
+
+
+def test_using_an_optimizer_does_not_change_the_hash_of_its_class():
+    class Own(torch.optim.SGD):
+        def step(self):
+            return "first"
+
+    class Derived(Own):
+        pass
+
+    before = content_digest(Derived)
+    for kind in (Derived, Own):
+        kind([torch.zeros(1)], lr=1.0)
+        assert content_digest(Derived) == before
+    Own.step = lambda _self: "second"
+    assert content_digest(Derived) != before
