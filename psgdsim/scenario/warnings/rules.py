@@ -31,8 +31,9 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
+from psgdsim.scenario.warnings.early_model import early_model
 from psgdsim.scenario.warnings.idle_keys import idle_keys
-from psgdsim.scenario.warnings.learning import has_batches_of_one, has_not_learnt
+from psgdsim.scenario.warnings.learning import DIVERGED, has_batches_of_one, has_not_learnt
 from psgdsim.scenario.warnings.long_links import long_links
 from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
@@ -380,7 +381,7 @@ def divergence(experiment: Experiment, outcome: Outcome) -> str | None:
         if experiment.scenario.on_nonfinite == "skip"
         else "or leave out updates that are not finite with on_nonfinite: skip"
     )
-    return f"the training has diverged: {where} NaN or infinity{since}; lower optimizer.learning_rate, {advice}"
+    return f"{DIVERGED}: {where} NaN or infinity{since}; lower optimizer.learning_rate, {advice}"
 
 
 def _nonfinite_results(outcome: Outcome) -> Iterator[str]:
@@ -546,6 +547,7 @@ def _lost_in_a_crash(experiment: Experiment, outcome: Outcome) -> str | None:
 CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
     divergence,
     has_not_learnt,
+    early_model,
     _unused_codec,
     _unused_codec_rate,
     after_the_end,
