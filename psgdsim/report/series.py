@@ -48,18 +48,22 @@ def band(runs: Sequence[RunResult], metric: str, x: Quantity) -> Band:
     curves = [curve for run in runs if len((curve := metric_over(run, metric, x))[0])]
     if not curves:
         return Band(*np.zeros((5, 0)))
+    curves = [(xs, np.where(np.isfinite(values), values, np.nan)) for xs, values in curves]
     grid = max((xs for xs, _ in curves), key=lambda xs: (xs[-1], len(xs)))
 
     def on_grid(xs: np.ndarray, values: np.ndarray) -> np.ndarray:
-        values = np.where(np.isfinite(values), values, np.nan)
         if np.array_equal(xs, grid[: len(xs)]):  # also right where x stands still, as bytes do between two averages
             return np.pad(values, (0, len(grid) - len(xs)), mode="edge")
         return np.asarray(np.interp(grid, xs, values))
 
-    has_all = grid >= max(xs[0] for xs, _ in curves)
-    each = np.array([on_grid(*curve) for curve in curves])[:, has_all]
-    num = np.sum([grid[has_all] <= xs[-1] for xs, _ in curves], axis=0)
-    return Band(grid[has_all], each.mean(0), each.min(0), each.max(0), num)
+    start = max(xs[0] for xs, _ in curves)
+    points = grid[grid >= start]
+    each = np.array([on_grid(*curve) for curve in curves])[:, grid >= start]
+    if start not in points:  # the longest run need not be the last to begin
+        points = np.append(start, points)
+        each = np.insert(each, 0, [np.interp(start, *curve) for curve in curves], axis=1)
+    num = np.sum([points <= xs[-1] for xs, _ in curves], axis=0)
+    return Band(points, each.mean(0), each.min(0), each.max(0), num)
 
 
 def losses(run: RunResult) -> tuple[np.ndarray, np.ndarray]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -43,6 +44,7 @@ from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.sweep import is_label
+from psgdsim.scenario.warnings.learning import DIVERGED, LOSS_ROSE
 from psgdsim.scenario.yaml.scalars import scalar
 
 if TYPE_CHECKING:
@@ -251,6 +253,7 @@ def compare_runs(
             *step_size_warnings(ranking, [] if RATE in tuned else parts),
             *rarity_warnings(ranking, pairs),
             *_trade_offs(parts),
+            *_late_divergences(ranking, [group for group, _ in pairs]),
         ),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
@@ -266,6 +269,16 @@ def _trade_offs(parts: Sequence[Sequence[Group]]) -> Iterator[str]:
     if any(is_trade_off(epsilon_of(group.runs[0]) for group in part) for part in parts):
         plot = for_caller("`psgdsim plot --x epsilon`", 'plot(x="epsilon")')
         yield f"the settings spend different epsilons, so the first need not be the best; see {plot}"
+
+
+def _late_divergences(ranking: Ranking, shown: Sequence[Group]) -> Iterator[str]:
+    """Yield a warning for each setting whose time to the target hides that it diverged afterwards."""
+    if ranking.target is None:
+        return
+    for group in shown:
+        reached = [run for run in group.runs if math.isfinite(ranking.seconds(run))]
+        if any(line.startswith((DIVERGED, LOSS_ROSE)) for run in reached for line in run.summary.get("remarks", ())):
+            yield f"{group.name}: a run reached the target, but then diverged"
 
 
 def _scaling(runs: Sequence[Run]) -> dict[str, Measure]:
@@ -355,7 +368,8 @@ def _shown(results: Sequence[RunResult], metric: str | None) -> dict[str, Measur
     """Return the measures that some runs have, whatever ranks them."""
     added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
     measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
-    if any("script" in each.summary for each in results):  # it is the only metric of a script that logs none
+    has_no_test_set = first_metric(results, ("test_loss", "train_loss")) == "train_loss"
+    if has_no_test_set or any("script" in each.summary for each in results):
         measures[label_of("train_loss")] = partial(value_of, metric="train_loss")
     if all(map(is_untrained, results)):
         measures |= {name: STEP_MEASURES[name] for name in (STEP, UTILISATION)}

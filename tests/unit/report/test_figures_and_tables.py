@@ -117,10 +117,11 @@ def test_text_fits_100_columns_and_every_table_names_the_small_model(tmp_path):
 def test_a_band_is_the_range_of_the_seeds_and_an_ended_run_keeps_its_value(tmp_path):
     folders = [made(tmp_path, "a", 0, 1, (0.2, 0.4, 0.9)), made(tmp_path, "a", 1, 1.25, (0.4, 0.9))]
     axes = plot(*folders, x="time", csv=tmp_path / "points.csv")
-    assert axes.lines[0].get_xydata().ravel().tolist() == pytest.approx([2, (0.4 + 0.7) / 2, 3, 0.9])
+    assert axes.lines[0].get_xydata().ravel().tolist() == pytest.approx([1.25, 0.325, 2, (0.4 + 0.7) / 2, 3, 0.9])
     rows = [list(map(float, row[1:])) for row in list(csv.reader((tmp_path / "points.csv").read_text().split()))[1:]]
-    assert rows == [pytest.approx([2, 0.55, 0.4, 0.7, 2]), pytest.approx([3, 0.9, 0.9, 0.9, 1])]
-    assert {round(y, 9) for y in axes.collections[0].get_paths()[0].vertices[:, 1]} == {0.4, 0.7, 0.9}
+    assert rows[0] == pytest.approx([1.25, 0.325, 0.25, 0.4, 2])  # as soon as every seed has a value
+    assert rows[1:] == [pytest.approx([2, 0.55, 0.4, 0.7, 2]), pytest.approx([3, 0.9, 0.9, 0.9, 1])]
+    assert {round(y, 9) for y in axes.collections[0].get_paths()[0].vertices[:, 1]} == {0.25, 0.4, 0.7, 0.9}
     assert plot(*folders, x="steps").lines[0].get_ydata().tolist() == pytest.approx([0.3, 0.65, 0.9])
     assert plot(*folders, x="samples").lines[0].get_xdata().tolist() == pytest.approx([8, 16, 24])
     assert not plot(*folders, kind="accuracy").collections
@@ -393,3 +394,20 @@ def test_the_dashboard_lists_settings_time_and_bytes(tmp_path):
         ("by_hand, learning_rate=0.3", "3.1 s", "600 B"),
     ]
     assert re.findall(r"href='/runs/(\w+)", pages.page("/", {"filter": ["learning_rate=0.3"]})) == ["second"]
+
+
+def test_a_time_to_the_target_does_not_hide_a_later_divergence(tmp_path):
+    rose = ["the training loss rose from 0.693 to 5.19"]
+    folders = [
+        made(tmp_path, "steady", 1, 1.0),
+        made(tmp_path, "lucky", 1, 1.0, (0.3, 0.9, 0.1), remarks=rose),
+        made(tmp_path, "hopeless", 1, 1.0, (0.3, 0.2, 0.1), remarks=rose),
+    ]
+    warnings = psgdsim.compare(folders, target=0.8).remarks
+    assert [line for line in warnings if "diverged" in line] == ["lucky: a run reached the target, but then diverged"]
+
+
+def test_runs_without_a_test_set_show_their_training_loss(tmp_path):
+    folder = write_run(tmp_path / "run", final={"train_loss": 0.123, "test_loss": None, "test_accuracy": None})
+    (folder / "evals.csv").write_text(plain_text(EVAL_COLUMNS, [(3.1, 3, 0, 0.123, None, None)]))
+    assert "0.123" in as_table(psgdsim.compare(folder))
