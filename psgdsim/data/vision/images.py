@@ -107,7 +107,7 @@ def images(
 
     Args:
         path: the folder or file; relative to the working directory.
-        size: height and width to which images are resized; null if all have the same size.
+        size: height and width to which images are resized, with Pillow's bicubic filter; null if all are alike.
         grey: convert images to greyscale; otherwise they have three channels.
         scale: `unit`, pixels from 0 to 1; `centered`, from -0.5 to 0.5.
         test_share: share of the images, chosen at random, that is for testing if none are named so.

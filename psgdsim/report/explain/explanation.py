@@ -199,6 +199,8 @@ class Explanation(Displayed):
         yield from self.tables()
         if any(IN_TURN in bound.what for bound in self.bounds[:MAX_ROWS]):
             yield f'"{IN_TURN.capitalize()}" means that different steps wait for different ranks.'
+        if any(bound.what.startswith(_NAMES[NOTHING]) for bound in self.bounds[:MAX_ROWS]):
+            yield "In pauses, a rank neither computes nor sends: it sleeps, handles messages, or waits for a core."
         yield from self.caveats()
         if self.limit is not None:
             yield self.limit.advice
