@@ -18,7 +18,7 @@ LONG_SECONDS = 5.0
 SLICE = 0.04
 """The share, by recorded time, of the remaining tests that the gate runs in turns."""
 
-SLOW_SECONDS = 650.0
+SLOW_SECONDS = 560.0
 """The recorded time of the gate's slow tests together."""
 
 VERSIONS_SECONDS = 350.0
