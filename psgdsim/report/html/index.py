@@ -14,7 +14,7 @@ from psgdsim.report.compare.differences import differences
 from psgdsim.report.compare.groups import Group
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.liveness import is_alive
-from psgdsim.runs.results.pace import completed_part
+from psgdsim.runs.results.time_left import completed_part
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.run import LOCK
 from psgdsim.runs.sweeps.table import TABLE, num_planned

@@ -32,8 +32,8 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Findings
 from psgdsim.runs.results.append import GrowingFile, GrowingTable, Note
 from psgdsim.runs.results.best import BestModel
-from psgdsim.runs.results.pace import Pace
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, final_metrics, finite, worker_rows
+from psgdsim.runs.results.time_left import TimeLeftEstimator
 
 SHARE: Final = 0.005
 """The fraction of a run's time budgeted for writing: half of the 1 % limit, as a write may be slower than planned."""
@@ -101,7 +101,7 @@ class Live:
         self._next = self._begin + INTERVAL
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
         self._num_evals = 0
-        self._pace = Pace()
+        self._time_left = TimeLeftEstimator()
         self.row_file = HeldRowFile(run_checkpoints.row_file(folder).path)
         self._has_warned = False
         self._has_restarted = False
@@ -152,7 +152,7 @@ class Live:
     def enter(self, stage: str, steps: int | None = None) -> None:
         """Report the run's current stage, and the steps of a stage that has no other findings."""
         if steps is None:
-            self._pace = Pace()
+            self._time_left = TimeLeftEstimator()
             self._facts["left_s"] = None
         else:
             self._advance({"steps": steps})
@@ -164,7 +164,7 @@ class Live:
 
     def _advance(self, progress: Mapping[str, Any]) -> None:
         self._facts |= progress
-        self._facts["left_s"] = self._pace.time_left(self._facts, monotonic())
+        self._facts["left_s"] = self._time_left.update(self._facts, monotonic())
 
     @property
     def is_due(self) -> bool:

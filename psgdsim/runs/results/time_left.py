@@ -14,13 +14,13 @@ def completed_part(status: Mapping[str, Any]) -> float | None:
     return min(1.0, max(parts)) if parts else None
 
 
-class Pace:
-    """The speed of a run since its first report of progress, which leaves out the start-up and earlier commands."""
+class TimeLeftEstimator:
+    """Extrapolates from the first report of progress, so the start-up and the steps before a resume do not count."""
 
     def __init__(self) -> None:
         self._first: tuple[float, float] | None = None  # the completed part, and when [s]
 
-    def time_left(self, status: Mapping[str, Any], now: float) -> float | None:
+    def update(self, status: Mapping[str, Any], now: float) -> float | None:
         """Note a run's progress, and return the wall time to its end [s]; None while that is unknown."""
         part = completed_part(status)
         if not part:
