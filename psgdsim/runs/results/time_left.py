@@ -10,8 +10,16 @@ _LIMITS: Final = {"steps": "last_step", "time_s": "max_time"}
 
 def completed_part(status: Mapping[str, Any]) -> float | None:
     """Return the completed fraction of a run, or None if its end is unknown."""
-    parts = [status[name] / status[limit] for name, limit in _LIMITS.items() if status.get(limit)]
-    return min(1.0, max(parts)) if parts else None
+    parts = {name: status[name] / status[limit] for name, limit in _LIMITS.items() if status.get(limit)}
+    ends_by_steps = parts.get("steps", 0.0) > parts.get("time_s", 0.0)
+    if ends_by_steps and _has_independent_workers(status):
+        return None  # the steps are the first worker's, but the run ends with the slowest one
+    return min(1.0, max(parts.values())) if parts else None
+
+
+def _has_independent_workers(status: Mapping[str, Any]) -> bool:
+    """Return whether each worker counts its own steps, as in asynchronous gossip."""
+    return not status.get("is_lock_step", True) and not status.get("num_servers")
 
 
 class TimeLeftEstimator:

@@ -8,6 +8,7 @@ import pytest
 from psgdsim.report.html.index import state
 from psgdsim.runs.console import progress
 from psgdsim.runs.results import live
+from psgdsim.runs.results.time_left import completed_part
 
 
 def findings(step):
@@ -34,3 +35,11 @@ def test_the_start_up_and_the_steps_before_a_resume_do_not_count(last_step, max_
     journal.end()
     assert lines[-1].endswith(f"  {left} s left")
     assert listed.left == pytest.approx(left)
+
+
+def test_one_workers_steps_do_not_predict_the_end_of_asynchronous_gossip():
+    status = {"is_lock_step": False, "steps": 40, "last_step": 100, "time_s": 4.0}
+    assert completed_part(status) is None
+    assert completed_part(status | {"max_time": 100.0}) is None
+    assert completed_part(status | {"max_time": 8.0}) == 0.5
+    assert completed_part(status | {"num_servers": 1}) == 0.4
