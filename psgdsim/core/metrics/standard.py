@@ -194,11 +194,13 @@ def suboptimality(optimum: float | None = None) -> Metric:
     are computed in float32, so differences below about 1e-7 f* are rounding.
 
     Args:
-        optimum: f*, the lowest training loss; null if the model knows it.
+        optimum: f*, the lowest training loss; null if the model knows it, and has neither `lora` nor `trainable`.
     """
 
     def check(model: Model) -> None:
-        if optimum is None and model.facts.min_loss is None:
+        # With frozen parameters, the minimum of the whole model may be out of reach.
+        is_known = model.facts.min_loss is not None and not model.setup.tuning.freezes
+        if optimum is None and not is_known:
             raise ValueError(
                 "the lowest loss of this model is not known; give it as {kind: suboptimality, optimum: 0.1}"
             )

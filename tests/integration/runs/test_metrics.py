@@ -208,3 +208,10 @@ def test_the_new_keys_are_in_the_fingerprint_only_if_they_are_set(tiny, tmp_path
     evaluate = {"metrics": [], "per_worker": False, "at_start": False, "keep_best": None}
     psgdsim.run(tiny | {"max_steps": 0, "target": None, "evaluate": evaluate}, out=tmp_path)
     assert {"target", "evaluate"}.isdisjoint(json.loads((tmp_path / "fingerprint.json").read_bytes())["settings"])
+
+
+@pytest.mark.parametrize("tuning", [{"lora": {"rank": 1}}, {"trainable": ["*b*"]}], ids=["lora", "trainable"])
+def test_the_suboptimality_of_a_partly_frozen_model_needs_its_optimum(tiny, tmp_path, tuning):
+    frozen = {"model": {"kind": "linear_regression", **tuning}, "data": {"kind": "synthetic_linear"}}
+    with pytest.raises(ScenarioError, match="lowest loss of this model is not known"):
+        psgdsim.run(tiny | frozen | {"evaluate": {"metrics": ["suboptimality"]}}, out=tmp_path / "run")
