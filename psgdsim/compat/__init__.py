@@ -11,6 +11,5 @@
 | `summaries` | summaries that lack keys | up to 0.8 |
 | `sweeps` | the reuse of runs by their old lookup key | `bba5c55` |
 
-`records` and `settings` use scenarios and tasks, so only `runs` and the packages above it may import them. The other
-modules work on plain data, and any package but `base` may import them.
+These modules import only from `base`. Their callers pass in whatever a higher layer knows.
 """

@@ -19,35 +19,35 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.models.base import models
-from psgdsim.models.weights import run_of
-from psgdsim.scenario.stored import scenario_data
-
 _Meanings = Iterator[tuple[str, str]]
 
 _ON_MATRICES: Final = frozenset({"power_sgd", "one_bit", "muon", "demo", "sparse_loco"})
 """The parts of those releases that depend on the layout."""
 
 
-def old_overrides(folder: Path) -> list[str]:
-    """Return the overrides that a stored run was trained with."""
-    return list(old_meanings(folder))
+def former_settings(
+    data: Mapping[str, Any], folder: Path, *, is_foreign: bool, has_run_weights: bool
+) -> dict[str, str]:
+    """Return the overrides of a stored run, each with a text that continues "the run continues as it began".
 
-
-def old_meanings(folder: Path) -> dict[str, str]:
-    """Return each of `old_overrides` with its meaning, which continues "the run continues as it began"."""
-    data = scenario_data(folder)
-    if not all(isinstance(data.get(key), Mapping) for key in ("model", "strategy")):  # reading it reports this
-        return {}
+    Args:
+        data: the run's scenario as plain data.
+        folder: the run folder.
+        is_foreign: whether the model is not a built-in jax model, whose outputs are last and state is numbered.
+        has_run_weights: whether the initial weights come from another run.
+    """
     return dict(
         itertools.chain(
-            _of_model(data), _of_strategy(data["strategy"]), _of_data(data.get("data"), folder), _of_parts(data, folder)
+            _of_model(data, is_foreign=is_foreign, has_run_weights=has_run_weights),
+            _of_strategy(data["strategy"]),
+            _of_data(data.get("data"), folder),
+            _of_parts(data, folder),
         )
     )
 
 
 def continued_warnings(meanings: Mapping[str, str]) -> Iterator[str]:
-    """Yield the warning of a resumed run for each of `old_meanings` that is not empty."""
+    """Yield the warning of a resumed run for each of `former_settings` that is not empty."""
     for override, meaning in meanings.items():
         key = override.partition("=")[0]
         if meaning:
@@ -55,7 +55,7 @@ def continued_warnings(meanings: Mapping[str, str]) -> Iterator[str]:
 
 
 def overridden_sections(settings: Mapping[str, Any], overrides: Iterable[str]) -> dict[str, Any]:
-    """Return the top-level sections of a scenario's plain data that `old_overrides` change, with these changes."""
+    """Return the top-level sections of a scenario's plain data that `former_settings` change, with these changes."""
     sections: dict[str, Any] = {}
     for override in overrides:
         section = override.partition(".")[0]
@@ -64,7 +64,7 @@ def overridden_sections(settings: Mapping[str, Any], overrides: Iterable[str]) -
 
 
 def _with_override(settings: Any, override: str) -> Any:
-    """Return a copy of a scenario's plain data with one of `old_overrides`."""
+    """Return a copy of a scenario's plain data with one of `former_settings`."""
     key, dot, rest = override.partition(".")
     if not dot:
         return {**settings, key.partition("=")[0]: json.loads(key.partition("=")[2])}
@@ -73,15 +73,15 @@ def _with_override(settings: Any, override: str) -> Any:
     return {**settings, key: _with_override(settings[key], rest)}
 
 
-def _of_model(data: Mapping[str, Any]) -> _Meanings:
+def _of_model(data: Mapping[str, Any], *, is_foreign: bool, has_run_weights: bool) -> _Meanings:
     model, strategy = data["model"], data["strategy"]
-    is_foreign, kinds = _is_foreign(str(model.get("kind"))), {str(part.get("kind")) for _, part in _parts(data)}
+    kinds = {str(part.get("kind")) for _, part in _parts(data)}
     if model.get("outputs_last", is_foreign and (model.get("lora") is not None or kinds & _ON_MATRICES)):
         yield "model.outputs_last=true", "with the last axis of each array as its outputs"
     has_local_layers = strategy.get("kind") == "fedavg" and strategy.get("local_parameters")
     if has_local_layers and not strategy.get("local_state", not is_foreign):
         yield "strategy.local_state=false", "and averages the running means of its local layers"
-    if model.get("legacy_loading", model.get("kind") == "hugging_face" or run_of(model.get("weights")) is not None):
+    if model.get("legacy_loading", model.get("kind") == "hugging_face" or has_run_weights):
         yield "model.legacy_loading=true", "with its model loaded as by psgdsim 0.4"
     is_classifier = isinstance(data.get("data"), Mapping) and data["data"].get("kind") not in ("text", "chat")
     if model.get("kind") == "hugging_face" and is_classifier and "head" not in model:
@@ -127,11 +127,6 @@ def _read_data(folder: Path) -> Mapping[str, Any]:
         return {"classes": {"count": 0}, **json.loads((folder / "summary.json").read_bytes())["data"]}
     except (OSError, ValueError, LookupError, TypeError):
         return {}
-
-
-def _is_foreign(kind: str) -> bool:
-    """Return whether a model is not one of the built-in jax models, whose outputs are last and state is numbered."""
-    return kind not in models or models[kind].module.rpartition(".")[0] != "psgdsim.models"
 
 
 def _parts(data: Any, path: str = "") -> Iterator[tuple[str, Mapping[str, Any]]]:

@@ -14,7 +14,7 @@ from typing import Final
 
 from psgdsim.planning.methods import KNOBS, Knob, Variant, neighbour
 from psgdsim.planning.trials import Arm, Trial, Trials
-from psgdsim.scenario.schema import Interval
+from psgdsim.scenario.fields import Interval
 
 MAX_EXTENSIONS: Final = 3
 """How often a grid is extended at an edge that wins."""

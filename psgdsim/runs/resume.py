@@ -22,7 +22,7 @@ from psgdsim.base.system.streams import occupy_standard_streams
 from psgdsim.base.wording import for_caller
 from psgdsim.compat.checkpoints import former_processes
 from psgdsim.compat.folders import input_warnings
-from psgdsim.compat.settings import continued_warnings, old_meanings, overridden_sections
+from psgdsim.compat.settings import continued_warnings, overridden_sections
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
@@ -58,7 +58,7 @@ from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.objects import Data, Objects, WithObjects, is_of_object, objects_of
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
-from psgdsim.scenario.stored import has_script, scenario_data
+from psgdsim.scenario.stored import has_script, old_meanings, scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pydantic import BaseModel
 
@@ -13,13 +13,11 @@ from psgdsim.core.metrics.measures import Measures
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.privacy import EPSILON
+from psgdsim.models.base import Model, StateKept
 from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.codec_facts import own_facts
+from psgdsim.scenario.fields import ScenarioFields
 from psgdsim.scenario.yaml.document import Path
-
-if TYPE_CHECKING:
-    from psgdsim.models.base import Model, StateKept
-    from psgdsim.scenario.schema import Scenario
 
 
 def broken_rules(values: Mapping[str, Any]) -> list[tuple[Path, str]]:
@@ -68,7 +66,7 @@ def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
         )
 
 
-def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+def misfits(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
     """Yield the offending path and the message for each problem."""
     if scenario.model.build().facts.of_optimizer is None:
         yield from misfits_of_optimizer(scenario, scenario.optimizer.build(), repr(scenario.optimizer.kind))
@@ -77,7 +75,7 @@ def misfits(scenario: Scenario) -> Iterator[tuple[Path, str]]:
     yield from misfits_of_evaluation(scenario, scenario.model.build())
 
 
-def misfits_of_optimizer(scenario: Scenario, optimizer: Optimizer, name: str) -> Iterator[tuple[Path, str]]:
+def misfits_of_optimizer(scenario: ScenarioFields, optimizer: Optimizer, name: str) -> Iterator[tuple[Path, str]]:
     """Yield the reasons why the scenario's strategy cannot use an optimizer."""
     strategy = scenario.strategy.build()
     if optimizer.to_average is not None and not strategy.models.evaluates_average:
@@ -95,7 +93,7 @@ def misfits_of_optimizer(scenario: Scenario, optimizer: Optimizer, name: str) ->
         yield ("optimizer",), f"{name} needs whole arrays: expected one server; got {strategy.num_servers}"
 
 
-def misfits_of_evaluation(scenario: Scenario, model: Model) -> Iterator[tuple[Path, str]]:
+def misfits_of_evaluation(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
     """Yield the problems of the metrics and criteria; those of a model's own loss show once it is built."""
     if scenario.target_accuracy is not None and not model.has_accuracy:
         hint = "; its loss may return 'accuracy'" * (model.own_loss is not None)
@@ -108,7 +106,7 @@ def misfits_of_evaluation(scenario: Scenario, model: Model) -> Iterator[tuple[Pa
     yield from found if found or not are_known else _misfits_of_criteria(scenario, model)
 
 
-def _misfits_of_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+def _misfits_of_model(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
     model, strategy, kind = scenario.model.build(), scenario.strategy.build(), scenario.model.kind
     if strategy.needs.values and not model.facts.has_values:
         yield (
@@ -125,7 +123,7 @@ def _misfits_of_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
             yield ("model",), f"expected the state 'auto' or 'recomputed'; got 'shared', but {reason}"
 
 
-def _misfits_of_large_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+def _misfits_of_large_model(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
     large = scenario.timed_as
     if large is None:
         return
@@ -142,12 +140,12 @@ def _misfits_of_large_model(scenario: Scenario) -> Iterator[tuple[Path, str]]:
         yield ("timed_as", "parameters"), f"expected at least layers x width, {layers * width}; got {large.parameters}"
 
 
-def _named_metrics(scenario: Scenario) -> list[tuple[str, Metric]]:
+def _named_metrics(scenario: ScenarioFields) -> list[tuple[str, Metric]]:
     built = [(spec.kind, spec.build()) for spec in scenario.evaluate.metrics]
     return [(metric.name or kind, metric) for kind, metric in built]
 
 
-def measures_of(scenario: Scenario, model: Model) -> Measures:
+def measures_of(scenario: ScenarioFields, model: Model) -> Measures:
     """Return the measures that a scenario asks for, without the workers' test samples."""
     metrics, strategy = dict(_named_metrics(scenario)), scenario.strategy.build()
     own = {} if model.own_loss is None else model.own_loss.goals
@@ -165,12 +163,12 @@ def measures_of(scenario: Scenario, model: Model) -> Measures:
     return Measures(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
 
 
-def goals_of(scenario: Scenario, model: Model) -> dict[str, Goal]:
+def goals_of(scenario: ScenarioFields, model: Model) -> dict[str, Goal]:
     """Return all metrics of a scenario's evaluations, each with its goal."""
     return {**GOALS, **measures_of(scenario, model).goals}
 
 
-def _misfits_of_metrics(scenario: Scenario, model: Model) -> Iterator[tuple[Path, str]]:
+def _misfits_of_metrics(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
     kind, evaluate = scenario.model.kind, scenario.evaluate
     if not model.facts.has_values:
         asked: dict[Path, Any] = {
@@ -198,7 +196,7 @@ def _misfits_of_metrics(scenario: Scenario, model: Model) -> Iterator[tuple[Path
             yield path, f"{name} with model {kind!r}: {error}"
 
 
-def _misfits_of_criteria(scenario: Scenario, model: Model) -> Iterator[tuple[Path, str]]:
+def _misfits_of_criteria(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
     """Yield the keys that name a metric which the evaluations do not have."""
     target = None if scenario.target is None else scenario.target.metric
     for path, name in ((("target", "metric"), target), (("evaluate", "keep_best"), scenario.evaluate.keep_best)):
@@ -211,14 +209,14 @@ def _misfits_of_criteria(scenario: Scenario, model: Model) -> Iterator[tuple[Pat
             yield path, f"test_accuracy needs a model that classifies; got model {scenario.model.kind!r}"
 
 
-def fitting_state(scenario: Scenario) -> StateKept:
+def fitting_state(scenario: ScenarioFields) -> StateKept:
     """Resolve a model's `auto` state: follow the strategy, unless another part prevents sharing."""
     is_averaged = scenario.strategy.build().averages_state and scenario.codec.build().is_identity
     is_honest = all(fault.build().is_honest for fault in scenario.faults)
     return "shared" if is_averaged and is_honest and not _against_sharing(scenario) else "recomputed"
 
 
-def _against_sharing(scenario: Scenario) -> list[str]:
+def _against_sharing(scenario: ScenarioFields) -> list[str]:
     """Return the reasons why a model's state cannot be sent with its parameters."""
     optimizer, codec = scenario.optimizer, scenario.codec
     reasons = {

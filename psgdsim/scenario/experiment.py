@@ -39,7 +39,8 @@ from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large
 from psgdsim.scenario.checks import goals_of, measures_of
 from psgdsim.scenario.disturbances.changes import Change
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
-from psgdsim.scenario.schema import Interval, Scenario
+from psgdsim.scenario.fields import Interval
+from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import refuse_script
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.strategies.base import Strategy

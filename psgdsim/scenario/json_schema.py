@@ -7,8 +7,9 @@ from typing import Any
 from pydantic.json_schema import GenerateJsonSchema
 
 from psgdsim.base.registry import Family, Part
+from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
-from psgdsim.scenario.schema import Interval, Scenario
+from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.script import STAND_INS
 from psgdsim.scenario.spec import FAMILY_KEY, PartSpec, parameters_model
 from psgdsim.scenario.vocabulary import PresetRow, presets_of

@@ -1,88 +1,22 @@
-"""The section `script`: a program for `torchrun`, in place of the model, the data, the optimizer and the strategy.
+"""The rules for a scenario whose `script` replaces the model, the data, the optimizer and the strategy.
 
 A scenario with a script holds stand-ins for those four, which only give its record a clock. They are never written.
 """
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
-
-from pydantic import BeforeValidator, Field, WithJsonSchema
+from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.registry import Part
-from psgdsim.base.settings import Count, DataPath, Section
-from psgdsim.base.units import Size
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.declarations import declarations_of
-from psgdsim.scenario.spec import PartSpec, custom
+from psgdsim.scenario.fields import Backend, ScenarioFields
+from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.yaml.document import Path
 from psgdsim.strategies.base import Strategy
-
-if TYPE_CHECKING:
-    from psgdsim.scenario.schema import Scenario
-
-Backend = Literal["nccl", "gloo"]
-
-
-def _read_args(value: object) -> object:
-    """Return arguments as texts, given a list or one line as for a shell."""
-    if isinstance(value, str):
-        try:
-            return tuple(shlex.split(value))
-        except ValueError:
-            raise custom("expected", "expected a line in which every quotation mark is closed") from None
-    if not isinstance(value, list | tuple) or not all(isinstance(each, str | int | float) for each in value):
-        raise custom("expected", "expected a list of words and numbers, such as [--lr, 0.1], or one line of them")
-    return tuple(map(str, value))
-
-
-def _read_module(value: object) -> object:
-    if isinstance(value, str) and not all(part.isidentifier() for part in value.split(".")):
-        raise custom("expected", "expected the name of a module as after `-m`, such as my_package.train")
-    return value
-
-
-_ARGS_SCHEMA = WithJsonSchema({"type": ["array", "string"], "items": {"type": ["string", "number", "boolean"]}})
-
-
-class Script(Section):
-    """A program for `torchrun`, which psgdsim runs unchanged and times on the scenario's network."""
-
-    path: DataPath | None = Field(default=None, description="its file, here or beside the scenario's")
-    module: Annotated[str | None, BeforeValidator(_read_module)] = Field(
-        default=None, description="instead of path: a module, as with `torchrun -m`"
-    )
-    args: Annotated[tuple[str, ...], BeforeValidator(_read_args), _ARGS_SCHEMA] = Field(
-        default=(),
-        description="its arguments, as a list or one line; ${rank}, ${local_rank} and ${world_size} are filled in",
-    )
-    values: bool = Field(
-        default=True, description="false runs it on fake tensors: any size and number of ranks, but no loss"
-    )
-    nproc_per_node: Count | None = Field(
-        default=None, description="the ranks per machine that the script is told of; null for all on one"
-    )
-    backend: Backend | None = Field(
-        default=None,
-        description="whose algorithms and streams are timed; null is nccl, but gloo for a measured compute",
-    )
-    chunk: Annotated[Size, Field(gt=0)] | None = Field(
-        default=None,
-        description="the amount that NCCL's rings forward at once, over all channels; null for whole parts",
-    )
-    record: DataPath | None = Field(
-        default=None, description="the folder of an earlier run, whose record is timed instead of running the script"
-    )
-
-    @property
-    def name(self) -> str:
-        """What messages call it."""
-        return self.path or self.module or f"the record in {self.record}"
-
 
 TIME_KEYS_OF_SCRIPT: Final = {"backend", "chunk"}
 """The keys of `Script` that change only the clock."""
@@ -94,7 +28,7 @@ def of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
     return {"world_size": data["world_size"], "seed": data["seed"], **own}
 
 
-def backend_of(scenario: Scenario) -> Backend:
+def backend_of(scenario: ScenarioFields) -> Backend:
     """Return the library whose algorithms and streams the simulation of a script has."""
     assert scenario.script is not None
     return scenario.script.backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
@@ -124,7 +58,7 @@ def with_stand_ins(data: Any) -> Any:
     return {**data, **{key: value for key, value in STAND_INS.items() if data.get(key) is None}}
 
 
-def refuse_script(scenario: Scenario) -> None:
+def refuse_script(scenario: ScenarioFields) -> None:
     """Raise `ScenarioError` for a scenario with a script, in a tool that needs psgdsim's own model and strategy."""
     if scenario.script is not None:
         raise ScenarioError(
@@ -140,7 +74,7 @@ def broken_script_rules(data: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
             yield (key,), f"expected either script or {key}; got both: the script has its own; remove it, or write null"
 
 
-def misfits_of_script(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+def misfits_of_script(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
     """Yield the path and the message of each setting that a script cannot follow."""
     yield from _misfits_of_section(scenario)
     yield from _idle_keys(scenario)
@@ -155,7 +89,7 @@ def misfits_of_script(scenario: Scenario) -> Iterator[tuple[Path, str]]:
             yield ("faults", i), f"{expected}, as a script's record has no other course; got {spec.kind}"
 
 
-def _idle_keys(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+def _idle_keys(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
     fields = type(scenario).model_fields
     for name, declared in declarations_of(type(scenario)).items():
         if declared.with_script and getattr(scenario, name) != fields[name].default:
@@ -168,7 +102,7 @@ def _idle_keys(scenario: Scenario) -> Iterator[tuple[Path, str]]:
             yield ("compute", name), "expected none with a script, whose own operations are counted"
 
 
-def _misfits_of_section(scenario: Scenario) -> Iterator[tuple[Path, str]]:
+def _misfits_of_section(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
     script = scenario.script
     assert script is not None
     if script.path is not None and script.module is not None:

@@ -9,6 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.compat.settings import former_settings
+from psgdsim.models.base import models
+from psgdsim.models.weights import run_of
 from psgdsim.scenario.yaml.reader import parse
 
 
@@ -30,6 +33,22 @@ def has_personal_models(folder: Path) -> bool:
         strategy = scenario_data(folder).get("strategy")
         return isinstance(strategy, Mapping) and bool(strategy.get("local_parameters"))
     return False
+
+
+def old_overrides(folder: Path) -> list[str]:
+    """Return the overrides with which a run of an earlier release computes as it began."""
+    return list(old_meanings(folder))
+
+
+def old_meanings(folder: Path) -> dict[str, str]:
+    """Return each of `old_overrides` with its explanation."""
+    data = scenario_data(folder)
+    if not all(isinstance(data.get(key), Mapping) for key in ("model", "strategy")):  # reading it reports this
+        return {}
+    kind = str(data["model"].get("kind"))
+    is_foreign = kind not in models or models[kind].module.rpartition(".")[0] != "psgdsim.models"
+    has_run_weights = run_of(data["model"].get("weights")) is not None
+    return former_settings(data, folder, is_foreign=is_foreign, has_run_weights=has_run_weights)
 
 
 @lru_cache(maxsize=10_000)

@@ -12,7 +12,7 @@ from psgdsim.base import torch_versions
 from psgdsim.base.errors import ScenarioError, closest
 from psgdsim.base.io.hashes import Files
 from psgdsim.base.sources import files_around, place_of, top_of
-from psgdsim.scenario.script import Script
+from psgdsim.scenario.fields import Script
 from psgdsim.scripts import record
 
 PREFIX: Final = "script "

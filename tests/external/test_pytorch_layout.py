@@ -192,7 +192,7 @@ def test_a_run_from_before_layouts_resumes_as_it_began(mode, old):
     [("net", {}, ["strategy.local_state=false"]), ("net", {"local_state": True}, []), ("resnet", {}, [])],
 )
 def test_only_an_earlier_run_of_a_library_module_keeps_averaging_its_local_state(model, written, expected, tmp_path):
-    from psgdsim.compat.settings import old_overrides
+    from psgdsim.scenario.stored import old_overrides
 
     strategy = {"kind": "fedavg", "local_parameters": ["norm.*"]} | written
     (tmp_path / "scenario.yaml").write_text(json.dumps({"model": {"kind": model}, "strategy": strategy}), "utf-8")

@@ -25,7 +25,7 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import RankLog
 from psgdsim.real.net.mesh import TRAINING
 from psgdsim.real.worker import main, relay
-from psgdsim.scenario.schema import RealMode
+from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
 
 PAYLOAD = np.arange(50_000, dtype=np.float32)

@@ -12,7 +12,7 @@ from psgdsim.base.wording import setting_advice
 from psgdsim.core.compute_times.devices import DATA_SHEETS, Device
 from psgdsim.core.network_model import TCP_PRESETS
 from psgdsim.planning.estimates.arguments import option, read_quantity, read_whole, refused
-from psgdsim.scenario.schema import MAX_WORLD_SIZE
+from psgdsim.scenario.fields import MAX_WORLD_SIZE
 from psgdsim.scenario.warnings.long_links import NEAR
 
 PER_MACHINE: Final = 8

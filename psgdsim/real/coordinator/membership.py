@@ -14,7 +14,7 @@ from psgdsim.real.control import messages
 from psgdsim.real.control.channel import Channel
 from psgdsim.real.coordinator.members import Event, Left, Member, absent, name_of
 from psgdsim.scenario.cluster.hosts import Host
-from psgdsim.scenario.schema import RealMode
+from psgdsim.scenario.fields import RealMode
 
 
 @dataclass(frozen=True)

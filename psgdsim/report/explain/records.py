@@ -12,7 +12,6 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.base.wording import for_caller, setting_advice
-from psgdsim.compat.settings import old_overrides
 from psgdsim.compat.summaries import engine_of
 from psgdsim.core.trace import Outcome
 from psgdsim.report.explain.causes import Network
@@ -31,7 +30,7 @@ from psgdsim.scenario.reading.objects import Objects, WithObjects
 from psgdsim.scenario.reading.overrides import section_of
 from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
-from psgdsim.scenario.stored import scenario_data
+from psgdsim.scenario.stored import old_overrides, scenario_data
 from psgdsim.scenario.warnings.rules import paused_past_the_end
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.topologies.placement import Hosts

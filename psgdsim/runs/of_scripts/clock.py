@@ -12,8 +12,8 @@ from psgdsim.core.compute_times.devices import FLOPS_PER_BYTE, Accelerator
 from psgdsim.core.trace import Outcome, Progress
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import MAX_FULL, Experiment, build
+from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.schema import Evaluation
 from psgdsim.scenario.script import backend_of
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scripts.record import Line, Record

@@ -12,7 +12,7 @@ from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.runs.of_scripts import clock
 from psgdsim.runs.preflight import Mode
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.schema import Interval
+from psgdsim.scenario.fields import Interval
 from psgdsim.scripts import tables
 from psgdsim.scripts.record import Record
 

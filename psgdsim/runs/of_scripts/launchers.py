@@ -14,7 +14,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Host, Hosts
 from psgdsim.scenario.experiment import network
-from psgdsim.scenario.schema import RealMode
+from psgdsim.scenario.fields import RealMode
 from psgdsim.scripts.processes import Launcher, OnThisMachine
 
 NOT_PACED: Final = "real.emulate: the links are the scenario's, but a script computes at this machine's own speed"

@@ -19,7 +19,7 @@ from psgdsim.real.launchers import ssh
 from psgdsim.runs.of_scripts import survey
 from psgdsim.runs.of_scripts.survey import Question, Survey
 from psgdsim.scenario.cluster.hosts import Host
-from psgdsim.scenario.script import Script
+from psgdsim.scenario.fields import Script
 from psgdsim.scripts.processes import LOOPBACK, MAX_LOGINS, place_variables
 
 GUARD: Final = "psgdsim.runs.of_scripts.guard"

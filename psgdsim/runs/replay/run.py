@@ -18,7 +18,6 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError, shown
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.compat.records import as_recorded
-from psgdsim.compat.settings import old_overrides
 from psgdsim.core.node import Message
 from psgdsim.real import record_format
 from psgdsim.runs.replay.divergence import Divergence
@@ -29,6 +28,7 @@ from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.summary import versions
 from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.stored import old_overrides
 
 Turn = tuple[float, int, ReplayNode]
 """The time of a rank's next entry, the rank, and its process."""
@@ -130,7 +130,7 @@ def _experiment(run: RunResult) -> Experiment:
         raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {first}, which leads the run")
     if begin.call != "begin" or begin.answer[0] != record_format.FORMAT:
         raise PsgdsimError(f"{path}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
-    return replace(experiment, task=as_recorded(replace(experiment.task, first_step=begin.answer[1]), begin))
+    return replace(experiment, task=as_recorded(replace(experiment.task, first_step=begin.answer[1]), begin.answer))
 
 
 def _check_step(until: object, first: int, run: RunResult) -> None:

@@ -11,7 +11,6 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.log import logger
 from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params
-from psgdsim.compat.settings import old_overrides
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
@@ -23,6 +22,7 @@ from psgdsim.scenario.parts.local_code import holding_code
 from psgdsim.scenario.reading.inputs import PLUGIN, content_hash
 from psgdsim.scenario.reading.objects import Objects, WithObjects, objects_of
 from psgdsim.scenario.reading.overrides import assignments_of
+from psgdsim.scenario.stored import old_overrides
 
 
 def scenario_of(folder: Path, objects: Objects) -> scenario.Scenario:

@@ -28,7 +28,8 @@ from psgdsim.scenario.building.meaning import inherited_by
 from psgdsim.scenario.building.own_training import between_steps
 from psgdsim.scenario.building.streams import load_for
 from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
-from psgdsim.scenario.schema import Evaluation, Scenario
+from psgdsim.scenario.fields import Evaluation
+from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
 
 

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from psgdsim.base.errors import ScenarioError
 from psgdsim.data.base import Dataset, Demand
 from psgdsim.data.blocks.stream_order import StreamDataset
-from psgdsim.scenario.schema import Interval, Scenario
+from psgdsim.scenario.fields import Interval
+from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec
 
 

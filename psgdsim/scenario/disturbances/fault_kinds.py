@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field
 from typing_extensions import override
@@ -24,6 +24,7 @@ from psgdsim.scenario.disturbances.faults import (
     Primitive,
     Suspend,
     Throttle,
+    TrainingSettings,
     When,
     register_fault,
 )
@@ -32,9 +33,6 @@ from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.common.attacks import Attack
 from psgdsim.strategies.common.averaging import can_add
 from psgdsim.strategies.common.byzantine import Falsification
-
-if TYPE_CHECKING:
-    from psgdsim.scenario.schema import Scenario
 
 Ranks = Annotated[tuple[Rank, ...], Field(min_length=1, max_length=100_000)]
 Step = Annotated[int, Field(ge=1)]
@@ -387,7 +385,7 @@ class Byzantine(Fault):
         return f"byzantine {self._who} from step {self.falsification.first_step} on"
 
     @override
-    def check_training(self, scenario: Scenario) -> None:
+    def check_training(self, scenario: TrainingSettings) -> None:
         strategy = scenario.strategy.build()
         codec = scenario.codec.build()
         last = max(self.ranks or ())
@@ -408,7 +406,7 @@ class Byzantine(Fault):
         elif scenario.execution == "exact" and (problem := self.divided_island(scenario)):
             raise ValueError(problem)
 
-    def divided_island(self, scenario: Scenario) -> str | None:
+    def divided_island(self, scenario: TrainingSettings) -> str | None:
         """Describe an island whose ranks do not lie alike. With values each has the whole model, so theirs differ."""
         islands = Groups(scenario.strategy.build().updates.island)
         if islands.size == 1 or not scenario.model.build().facts.has_values:
@@ -463,7 +461,7 @@ def byzantine(
     return Byzantine(NEVER, tuple(dict.fromkeys(ranks)), Falsification(factor, noise, at_step, attack))
 
 
-def _check_attack(attack: Attack, scenario: Scenario) -> None:
+def _check_attack(attack: Attack, scenario: TrainingSettings) -> None:
     strategy, model = scenario.strategy.build(), scenario.model.build()
     if attack.forge is not None and not strategy.updates.is_attackable:
         raise ValueError(

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
 from psgdsim.base.lazy import np
 from psgdsim.base.registry import Family
@@ -23,8 +23,39 @@ from psgdsim.scenario.disturbances.other_names import FAULT_NAMES
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.base import Topology
 
-if TYPE_CHECKING:
-    from psgdsim.scenario.schema import Scenario
+
+class _NamedPart(Protocol):
+    @property
+    def kind(self) -> str: ...
+    def build(self) -> Any: ...
+
+
+class TrainingSettings(Protocol):
+    """The keys of a scenario that a fault is checked against."""
+
+    @property
+    def world_size(self) -> int:
+        """The number of workers."""
+
+    @property
+    def execution(self) -> str:
+        """`exact` or `batched`."""
+
+    @property
+    def model(self) -> _NamedPart:
+        """The model."""
+
+    @property
+    def strategy(self) -> _NamedPart:
+        """The strategy."""
+
+    @property
+    def codec(self) -> _NamedPart:
+        """The codec."""
+
+    @property
+    def faults(self) -> Iterable[_NamedPart]:
+        """All faults of the scenario."""
 
 
 @dataclass(frozen=True)
@@ -228,7 +259,7 @@ class Fault:
         if self.is_partition:
             _check_sides(self.rank_key, set(self.ranks or ()), topology.by_host, num_ranks)
 
-    def check_training(self, scenario: Scenario) -> None:
+    def check_training(self, scenario: TrainingSettings) -> None:
         """Raise `ValueError` if the scenario's training does not allow this fault; the message is as in `check`."""
         if self.latecomers:
             _check_admission(self.rank_key, scenario)
@@ -247,7 +278,7 @@ def with_faults(strategy: Strategy, among: Iterable[Fault]) -> Strategy:
     return strategy
 
 
-def _check_admission(key: str, scenario: Scenario) -> None:
+def _check_admission(key: str, scenario: TrainingSettings) -> None:
     elasticity = scenario.strategy.build().recovery.elasticity
     if elasticity is None:
         raise ValueError(

@@ -19,7 +19,7 @@ from psgdsim.core.views.rules import Evict, QuorumState
 from psgdsim.scenario.cluster.coordinator import vote_latencies
 from psgdsim.scenario.cluster.quorum import start_quorum
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.schema import RealMode
+from psgdsim.scenario.fields import RealMode
 from psgdsim.sim.disturbances.cluster import Cluster
 from psgdsim.sim.disturbances.faults import Faults
 from psgdsim.sim.ranks.coroutines import wait

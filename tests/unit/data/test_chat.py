@@ -9,10 +9,10 @@ import pytest
 
 from psgdsim.base.tables import json_tables
 from psgdsim.cli.scenarios import check
-from psgdsim.compat.settings import old_overrides
 from psgdsim.data import chat, report, text
 from psgdsim.data.language.messages import messages_in
 from psgdsim.errors import PsgdsimError
+from psgdsim.scenario.stored import old_overrides
 
 HI, HELLO = {"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}
 CALL = {"role": "assistant", "content": None, "tool_calls": [{"function": {"name": "f", "arguments": '{"a": 1}'}}]}

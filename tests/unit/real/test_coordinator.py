@@ -13,7 +13,7 @@ from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control.messages import Heartbeat
 from psgdsim.real.coordinator.members import Signalled
 from psgdsim.real.coordinator.run import Coordinator
-from psgdsim.scenario.schema import RealMode
+from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.star import star
 

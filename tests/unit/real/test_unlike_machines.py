@@ -14,7 +14,7 @@ from psgdsim.real.control import messages
 from psgdsim.real.coordinator.barriers import Training
 from psgdsim.real.coordinator.members import Said
 from psgdsim.real.fingerprint import fingerprint
-from psgdsim.scenario.schema import RealMode
+from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
 
 UNLIKE = "rank 2 at 10.0.0.2 (m2) rounds differently from rank 0 at 10.0.0.0 (m0): different CPUs"

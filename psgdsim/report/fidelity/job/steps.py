@@ -14,7 +14,7 @@ from psgdsim.base.tables.schema import Column, parse_one_of
 from psgdsim.base.units import TIME
 from psgdsim.report.fidelity.job.throughputs import THROUGHPUTS, Rows, Throughput
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.schema import MAX_WORLD_SIZE
+from psgdsim.scenario.fields import MAX_WORLD_SIZE
 
 MAX_NBYTES: Final = 2**24
 MAX_ROWS: Final = 100_000
