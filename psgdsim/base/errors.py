@@ -49,6 +49,16 @@ class ScenarioError(PsgdsimError):
     exit_code = 2
 
 
+class ResumeMismatchError(ScenarioError):
+    """The replay of a resumed simulation does not make the calls that led to its checkpoint."""
+
+    def __str__(self) -> str:
+        return (
+            "the strategy's steps before the checkpoint are not those that were saved: its code has changed, or they "
+            "depend on where the run ends; start a new run"
+        )
+
+
 class DatasetError(PsgdsimError):
     """A data set is missing, damaged or different from the one requested."""
 

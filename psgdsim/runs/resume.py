@@ -15,7 +15,7 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ResumeMismatchError, ScenarioError
 from psgdsim.base.io.row_series import STORED
 from psgdsim.base.log import logger
 from psgdsim.base.system.streams import occupy_standard_streams
@@ -182,12 +182,10 @@ def _under_corrections(
     attempt: Callable[[RunState | None], RunResult], state: RunState | None, run: RunResult
 ) -> RunResult:
     """Continue from a state; from the beginning if a correction of results has changed the steps that led to it."""
-    from psgdsim.sim.recovery.rank_values import ASTRAY
-
     try:
         return attempt(state)
-    except ScenarioError as error:
-        if ASTRAY not in str(error) or not is_outdated(run):
+    except ResumeMismatchError:
+        if not is_outdated(run):
             raise
     logger.info(f"{run.folder}: its checkpoint does not fit the corrected rules; the run starts from the beginning")
     return attempt(None)

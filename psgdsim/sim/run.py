@@ -7,9 +7,17 @@ import math
 import warnings
 import zlib
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
-from psgdsim.base.errors import Interrupted, ProgramError, ScenarioError, Standstill, of_program, told
+from psgdsim.base.errors import (
+    Interrupted,
+    ProgramError,
+    ResumeMismatchError,
+    ScenarioError,
+    Standstill,
+    of_program,
+    told,
+)
 from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
@@ -25,7 +33,6 @@ from psgdsim.sim import ways
 from psgdsim.sim.arrays.run import ArrayRun
 from psgdsim.sim.arrivals_first import run as arrivals_first
 from psgdsim.sim.forecast import forecast
-from psgdsim.sim.recovery.rank_values import ASTRAY
 from psgdsim.sim.recovery.resuming import former_ends, is_of_vectorized, is_timed_otherwise, obstacle_of
 from psgdsim.sim.refusals import check_simulated
 from psgdsim.sim.simulation import Simulation
@@ -47,6 +54,22 @@ MANY_NBYTES: Final = 2**31
 """Up to this size of all ranks' models [byte], the event-driven engine gives a PyTorch model the most cores."""
 
 
+class _Fallback(NamedTuple):
+    """A run that is left to the event-driven engine.
+
+    Attributes:
+        experiment: the experiment, without a checkpoint that this engine cannot read.
+        obstacle: the scenario key that has ruled out the group clock, if any.
+        abandoned_engine: the faster engine that was tried, if any.
+        failure: the message of that engine's error, if any.
+    """
+
+    experiment: Experiment
+    obstacle: str = ""
+    abandoned_engine: Engine | None = None
+    failure: str = ""
+
+
 def run_sim(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome:
     """Run an experiment in virtual time.
 
@@ -58,9 +81,18 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
     Returns:
         The outcome; `error` holds what went wrong in a program.
     """
-    outcome = _run_fastest(experiment, progress, journal)
+    keep_freed_memory()
+    outcome = _try_faster_engines(experiment, progress, journal)
+    if isinstance(outcome, _Fallback):
+        outcome = _run_event_driven(outcome, progress, journal)
     if (host := experiment.task.model.host) is not None and host.device != "cpu":
         outcome.devices = [host.device]
+    _add_fault_free_baseline(experiment, outcome)
+    return outcome
+
+
+def _add_fault_free_baseline(experiment: Experiment, outcome: Outcome) -> None:
+    """Time the same steps without faults and checkpoints, so that the summary can state their cost."""
     history = outcome.membership
     has_losses = history is not None or outcome.restarts is not None or experiment.times_checkpoints
     if outcome.error is None and has_losses:
@@ -72,7 +104,6 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
     if history is not None and outcome.calm is not None:
         history.step_seconds = outcome.calm.time / experiment.num_steps(outcome.rows)
         history.end = outcome.time
-    return outcome
 
 
 def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
@@ -105,12 +136,13 @@ def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     return None
 
 
-def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
-    keep_freed_memory()
+def _try_faster_engines(
+    experiment: Experiment, progress: Progress | None, journal: Journal | None
+) -> Outcome | _Fallback:
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
     if not (experiment.task.model.facts.has_values or processes.are_several()):
-        return _run_without_values(experiment, progress, journal)
+        return _try_group_clock(experiment, progress, journal)
     experiment = _resumable(experiment, journal)
     if processes.are_several():
         return _named("vectorized", _run_distributed(experiment, progress, journal))
@@ -125,16 +157,14 @@ def _run_fastest(experiment: Experiment, progress: Progress | None, journal: Jou
             journal.begin_again()
     if (saved := experiment.resumed) is not None and (is_of_vectorized(saved) or arrivals_first.has_written(saved)):
         experiment = _from_start(experiment, journal, "the engine that wrote the checkpoint cannot continue this run")
-    outcome = _named("event-driven", _run_events(experiment, progress, journal))
-    _warn_of(failure, engine, outcome)
-    return outcome
+    return _Fallback(experiment, abandoned_engine=engine, failure=failure)
 
 
-def _run_without_values(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
-    found = _on_group_clock(experiment, progress, journal)
-    if isinstance(found, Outcome):
-        return found
-    return _named("time only", _run_events(_resumable(experiment, journal), progress, journal, obstacle=found))
+def _try_group_clock(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome | _Fallback:
+    result = _on_group_clock(experiment, progress, journal)
+    if isinstance(result, Outcome):
+        return result
+    return _Fallback(_resumable(experiment, journal), obstacle=result)
 
 
 def _on_group_clock(
@@ -158,28 +188,37 @@ def _on_group_clock(
         return str(parted)
 
 
-def _run_events(
-    experiment: Experiment, progress: Progress | None, journal: Journal | None, obstacle: str = ""
-) -> Outcome:
-    """Run the program of every rank; a checkpoint can only be resumed with the calls that wrote it."""
-
-    def simulation(given: Experiment, *, has_shortcuts: bool = True) -> Simulation:
-        values = None if given.task.model.facts.has_values else Shapes()
-        return Simulation(given, progress, journal, values=values, has_shortcuts=has_shortcuts)
-
-    if journal is not None and (line := forecast(experiment, obstacle)):
+def _run_event_driven(fallback: _Fallback, progress: Progress | None, journal: Journal | None) -> Outcome:
+    """Run the program of every rank, event by event."""
+    experiment = fallback.experiment
+    if journal is not None and (line := forecast(experiment, fallback.obstacle)):
         logger.info(line)
-    if experiment.resumed is None or not has_former_collectives(experiment.resumed.ranks[0]):
-        return simulation(experiment).run()
+    if experiment.resumed is not None and has_former_collectives(experiment.resumed.ranks[0]):
+        outcome = _resume_former_collectives(experiment, progress, journal)
+    else:
+        outcome = _new_simulation(experiment, progress, journal).run()
+    outcome = _named("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
+    _warn_of(fallback.failure, fallback.abandoned_engine, outcome)
+    return outcome
+
+
+def _new_simulation(
+    experiment: Experiment, progress: Progress | None, journal: Journal | None, *, has_shortcuts: bool = True
+) -> Simulation:
+    values = None if experiment.task.model.facts.has_values else Shapes()
+    return Simulation(experiment, progress, journal, values=values, has_shortcuts=has_shortcuts)
+
+
+def _resume_former_collectives(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+    """Resume with and then without shortcuts, because a checkpoint needs the same calls that wrote it."""
     for has_shortcuts in (True, False):
         try:
-            return simulation(experiment, has_shortcuts=has_shortcuts).run()
-        except ScenarioError as error:
-            if ASTRAY not in str(error):
-                raise
-        if journal is not None:
-            journal.begin_again()
-    return simulation(_from_start(experiment, journal, "an older psgdsim has timed this run's collectives")).run()
+            return _new_simulation(experiment, progress, journal, has_shortcuts=has_shortcuts).run()
+        except ResumeMismatchError:
+            if journal is not None:
+                journal.begin_again()
+    experiment = _from_start(experiment, journal, "an older psgdsim has timed this run's collectives")
+    return _new_simulation(experiment, progress, journal).run()
 
 
 def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:

@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 import numpy as np
 
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ResumeMismatchError
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.io.treedef import filled, named_like, outline
 from psgdsim.base.lazy import jax
@@ -23,11 +23,6 @@ from psgdsim.sim.values import Value, Values, numbers
 from psgdsim.sim.values.rows import Rows
 from psgdsim.sim.values.shapes import Blank, Shapes
 from psgdsim.sim.values.vectorized import VectorizedValues
-
-ASTRAY: Final = (
-    "the strategy's steps before the checkpoint are not those that were saved: its code has changed, or they depend on "
-    "where the run ends; start a new run"
-)
 
 FEW_NBYTES: Final = 1024
 MAX_LARGE_READS: Final = 4
@@ -87,7 +82,7 @@ class RankValues:
         if self._num_calls == self._num_known:
             self.has_caught_up = self._course == self._known_course
             if not self.has_caught_up:
-                raise ScenarioError(ASTRAY)
+                raise ResumeMismatchError
         for i, leaf in enumerate(leaves):
             if isinstance(leaf, Value):
                 self._in_use[place, i] = leaf
@@ -112,7 +107,7 @@ class RankValues:
             return self._shapes.call(kernel, arguments)
         noted = self._decisions.recall()
         if noted is None:
-            raise ScenarioError(ASTRAY)
+            raise ResumeMismatchError
         found = _read(noted, lambda dtype, _, shape: Blank(shape, dtype))
         state = arguments[1] if kernel.kind == "codec" else None  # the one part of a result with named tuples in it
         like: PyTree = (None, state)

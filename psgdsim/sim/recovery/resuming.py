@@ -13,14 +13,14 @@ from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError
+from psgdsim.base.errors import ResumeMismatchError, ScenarioError
 from psgdsim.base.lazy import jax
 from psgdsim.compat.checkpoints import PRESENT_CALLS, PRESENT_COLLECTIVES
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Journal
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.recovery.rank_values import ASTRAY, RankValues, VectorizedRankValues
+from psgdsim.sim.recovery.rank_values import RankValues, VectorizedRankValues
 from psgdsim.sim.recovery.row_archive import RowArchive
 from psgdsim.sim.values import Values
 from psgdsim.sim.values.shapes import Shapes
@@ -114,7 +114,7 @@ class Resuming:
         self._first_end = self._last_step  # the run must not end before this step
         self._former_ends = [] if self._saved is None else former_ends(self._saved)
         self._ends = set(self._former_ends)
-        self._why = ASTRAY
+        self._refusal: ScenarioError = ResumeMismatchError()
 
     def hold(self) -> None:
         """Keep all values that are in use now: the calling program may end before the last step is saved.
@@ -143,7 +143,7 @@ class Resuming:
     def refuse_if_astray(self) -> None:
         """Raise unless all ranks have reached the checkpoint; the run's folder stays unchanged."""
         if not self.has_caught_up:
-            raise ScenarioError(self._why)
+            raise self._refusal
 
     @property
     def evals(self) -> tuple[int, Sequence[dict[str, Any]]]:
@@ -187,8 +187,10 @@ class Resuming:
     def is_due(self, step: int, *, is_end: bool) -> bool:
         """Return whether to save after a step; raise if it ends a resumed run before its checkpoint."""
         if is_end and step < self._first_end:
-            self._why = f"the run would end after step {step}, before its checkpoint of step {self._first_end}"
-            raise ScenarioError(self._why)
+            self._refusal = ScenarioError(
+                f"the run would end after step {step}, before its checkpoint of step {self._first_end}"
+            )
+            raise self._refusal
         if not self._is_saved or step <= self._last_step:
             return False
         self._last_step = step  # a step that is made again is not saved
