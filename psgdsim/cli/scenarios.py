@@ -98,15 +98,10 @@ def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
 
 
 def _check(file: Path, overrides: Sequence[str]) -> Scenario:
-    from psgdsim.data.report import example_lines
-    from psgdsim.runs import dry_run
-    from psgdsim.runs.preflight import check_script
-    from psgdsim.runs.without_accelerator import without_accelerator
+    from psgdsim.runs.preflight import workload_of
     from psgdsim.scenario import read
-    from psgdsim.scenario.building.memory import check_memory
     from psgdsim.scenario.experiment import read_files
     from psgdsim.scenario.reading.objects import WithObjects
-    from psgdsim.scenario.warnings.rules import warnings_before
 
     source = WithObjects(file, {})
     scenario = read(source, overrides)
@@ -114,19 +109,10 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
         output.print_message(line)
     read_files(scenario)
     of_sweep = "" if scenario.sweep is None else _check_sweep(file, overrides)
-    if scenario.script is not None:
-        check_script(scenario, "sim")
-        what = f"{scenario.script.name}, which was not run"
-        output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {what}{of_sweep}")
-        return scenario
-    check_memory(scenario)
-    if dry_run.is_needed(scenario):
-        with without_accelerator():  # the scenario may be for other machines
-            experiment = dry_run.dry_run(scenario.model_copy(update={"sweep": None}))
-            lines = [*experiment.lines(), *example_lines(experiment.task.dataset), *warnings_before(experiment)]
-        for line in lines:
-            output.print_message(line)
-    output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {scenario.strategy.kind}{of_sweep}")
+    description, lines = workload_of(scenario, "sim").dry_run()
+    for line in lines:
+        output.print_message(line)
+    output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {description}{of_sweep}")
     return scenario
 
 

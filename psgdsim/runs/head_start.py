@@ -9,22 +9,19 @@ import json
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from psgdsim.core.trace import Journal, Outcome
 from psgdsim.runs.results.identity import CODE, Identity, settings_of
-from psgdsim.runs.retiming import is_time_free, retime
+from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
 from psgdsim.scenario.schema import TIME_KEYS
-from psgdsim.scenario.script import of_execution
 from psgdsim.scripts import files
 
 if TYPE_CHECKING:
     from psgdsim.sim.values.shapes import Shapes
-
-_STOP_RULES: Final = ("max_steps", "target", "target_accuracy")
 
 
 class HeadStart(NamedTuple):
@@ -71,11 +68,7 @@ class TaskCache:
     def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
         """Return an experiment with the kept task, if that has the same values; otherwise free that task."""
         kept = self._kept
-        if (
-            kept
-            and kept.source == source
-            and _untimed_settings(kept.experiment.scenario) == _untimed_settings(scenario)
-        ):
+        if kept and kept.source == source and untimed_settings(kept.experiment.scenario) == untimed_settings(scenario):
             return with_clock(kept.experiment, scenario, clock)
         self._kept = None
         return None
@@ -99,23 +92,13 @@ class _Retimed(NamedTuple):
     shapes: Shapes
 
 
-def _untimed_settings(scenario: Scenario) -> dict[str, Any]:
+def untimed_settings(scenario: Scenario) -> dict[str, Any]:
     """Return the keys of a scenario that are neither at their defaults nor `TIME_KEYS`."""
     return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
 
 
-def can_share_values(scenario: Scenario) -> bool:
-    """Whether a scenario's simulation has values that also serve the scenarios that differ only in their clock."""
-    if scenario.script is not None:
-        return scenario.max_time is None and scenario.script.record is None
-    return scenario.checkpoint is None and scenario.model.build().has_values and is_time_free(scenario)
-
-
-def values_key(scenario: Scenario, identity: Identity) -> str:
-    """Return the key of a run without its clock, and without the files that only the clock reads."""
-    untimed = _untimed_settings(scenario)
-    if scenario.script is not None:
-        untimed = of_execution(scenario.model_dump(mode="json")) | {name: untimed.get(name) for name in _STOP_RULES}
+def values_key(untimed: Mapping[str, Any], identity: Identity) -> str:
+    """Return the key of the values, given `Workload.value_settings`; files that only the clock reads do not count."""
     text = json.dumps(untimed)
     is_read = {name: name.startswith((*CODE, files.PREFIX)) or json.dumps(name) in text for name in identity.inputs}
     inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}

@@ -11,8 +11,8 @@ from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
 from psgdsim.core.metrics.base import PROBLEM
 from psgdsim.core.trace import Outcome
-from psgdsim.runs.preflight import Mode
 from psgdsim.runs.results.summary import last_evaluation, scored_rank
+from psgdsim.runs.workload import Mode
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.warnings.rules import divergence
 

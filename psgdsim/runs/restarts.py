@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING, Any, Final
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
+from psgdsim.base.system import shell
+from psgdsim.base.wording import for_caller
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import Outcome, Restart
 from psgdsim.core.views.downtimes import Downtimes
 from psgdsim.core.views.history import History
-from psgdsim.runs.preflight import for_resuming
 from psgdsim.runs.results import worker_totals, write_text
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.totals import STATUS_KEY, Totals
@@ -212,3 +213,8 @@ def note_losses(folder: Path, losses: Sequence[Any]) -> None:
             write_text(folder / LOSSES, json.dumps(losses))
         else:
             (folder / LOSSES).unlink()
+
+
+def for_resuming(folder: Path) -> str:
+    """Return how the caller resumes a run."""
+    return for_caller(f"`psgdsim resume {shell.quote(folder)}`", f"psgdsim.resume({str(folder)!r})")

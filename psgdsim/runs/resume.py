@@ -9,7 +9,6 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,11 +30,10 @@ from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
 from psgdsim.runs.console import Console, console
-from psgdsim.runs.execute import Prepared, execute_prepared, prepare
+from psgdsim.runs.execute import PreparedRun, execute, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
-from psgdsim.runs.machine_limits import within_limits
-from psgdsim.runs.preflight import check_collectives, read_hosts, refuse_if_ended
+from psgdsim.runs.preflight import read_hosts, refuse_if_ended
 from psgdsim.runs.restarts import describe_loss, earlier_losses, is_final, last_checkpoint, note_losses
 from psgdsim.runs.results import RunResult, backup, recovery
 from psgdsim.runs.results.identity import (
@@ -52,6 +50,7 @@ from psgdsim.runs.results.provenance import is_outdated, versions_of
 from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.results.totals import Totals
 from psgdsim.runs.run import checked
+from psgdsim.runs.strategy_workload import check_collectives
 from psgdsim.scenario import PartSpec, Scenario
 from psgdsim.scenario.building.privacy import has_noise_for_length
 from psgdsim.scenario.parts.local_code import holding_code
@@ -142,8 +141,7 @@ def _resume(
     if mode == "real":
         check_collectives(resolved)
         require_importable(objects_of(resolved), [resolved], "real mode")
-    until_done.enter_context(within_limits(resolved, mode, machines))
-    prepared = prepare(resolved, mode, start, shown.stage)
+    prepared = until_done.enter_context(prepare(resolved, mode, start, machines, shown.stage))
     if recovery.find(path).summary.get("wall_s") != before.summary.get("wall_s"):  # reading the data may take minutes
         raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
@@ -161,8 +159,7 @@ def _resume(
 
     def attempt(first: RunState | None) -> RunResult:
         begin = start._replace(state=first, spared=spared)
-        execute = partial(execute_prepared, prepared, path, begin, machines, shown.progress, shown.stage)
-        return replace(_attempt(path, begin, execute), _objects=objects_of(resolved))
+        return replace(_attempt(prepared, path, begin, shown.progress), _objects=objects_of(resolved))
 
     return _under_corrections(attempt, state, before)
 
@@ -199,13 +196,13 @@ def _is_completed_as(run: RunResult, wanted: Identity | None) -> bool:
     return run.summary["status"] == "completed" and stored.key == wanted.key
 
 
-def _attempt(path: Path, start: Start, execute: Callable[[], RunResult]) -> RunResult:
+def _attempt(prepared: PreparedRun, path: Path, start: Start, progress: Progress | None) -> RunResult:
     """Execute a run while its earlier results are set aside."""
     backup.set_aside(path)
     run_checkpoints.remove_after(path, _step(start.state), start.spared)  # this attempt may end after another step
     note_losses(path, start.losses)  # write now, because this process may be killed too
     try:
-        result = execute()
+        result = execute(prepared, path, start, progress)
     except BaseException:
         backup.settle(path)
         note_losses(path, start.losses[:-1])
@@ -240,7 +237,7 @@ def _step(state: RunState | None) -> int:
 
 
 def _starting_state(
-    run: RunResult, last: RunState | None, prepared: Prepared, *, has_new_rules: bool
+    run: RunResult, last: RunState | None, prepared: PreparedRun, *, has_new_rules: bool
 ) -> RunState | None:
     """Return the state from which a run reaches its end and gets its results; None for the beginning.
 
@@ -262,8 +259,8 @@ def _starting_state(
             f"{run.folder}: the run is already past its limit at its checkpoint of step {last.step}; "
             f"{for_caller('--set', 'let overrides= set')} a later one"
         )
-    elif prepared.mode == "real" or has_new_rules:
-        while last is not None and is_final(last, schedule, is_real=prepared.mode == "real"):
+    elif prepared.workload.mode == "real" or has_new_rules:
+        while last is not None and is_final(last, schedule, is_real=prepared.workload.mode == "real"):
             last = last_checkpoint(run.folder, before=last.step)
     return last
 

@@ -15,15 +15,15 @@ from psgdsim.base.system.streams import occupy_standard_streams
 from psgdsim.core.trace import Progress
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard, preflight
-from psgdsim.runs.console import Console, console
-from psgdsim.runs.execute import execute
+from psgdsim.runs.console import console
+from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
-from psgdsim.runs.preflight import Mode
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.reuse import finished_run
 from psgdsim.runs.tracking.beside import tracked
 from psgdsim.runs.tracking.trackers import check as check_trackers
+from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.parts.local_code import holding_code
@@ -95,35 +95,31 @@ def run(
         whole = WithObjects(source, held_objects(source) | given_objects(model, data))
         resolved, written = scenario.read_as_written(whole, changes)
         whole.say_readings()
-        result = None
-        if reuse and out is not None and mode == "sim" and hosts is None:
-            result = finished_run(resolved, Path(out))
-        if result is None:
-            result = _run_new(resolved, Start(written, warnings=tuple(whole.notes)), mode, out, hosts, track, shown)
-        elif track:
-            logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
+        may_reuse = reuse and mode == "sim" and hosts is None
+        if may_reuse and out is not None and (finished := finished_run(resolved, Path(out))):
+            if track:
+                logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
+            return checked(replace(finished, _objects=objects_of(resolved)), check=check)
+        folder, machines = preflight.check(resolved, mode, out, hosts)
+        trackers = check_trackers(track)
+        _prepare_for_children(resolved, mode)
+        start = Start(written, warnings=tuple(whole.notes))
+        with tracked(folder, trackers):
+            if mode == "sim" and fork_guard.is_needed():
+                result = fork_guard.simulate(resolved, start, folder, shown.progress, shown.stage)
+            else:
+                with prepare(resolved, mode, start, machines, shown.stage) as prepared:
+                    result = execute(prepared, folder, start, shown.progress, is_named=out is not None)
     return checked(replace(result, _objects=objects_of(resolved)), check=check)
 
 
-def _run_new(
-    resolved: Scenario,
-    start: Start,
-    mode: Mode,
-    out: str | os.PathLike[str] | None,
-    hosts: str | os.PathLike[str] | Hosts | None,
-    track: str | Sequence[str],
-    shown: Console,
-) -> RunResult:
-    folder, machines = preflight.check(resolved, mode, out, hosts)
-    trackers = check_trackers(track)
+def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
+    """Ensure that child processes get valid standard streams, and can import the scenario's objects."""
     occupy_standard_streams()
-    if mode == "real" or fork_guard.is_needed():
-        need = "real mode" if mode == "real" else "a run in a fork that has used jax"
-        require_importable(objects_of(resolved), [resolved], need)
-    with tracked(folder, trackers):
-        if mode == "sim" and fork_guard.is_needed():
-            return fork_guard.simulate(resolved, start, folder, shown.progress, shown.stage)
-        return execute(resolved, mode, folder, start, machines, shown.progress, shown.stage, is_named=out is not None)
+    if mode == "real":
+        require_importable(objects_of(resolved), [resolved], "real mode")
+    elif fork_guard.is_needed():
+        require_importable(objects_of(resolved), [resolved], "a run in a fork that has used jax")
 
 
 def checked(result: RunResult, *, check: bool) -> RunResult:

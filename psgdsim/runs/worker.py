@@ -153,20 +153,23 @@ def carry_out(
 ) -> RunResult:
     """Run the scenario of a request in this process."""
     from psgdsim.runs import preflight
-    from psgdsim.runs.execute import continued, execute
+    from psgdsim.runs.execute import continued, execute, prepare
     from psgdsim.runs.folder import Start
     from psgdsim.runs.head_start import HeadStart
+    from psgdsim.runs.workload import Mode
     from psgdsim.scenario.cluster.hosts import Hosts
 
-    mode = cast(preflight.Mode, request.mode)
+    mode = cast(Mode, request.mode)
     hosts = Hosts.from_document(request.hosts) if request.hosts else None
     folder, machines = preflight.check(resolved, mode, request.out, hosts)
     head_start = HeadStart.from_document(request.head_start)
     start = Start(request.written, warnings=tuple(request.warnings), head_start=head_start, cache=cache)
-    result = None
     if head_start.source and resolved.checkpoint:
-        result, start = continued(resolved, folder, start), Start(request.written)
-    return result or execute(resolved, mode, folder, start, machines, progress, stage)
+        if result := continued(resolved, folder, start):
+            return result
+        start = Start(request.written)
+    with prepare(resolved, mode, start, machines, stage) as prepared:
+        return execute(prepared, folder, start, progress)
 
 
 if __name__ == "__main__":

@@ -117,6 +117,11 @@ class Experiment:
         """The memory on a worker's device, for the model that sets the clock."""
         return device_memory(self.clock_task, self.strategy.models.shard, self.world_size)
 
+    @property
+    def has_sized_model(self) -> bool:
+        """Whether the user's model is given by its size alone; a script's stand-in is not the user's model."""
+        return self.scenario.script is None and not self.task.model.facts.has_values
+
     @cached_property
     def meaning(self) -> Meaning:
         """What the model's numbers mean before the first step."""

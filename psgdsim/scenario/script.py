@@ -13,7 +13,7 @@ from psgdsim.base.registry import Part
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.declarations import declarations_of
-from psgdsim.scenario.fields import Backend, ScenarioFields
+from psgdsim.scenario.fields import Backend, ScenarioFields, Script
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.yaml.document import Path
 from psgdsim.strategies.base import Strategy
@@ -28,10 +28,15 @@ def of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
     return {"world_size": data["world_size"], "seed": data["seed"], **own}
 
 
+def script_of(scenario: ScenarioFields) -> Script:
+    """Return the section `script` of a scenario that is known to have one."""
+    assert scenario.script is not None
+    return scenario.script
+
+
 def backend_of(scenario: ScenarioFields) -> Backend:
     """Return the library whose algorithms and streams the simulation of a script has."""
-    assert scenario.script is not None
-    return scenario.script.backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
+    return script_of(scenario).backend or ("gloo" if scenario.compute.build().is_measured else "nccl")
 
 
 async def _never_run(_node: Node, _task: Task) -> None:
@@ -103,8 +108,7 @@ def _idle_keys(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
 
 
 def _misfits_of_section(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
-    script = scenario.script
-    assert script is not None
+    script = script_of(scenario)
     if script.path is not None and script.module is not None:
         yield ("script", "module"), "expected either path or module; got both"
     if script.path is None and script.module is None and script.record is None:

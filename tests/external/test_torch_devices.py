@@ -62,7 +62,8 @@ def prepared(tiny, monkeypatch):
 
     def build(model, mode="real"):
         resolved = scenario.read(WithObjects(tiny, given_objects(model, data.from_torch(SAMPLES))))
-        return prepare(resolved, mode, Start(""), None).experiment.task.model
+        with prepare(resolved, mode, Start("")) as run:
+            return run.experiment.task.model
 
     return build
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim import RunResult, scenario
-from psgdsim.runs.execute import execute
+from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.head_start import HeadStart, TaskCache
 
@@ -16,7 +16,9 @@ OWN_KEYS = ("wall_s", "compile_s", "values_from", "ways")
 def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache | None = None) -> RunResult:
     """Run a scenario as a sweep does when the run in `source` differs from it only in its clock."""
     resolved, written = scenario.read_as_written(settings)
-    return execute(resolved, "sim", out, Start(written, head_start=HeadStart(source), cache=cache))
+    start = Start(written, head_start=HeadStart(source), cache=cache)
+    with prepare(resolved, "sim", start) as prepared:
+        return execute(prepared, out, start)
 
 
 def assert_same_results(got: RunResult, expected: RunResult) -> None:

@@ -14,7 +14,7 @@ from psgdsim.core.task import Task
 from psgdsim.real.coordinator.run import run_real
 from psgdsim.real.worker import main
 from psgdsim.runs.emulation import group_factory
-from psgdsim.runs.execute import on_own_devices
+from psgdsim.runs.strategy_workload import on_own_devices
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Host, Hosts
 from psgdsim.scenario.experiment import Experiment, build

@@ -14,8 +14,11 @@ MAX_KERNEL_RANKS: Final = 64
 """There is a routing rule for each sender and link, and every packet goes through the list."""
 
 
-def check(scenario: Scenario, *, has_hosts: bool) -> None:
-    """Raise `ScenarioError` if a scenario cannot be emulated here as its `real.emulate` says."""
+def check(scenario: Scenario, *, has_hosts: bool, alternative: str = "") -> None:
+    """Raise `ScenarioError` if a scenario cannot be emulated here as its `real.emulate` says.
+
+    `alternative` is advised where the kernel's links cannot be used; by default, emulation in user space.
+    """
     if has_hosts or scenario.real.processes != "local":
         got = "a file of hosts" if has_hosts else f"real.processes: {scenario.real.processes}"
         raise ScenarioError(f"real.emulate: expected processes that the run starts on this machine; got {got}")
@@ -39,11 +42,11 @@ def check(scenario: Scenario, *, has_hosts: bool) -> None:
                 "or leave out restart_after and mttr"
             )
     if scenario.real.emulate == "kernel":
-        _check_kernel(scenario)
+        _check_kernel(scenario, alternative or for_caller("--emulate user", "real.emulate=user"))
 
 
-def _check_kernel(scenario: Scenario) -> None:
-    instead = f"use {for_simulation() if scenario.script else for_caller('--emulate user', 'real.emulate=user')}"
+def _check_kernel(scenario: Scenario, alternative: str) -> None:
+    instead = f"use {alternative}"
     for i, change in enumerate(scenario.changes):
         if not change.build().sets_only_bandwidths:
             expected = "expected a change of bandwidths on the kernel's links, such as bandwidth_trace or link_down"

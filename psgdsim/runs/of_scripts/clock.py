@@ -14,7 +14,7 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import MAX_FULL, Experiment, build
 from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.script import backend_of
+from psgdsim.scenario.script import backend_of, script_of
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scripts.record import Line, Record
 
@@ -44,8 +44,7 @@ def _for_clock(scenario: Scenario, num_steps: int | None) -> Scenario:
     """Return a scenario in which each rank has one sample, and only a number of steps ends the run."""
     ends = {"max_steps": num_steps, "max_time": None, "target": None, "target_accuracy": None}
     samples = {"batch_size": 1, "global_batch_size": None, "evaluate": Evaluation(every=None)}
-    assert scenario.script is not None
-    script = scenario.script.model_copy(update={"backend": backend_of(scenario)})
+    script = script_of(scenario).model_copy(update={"backend": backend_of(scenario)})
     return scenario.model_copy(update={**ends, **samples, "script": script})
 
 
@@ -84,8 +83,7 @@ def _simulate(scenario: Scenario, record: Record, num_steps: int, progress: Prog
     from psgdsim.sim.run import run_sim
     from psgdsim.sim.ways import has_fluid_messages
 
-    assert scenario.script is not None
-    chunk = scenario.script.chunk
+    chunk = script_of(scenario).chunk
     is_gloo = backend_of(scenario) == "gloo"
     if is_gloo and scenario.world_size <= gloo.MAX_MEMBERS:
         scenario = _without_pauses(scenario)

@@ -10,7 +10,7 @@ from psgdsim.base.errors import nearest
 from psgdsim.core.metrics.base import Criterion
 from psgdsim.core.stop_rules import Schedule, Target
 from psgdsim.runs.of_scripts import clock
-from psgdsim.runs.preflight import Mode
+from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.fields import Interval
 from psgdsim.scripts import tables

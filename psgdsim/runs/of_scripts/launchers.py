@@ -8,20 +8,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from psgdsim.runs.preflight import Mode
 from psgdsim.runs.results.provenance import SLOW_LINKS
+from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Host, Hosts
 from psgdsim.scenario.experiment import network
 from psgdsim.scenario.fields import RealMode
+from psgdsim.scenario.script import script_of
 from psgdsim.scripts.processes import Launcher, OnThisMachine
 
 NOT_PACED: Final = "real.emulate: the links are the scenario's, but a script computes at this machine's own speed"
 NOT_RESERVED: Final = "--hosts ray: Ray reserves no cores or GPUs for a script's ranks"
-
-_FOLLOWED: Final = ("host", "emulate")
-"""The keys of `real` that a script follows; `check_script` refuses those that would change the run."""
 
 
 @contextmanager
@@ -31,8 +29,7 @@ def launcher_for(scenario: Scenario, mode: Mode, machines: Hosts | None, notes: 
     Raises:
         PsgdsimError: a machine cannot run the script, or the links cannot be made.
     """
-    assert scenario.script is not None
-    here = OnThisMachine(scenario.world_size, scenario.script.nproc_per_node or scenario.world_size)
+    here = OnThisMachine(scenario.world_size, script_of(scenario).nproc_per_node or scenario.world_size)
     if mode == "sim":
         yield here
         return
@@ -41,15 +38,9 @@ def launcher_for(scenario: Scenario, mode: Mode, machines: Hosts | None, notes: 
             launcher = _on_links(scenario, here, closing, notes)
         else:
             launcher = _on_machines(scenario, machines, notes) or here
-        notes += _idle_keys(scenario.real, launcher)
+        if scenario.real.host != RealMode().host and not launcher.is_remote:
+            notes.append("real.host has no effect on a script whose ranks are all on this machine")
         yield launcher
-
-
-def _idle_keys(real: RealMode, launcher: Launcher) -> Iterator[str]:
-    given = [name for name, default in RealMode() if getattr(real, name) != default]
-    yield from (f"real.{name} has no effect on a script" for name in given if name not in _FOLLOWED)
-    if "host" in given and not launcher.is_remote:
-        yield "real.host has no effect on a script whose ranks are all on this machine"
 
 
 def _on_links(scenario: Scenario, here: OnThisMachine, closing: ExitStack, notes: list[str]) -> Launcher:
@@ -69,15 +60,13 @@ def _on_machines(scenario: Scenario, machines: Hosts | None, notes: list[str]) -
     from psgdsim.runs.of_scripts import allocation
     from psgdsim.runs.of_scripts.machines import OnMachines, by_ssh
 
-    assert scenario.script is not None
     places = placement.place(scenario, machines) if machines else allocation.places_in(os.environ, scenario.world_size)
     if places is None:
         return None
-    notes += placement.differences(scenario, machines) if machines else ()
-    notes += _on_places(places, scenario.script.nproc_per_node)
+    notes += _on_places(places, script_of(scenario).nproc_per_node)
     is_chosen = scenario.real.host not in (RealMode().host, "0.0.0.0", "::")  # noqa: S104 - these name no address
     login = by_ssh if machines else allocation.by_srun
-    return OnMachines(places, scenario.script, scenario.real.host if is_chosen else "", login)
+    return OnMachines(places, script_of(scenario), scenario.real.host if is_chosen else "", login)
 
 
 def _on_places(places: Sequence[Host], per_node: int | None) -> Iterator[str]:

@@ -13,6 +13,7 @@ from psgdsim.core.trace import Outcome, RankReport
 from psgdsim.runs.of_scripts import clock
 from psgdsim.runs.of_scripts.clock import Timed
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.script import script_of
 from psgdsim.scripts.record import Line, RankRecord, Record
 
 
@@ -33,9 +34,8 @@ def as_measured(scenario: Scenario, record: Record, num_steps: int) -> Timed:
 
 def _count(scenario: Scenario, record: Record, steps: list[int]) -> Timed:
     """Simulate some steps for their bytes, which the back end does not tell."""
-    assert scenario.script is not None
     is_on_cpu = all(own.device in ("cpu", "") for own in record.ranks)
-    script = scenario.script.model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
+    script = script_of(scenario).model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
     compute = Scenario.model_fields["compute"].default
     plain = scenario.model_copy(update={"script": script, "compute": compute, "trace": "steps", "max_time": None})
     ranks = [structs.replace(own, steps=[own.steps[i] for i in steps]) for own in record.ranks]

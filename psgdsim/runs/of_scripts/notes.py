@@ -10,12 +10,9 @@ from psgdsim.base.errors import listed
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.of_scripts.clock import Timed
 from psgdsim.runs.of_scripts.ending import unknown_target
-from psgdsim.runs.preflight import Mode
+from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import backend_of
-from psgdsim.scenario.warnings.long_links import long_links
-from psgdsim.scenario.warnings.rules import after_the_end
-from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scripts import tables
 from psgdsim.scripts.record import Call, Record, flattened
 
@@ -40,8 +37,8 @@ def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> It
         )
     yield from _on_values(timed.outcome)
     yield from _on_names(record)
-    late = (check(timed.experiment, timed.outcome) for check in (after_the_end, skipped_faults, long_links))
-    yield from filter(None, [unknown_target(scenario, timed.outcome.evals), *late])
+    if warning := unknown_target(scenario, timed.outcome.evals):
+        yield warning
 
 
 def _on_time(scenario: Scenario, timed: Timed) -> Iterator[str]:

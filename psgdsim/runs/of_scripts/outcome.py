@@ -10,10 +10,10 @@ from psgdsim.runs.of_scripts import clock
 from psgdsim.runs.of_scripts.clock import Timed
 from psgdsim.runs.of_scripts.ending import End, end_of, interval_of
 from psgdsim.runs.of_scripts.measured import as_measured
-from psgdsim.runs.preflight import Mode
 from psgdsim.runs.results.summary import finite
+from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.script import backend_of
+from psgdsim.scenario.script import backend_of, script_of
 from psgdsim.scripts import tables
 from psgdsim.scripts.record import Record
 
@@ -83,7 +83,6 @@ def summary_of(scenario: Scenario, record: Record, timed: Timed, end: End) -> di
 
 
 def _facts(scenario: Scenario, record: Record, timed: Timed) -> dict[str, Any]:
-    assert scenario.script is not None
     device = scenario.compute.build().device
     peaks = [own.peak_nbytes for own in record.ranks if own.peak_nbytes is not None]
     waits = [
@@ -91,7 +90,7 @@ def _facts(scenario: Scenario, record: Record, timed: Timed) -> dict[str, Any]:
         for line, seconds in timed.waited.most_common(MAX_LINES)
     ]
     return {
-        "name": scenario.script.name,
+        "name": script_of(scenario).name,
         "has_values": record.has_values,
         "torch": record.torch,
         "backend": backend_of(timed.experiment.scenario),

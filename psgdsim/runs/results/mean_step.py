@@ -19,8 +19,7 @@ Basis = Literal["steady", "disturbed", "short"]
 
 def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, Any]:
     """Return the entries of the summary; none unless the run has completed some steps of a model without values."""
-    is_trained = experiment.scenario.script is not None or experiment.task.model.facts.has_values
-    if is_trained or outcome.error is not None or not (steps and outcome.time):
+    if not experiment.has_sized_model or outcome.error is not None or not (steps and outcome.time):
         return {}
     from psgdsim.sim.step_time import utilisation
 

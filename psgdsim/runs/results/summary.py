@@ -78,8 +78,7 @@ def _timed_as(experiment: Experiment) -> dict[str, Any]:
 
 def _memory(experiment: Experiment) -> dict[str, Any]:
     """Return the bytes on each device of a large model, and the device's capacity if it is known."""
-    scenario = experiment.scenario
-    if scenario.script is not None or (scenario.timed_as is None and experiment.task.model.facts.has_values):
+    if experiment.scenario.timed_as is None and not experiment.has_sized_model:
         return {}
     memory, device = experiment.memory, experiment.compute.device
     capacity = round(device.memory) if device and device.memory else None

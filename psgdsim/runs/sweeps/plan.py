@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.head_start import HeadStart, can_share_values, values_key
+from psgdsim.runs.head_start import HeadStart, values_key
+from psgdsim.runs.preflight import workload_of
 from psgdsim.runs.results.identity import identify, settings_of
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
@@ -203,14 +204,16 @@ def _none_is_valid(reasons: Iterable[str]) -> ScenarioError:
 
 def _jobs(found: Scenario, written: str, setting: Setting, seeds: Iterable[int], mode: str) -> Iterator[Job]:
     data, identity = found.model_dump(mode="json"), identify(found, mode)
-    shares_values = mode == "sim" and can_share_values(found)
+    shares_values = mode == "sim" and workload_of(found, "sim").can_share_values()
     for number in seeds:
         seed = found.seed + number
         text = json.dumps({**data, "seed": seed}, ensure_ascii=False)
         seeded = found.model_copy(update={"seed": seed})
         key = replace(identity, settings=settings_of(seeded)).key
         job = Job("", {**setting, "seed": str(seed)}, text, key, identity.inputs, found.num_ranks, seeded, written)
-        yield job._replace(values_key=values_key(seeded, identity)) if shares_values else job
+        if shares_values:
+            job = job._replace(values_key=values_key(workload_of(seeded, "sim").value_settings(), identity))
+        yield job
 
 
 def job_of(source: Source, setting: Setting, shown: Setting, seed: int) -> Job:

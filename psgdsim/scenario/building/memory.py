@@ -13,7 +13,7 @@ FLOAT32: Final = 4
 
 def least_memory(scenario: Scenario) -> float:
     """Return a lower bound on the arrays of a run that needs no data [byte]."""
-    if scenario.script is not None or not scenario.model.build().has_values:
+    if not scenario.model.build().has_values:
         return 0.0
     return (_num_models(scenario) + 1) * FLOAT32 * float(scenario.model.build().least_values)
 

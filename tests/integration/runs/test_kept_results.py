@@ -13,7 +13,7 @@ import pytest
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
 from psgdsim.core import run_checkpoints
-from psgdsim.runs import execute
+from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, liveness
 from psgdsim.runs.sweeps.run import locked
 
@@ -65,7 +65,9 @@ def test_a_refused_resume_leaves_everything(run, file, change, message):
 
 
 def ending_with(error, monkeypatch):
-    monkeypatch.setattr(execute, "judge", lambda _experiment, _mode, outcome: setattr(outcome, "error", error))
+    monkeypatch.setattr(
+        strategy_workload, "judge", lambda _experiment, _mode, outcome: setattr(outcome, "error", error)
+    )
 
 
 def test_a_resume_that_fails_leaves_the_completed_run(run, monkeypatch):
@@ -84,7 +86,7 @@ def test_a_resume_that_fails_leaves_the_completed_run(run, monkeypatch):
 
 def test_a_resume_that_is_stopped_or_crashes_keeps_the_completed_run(run, monkeypatch):
     before = files(run)
-    monkeypatch.setattr(execute, "judge", lambda *_: 1 / 0)
+    monkeypatch.setattr(strategy_workload, "judge", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         psgdsim.resume(run, overrides="max_steps=5")
     assert files(run) == before

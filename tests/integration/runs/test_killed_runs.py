@@ -19,7 +19,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
 from psgdsim.cli.launched import is_to_resume
 from psgdsim.report.compare.groups import read
 from psgdsim.report.html import index
-from psgdsim.runs import execute
+from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, recovery
 from psgdsim.scenario.stored import scenario_data
 
@@ -137,7 +137,7 @@ def test_a_resumed_run(num_kills: int, tmp_path: Path) -> None:
 def test_an_extended_run(error: Exception | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     psgdsim.run(SCENARIO, out=tmp_path / "run", overrides="max_steps=2")
     with monkeypatch.context() as patch:
-        patch.setattr(execute, "judge", lambda _experiment, _mode, outcome: setattr(outcome, "error", error))
+        patch.setattr(strategy_workload, "judge", lambda _experiment, _mode, outcome: setattr(outcome, "error", error))
         killed = resumed_with_kill_points(tmp_path / "run", ["max_steps=4"])
     psgdsim.run(SCENARIO, out=tmp_path / "whole")
     both = {"summary.json", "before/summary.json"}  # until then, the three cases are alike

@@ -10,7 +10,7 @@ import pytest
 from run_folders import assert_same_results, retimed
 
 import psgdsim
-from psgdsim.runs import execute
+from psgdsim.runs import strategy_workload
 from psgdsim.runs.head_start import TaskCache
 from psgdsim.runs.sweeps.plan import plan
 from psgdsim.runs.sweeps.sharing import grouped
@@ -35,7 +35,7 @@ def test_a_retimed_run_equals_a_full_one(changes, tiny, tmp_path, monkeypatch):
     cache = TaskCache()
     retimed(scenario | {"compute": {"kind": "constant", "time": "1 s"}}, source.folder, tmp_path / "earlier", cache)
     with monkeypatch.context() as patch:
-        patch.delattr(execute, "build")  # the second one has the task of the first
+        patch.delattr(strategy_workload, "build")  # the second one has the task of the first
         found = retimed(scenario | SLOW, source.folder, tmp_path / "retimed", cache)
     assert found.summary["values_from"] == "source"
     assert found.summary["time_s"] > source.summary["time_s"]
@@ -52,8 +52,10 @@ def test_a_codec_that_only_the_large_model_plays_counts_as_used(tiny, tmp_path):
 
 
 def test_a_retimed_run_does_not_keep_its_data_alive(tiny, tmp_path, monkeypatch):
-    source, built, build = psgdsim.run(tiny, out=tmp_path / "source"), [], execute.build
-    monkeypatch.setattr(execute, "build", lambda *args, **keys: built.append(build(*args, **keys)) or built[0])
+    source, built, build = psgdsim.run(tiny, out=tmp_path / "source"), [], strategy_workload.build
+    monkeypatch.setattr(
+        strategy_workload, "build", lambda *args, **keys: built.append(build(*args, **keys)) or built[0]
+    )
     assert retimed(tiny | SLOW, source.folder, tmp_path / "retimed").summary["values_from"] == "source"
     task = weakref.ref(built.pop().task)
     gc.collect()

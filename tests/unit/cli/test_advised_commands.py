@@ -11,7 +11,7 @@ from psgdsim.base.errors import Interrupted
 from psgdsim.base.system import platforms
 from psgdsim.base.wording import on_the_command_line
 from psgdsim.cli import output
-from psgdsim.runs.preflight import for_resuming
+from psgdsim.runs.restarts import for_resuming
 
 
 @pytest.mark.parametrize(("is_windows", "quote"), [(False, "'"), (True, '"')], ids=["unix", "windows"])

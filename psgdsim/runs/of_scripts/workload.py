@@ -1,0 +1,228 @@
+"""The workload of a scenario with a script: record the script, and time the record."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.system.platforms import require_unix
+from psgdsim.base.wording import for_caller, for_simulation, setting_advice
+from psgdsim.core.trace import Outcome
+from psgdsim.runs.emulation import limits
+from psgdsim.runs.folder import Start
+from psgdsim.runs.of_scripts import clock
+from psgdsim.runs.of_scripts.ending import Enough
+from psgdsim.runs.of_scripts.launchers import launcher_for
+from psgdsim.runs.of_scripts.notes import notes_on
+from psgdsim.runs.of_scripts.outcome import summary_of, timed_outcome
+from psgdsim.runs.results.identity import settings_of
+from psgdsim.runs.results.live import Live
+from psgdsim.runs.results.summary import summarize
+from psgdsim.runs.workload import ActiveRun, Mode, Workload
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.experiment import Experiment
+from psgdsim.scenario.fields import RealMode
+from psgdsim.scenario.script import of_execution, script_of
+from psgdsim.scripts import files, tables
+from psgdsim.scripts import record as records
+from psgdsim.scripts.messages import Engine, Job
+from psgdsim.scripts.record import Record
+from psgdsim.scripts.recording import Recording, check_memory
+
+SHOWN_EVERY: Final = 1.0
+"""The time between two reports of the script's progress [s]."""
+
+SAVED_EVERY: Final = 60.0
+"""The time between two saves of the record so far [s]."""
+
+
+_FOLLOWED_KEYS: Final = ("host", "emulate")
+"""The keys of `real` that a script follows; `_check_real_mode` refuses those that would change the run."""
+
+_STOP_RULES: Final = ("max_steps", "target", "target_accuracy")
+
+
+class _RecordResult(NamedTuple):
+    """A record, if there is one; the error that has cut it short; the run that it was taken from; and warnings."""
+
+    record: Record | None
+    error: Exception | None = None
+    source: str = ""
+    notes: tuple[str, ...] = ()
+
+
+class ScriptWorkload(Workload):
+    """Records a user's script, and times the record."""
+
+    loading_stage = "reading the script"
+
+    def __init__(self, scenario: Scenario, mode: Mode) -> None:
+        super().__init__(scenario, mode)
+        self._script = script_of(scenario)
+        self._summary_entries: dict[str, Any] = {}
+
+    def check(self, *, has_hosts: bool = False, is_for_slurm: bool = False) -> None:
+        """Refuse a script that cannot be started, and a record that does not fit."""
+        script = self._script
+        world_size = self.scenario.world_size
+        if script.record is None:
+            require_unix("script", "a script.record from another machine")
+            files.check(script)
+        if self.mode == "real":
+            _check_real_mode(self.scenario, has_hosts=has_hosts)
+        is_remote = self.mode == "real" and (has_hosts or is_for_slurm or "SLURM_JOB_NODELIST" in os.environ)
+        if script.record is not None:
+            recorded_size = records.read(Path(script.record)).world_size
+            if recorded_size != world_size:
+                raise ScenarioError(f"world_size: expected {recorded_size}, as in {script.name}; got {world_size}")
+        elif script.values and not is_remote:
+            check_memory(world_size)
+
+    def dry_run(self) -> tuple[str, list[str]]:
+        """Check only that the script can be started."""
+        self.check()
+        return f"{self._script.name}, which was not run", []
+
+    def build(self, _start: Start, /) -> Experiment:
+        """Return the experiment of the scenario's stand-ins."""
+        return clock.without_steps(self.scenario)
+
+    def mode_warnings(self) -> Iterator[str]:
+        """Name the keys of `real` that only a strategy follows."""
+        for name, default in RealMode():
+            if self.mode == "real" and name not in _FOLLOWED_KEYS and getattr(self.scenario.real, name) != default:
+                yield f"real.{name} has no effect on a script"
+
+    def train(self, run: ActiveRun) -> Outcome:
+        """Take an earlier record or run the script, and time the steps that the record has."""
+        result = _earlier_record(self.scenario, run.start) or _new_record(
+            self.scenario, self.mode, run.machines, run.live
+        )
+        if result.record is None:
+            return Outcome(0.0, [], [], [], result.error)
+        run.live.enter("simulating" if self.mode == "sim" else "counting bytes")
+        try:
+            _save(result.record, run.live.run_folder)  # first, because recording took long
+            return self._time_record(run, result.record, result)
+        except PsgdsimError as error:
+            return Outcome(0.0, [], [], [], result.error or error)
+
+    def _time_record(self, run: ActiveRun, record: Record, result: _RecordResult) -> Outcome:
+        timed, end = timed_outcome(self.scenario, record, self.mode, run.progress)
+        outcome = timed.outcome
+        outcome.error = result.error or outcome.error
+        outcome.values_from = result.source
+        if outcome.error is None:
+            outcome.warnings[:0] = [*result.notes, *notes_on(self.scenario, record, timed, self.mode)]
+        self._summary_entries = summary_of(self.scenario, record, timed, end)
+        run.experiment = timed.experiment
+        return outcome
+
+    def conclude(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
+        """Summarize the run with the record's values in place of the stand-ins'."""
+        summary = summarize(run.experiment, self.mode, replace(outcome, evals=[]), wall)
+        del summary["data"]
+        return summary | self._summary_entries
+
+    def can_share_values(self) -> bool:
+        """Return whether the script is executed, for a number of steps that no timing can change."""
+        return self.scenario.max_time is None and self._script.record is None
+
+    def value_settings(self) -> dict[str, Any]:
+        """Return the settings of the script's execution, and the stop rules."""
+        settings = settings_of(self.scenario)
+        return of_execution(self.scenario.model_dump(mode="json")) | {name: settings.get(name) for name in _STOP_RULES}
+
+
+def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:
+    """Refuse the features of real mode that need psgdsim's own messages."""
+    script = script_of(resolved)
+    if script.record is not None or not script.values:
+        key = "record" if script.values else "values"
+        raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {for_simulation()}")
+    real, hosts = resolved.real, for_caller("--hosts FILE", "hosts=")
+    kernel = for_caller("--emulate kernel", setting_advice("real.emulate", "kernel"))
+    refused = {
+        "real.processes": (real.processes == "manual", f"psgdsim starts a script's ranks itself: use {hosts}"),
+        "real.emulate": (real.emulate == "user", f"a script's messages can only be delayed on links: use {kernel}"),
+        "real.port": (real.ports[0], "a script's back end chooses its own ports: leave it out, and open them all"),
+        "real.restarts": (real.restarts, "a script's ranks are not started again: leave it out"),
+        "real.record": (real.record, "a script cannot be replayed: leave it out; script.record times a run again"),
+        "real.collectives": (real.collectives != "tcp", "a script chooses its own back end: leave it out"),
+        "faults": (resolved.faults, f"real mode cannot apply them to a script: use {for_simulation()}"),
+        "changes": (resolved.changes, f"real mode cannot apply them to a script: use {for_simulation()}"),
+    }
+    for key, (is_set, reason) in refused.items():
+        if is_set:
+            raise ScenarioError(f"{key}: {reason}")
+    if real.emulate == "kernel":
+        limits.check(resolved, has_hosts=has_hosts, alternative=for_simulation())
+
+
+def _earlier_record(resolved: Scenario, start: Start) -> _RecordResult | None:
+    """Return the record that the scenario names, or that another run of its sweep has made."""
+    if (path := script_of(resolved).record) is not None:
+        return _RecordResult(records.read(Path(path)), source=path)
+    if (source := start.head_start.source) is not None:
+        with suppress(ScenarioError):  # it is damaged
+            return _RecordResult(records.read(source), source=source.name)
+    return None
+
+
+def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Live) -> _RecordResult:
+    script = script_of(resolved)
+    engine: Engine = "own" if mode == "real" else "gloo" if script.values else "fake"
+    job = Job(script.name, script.path is None, script.args, engine, resolved.max_steps, resolved.seed)
+    follow = _Follower(resolved, mode, live)
+    live.enter(f"running {script.name}")
+    notes: list[str] = []
+    recording = None
+    try:
+        with launcher_for(resolved, mode, machines, notes) as launcher:
+            recording = Recording(job, resolved.world_size, launcher, live.run_folder / "output", follow)
+            recording.run()
+    except PsgdsimError as error:
+        return _RecordResult(recording.record if recording else None, error)
+    return _RecordResult(recording.record, notes=tuple(notes))
+
+
+class _Follower:
+    """Shows the progress of a running script, keeps its record safe from a kill, and decides when it has ended."""
+
+    def __init__(self, resolved: Scenario, mode: Mode, live: Live) -> None:
+        self._name = script_of(resolved).name
+        self._of_all = "" if resolved.max_steps is None else f"/{resolved.max_steps}"
+        self._live = live
+        self._is_enough = Enough(resolved, mode)
+        self._shown = 0.0
+        self._saved = time.monotonic()
+
+    def __call__(self, record: Record) -> bool:
+        now = time.monotonic()
+        if now > self._shown + SHOWN_EVERY:
+            self._shown = now
+            self._show(record)
+        if now > self._saved + SAVED_EVERY and record.has_values:
+            self._saved = now
+            with suppress(OSError):  # a full disk is reported with the results
+                records.write(record, self._live.run_folder)
+        return self._is_enough(record)
+
+    def _show(self, record: Record) -> None:
+        loss = tables.mean_loss(record, [record.num_steps])
+        of_loss = "" if loss is None else f", loss {loss:.4f}"
+        self._live.enter(f"running {self._name}: step {record.num_steps}{self._of_all}{of_loss}", record.num_steps)
+
+
+def _save(record: Record, folder: Path) -> None:
+    try:
+        records.write(record, folder)
+    except OSError as error:
+        raise PsgdsimError(f"{folder}: cannot write the run's {records.FILE}: {error.strerror}") from None

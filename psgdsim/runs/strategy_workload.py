@@ -1,0 +1,249 @@
+"""The workload of a scenario with a model and a strategy: the simulator or real ranks run the strategy's programs."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
+from typing import Any, Final
+
+from psgdsim import scenario
+from psgdsim.base import torch_versions
+from psgdsim.base.errors import ScenarioError
+from psgdsim.base.log import logger
+from psgdsim.base.system.platforms import require_unix
+from psgdsim.base.wording import for_caller, for_simulation, setting_advice
+from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
+from psgdsim.core.trace import Outcome
+from psgdsim.data.report import example_lines
+from psgdsim.real.launchers import devices
+from psgdsim.real.net.tls import CERTS_VARIABLE
+from psgdsim.runs import dry_run
+from psgdsim.runs.folder import Start
+from psgdsim.runs.head_start import untimed_settings
+from psgdsim.runs.judge import check_divergence, judge
+from psgdsim.runs.machine_limits import within_limits
+from psgdsim.runs.restarts import Attempts
+from psgdsim.runs.results.provenance import MODELLED_BYTES
+from psgdsim.runs.results.summary import summarize
+from psgdsim.runs.retiming import is_time_free
+from psgdsim.runs.without_accelerator import without_accelerator
+from psgdsim.runs.workload import ActiveRun, Mode, Workload
+from psgdsim.scenario import Scenario
+from psgdsim.scenario.building.memory import check_memory
+from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.relay import relay_remarks
+from psgdsim.scenario.experiment import Experiment, build
+from psgdsim.scenario.reading.own_parts import with_all_plugins
+from psgdsim.scenario.schema import NULL_IN_REAL_MODE
+from psgdsim.scenario.warnings.rules import warnings_before
+
+NOT_EMULATED: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
+ON_ENGINE: Final = (
+    "real.collectives: {engine} chooses its own algorithms, so the last digits differ from a simulation's, "
+    f"{MODELLED_BYTES}, and the token does not protect its messages"
+)
+NOT_SHARDED: Final = "strategy.shard is only simulated: real ranks keep whole models, and compute the same values"
+
+
+class StrategyWorkload(Workload):
+    """Trains a scenario's model with its strategy."""
+
+    loading_stage = "reading the data"
+    _compiled_before: float
+    _attempts: Attempts
+
+    def check(self, **_placement: bool) -> None:
+        """Refuse the settings that real mode cannot follow."""
+        if self.mode == "real":
+            _refuse_simulation_only(self.scenario)
+            check_collectives(self.scenario)
+
+    def dry_run(self) -> tuple[str, list[str]]:
+        """Load the data and trace the model, unless the scenario's file shows that they fit."""
+        check_memory(self.scenario)
+        lines = []
+        if dry_run.is_needed(self.scenario):
+            with without_accelerator():  # the scenario may be for other machines
+                experiment = dry_run.dry_run(self.scenario.model_copy(update={"sweep": None}))
+                lines = [*experiment.lines(), *example_lines(experiment.task.dataset), *warnings_before(experiment)]
+        return self.scenario.strategy.kind, lines
+
+    @contextmanager
+    def set_up_process(self, machines: Hosts | None, /) -> Iterator[None]:
+        """Limit the threads of this process and of local ranks, and configure jax."""
+        with within_limits(self.scenario, self.mode, machines):
+            if _computes_here(self.scenario, self.mode) and devices.gpus():
+                devices.prepare(self.scenario, is_real=False)
+            use_cache_on_disk()
+            self._compiled_before = compile_clock().seconds
+            yield
+
+    def own_devices(self, experiment: Experiment, /) -> AbstractContextManager[None]:
+        """Keep a coordinator off the accelerators."""
+        return on_own_devices(experiment.scenario, self.mode)
+
+    def build(self, start: Start, /) -> Experiment:
+        """Read the data and build the model, unless a sweep's previous run has left them."""
+        effective = self.scenario
+        if ignored := self._ignored_keys():
+            effective = effective.model_copy(update=dict.fromkeys(ignored))
+        is_timed = self.mode == "sim" or effective.real.emulate != "none"
+        reused = start.cache and start.cache.experiment(effective, start.head_start.source, time.perf_counter)
+        with on_own_devices(self.scenario, self.mode):
+            return reused or build(effective, clock=time.perf_counter, is_timed=is_timed)
+
+    def _ignored_keys(self) -> list[str]:
+        return [key for key in NULL_IN_REAL_MODE if self.mode == "real" and getattr(self.scenario, key) is not None]
+
+    def describe(self, experiment: Experiment, /) -> list[str]:
+        """Describe the data, the model and the faults."""
+        return experiment.lines()
+
+    def mode_warnings(self) -> Iterator[str]:
+        """Name the settings that only a simulation follows."""
+        if self.mode == "sim":
+            return
+        real = self.scenario.real
+        checkpoint = self.scenario.checkpoint
+        for key in self._ignored_keys():
+            yield f"{key} has no effect in real mode: {NULL_IN_REAL_MODE[key]}"
+        if self.scenario.strategy.build().models.shard is not None:
+            yield NOT_SHARDED
+        if real.collectives != "tcp":
+            yield ON_ENGINE.format(engine=real.collectives)
+        if real.emulate != "none" and checkpoint and (checkpoint.write_rate or checkpoint.read_rate):
+            yield NOT_EMULATED
+
+    def train(self, run: ActiveRun) -> Outcome:
+        """Take the values of an earlier run if possible; otherwise run the mode's driver."""
+        self._attempts = Attempts(run.experiment, run.live, run.start.losses, run.start.totals)
+        outcome = _without_training(run, self.mode)
+        if outcome is None and self.mode == "sim":
+            outcome = _simulate(run)
+        elif outcome is None:
+            outcome = _run_real_ranks(run, self._attempts)
+        check_divergence(run.experiment, outcome)
+        return outcome
+
+    def conclude(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
+        """Compare the replicas, and summarize the run with its best model and its interruptions."""
+        judge(run.experiment, self.mode, outcome)
+        compiling = None
+        if self.mode == "sim":
+            compiling = run.start.totals.compiling + compile_clock().seconds - self._compiled_before
+        summary = summarize(run.experiment, self.mode, outcome, wall, compiling)
+        return summary | run.live.best.summary() | self._attempts.summary()
+
+    def can_share_values(self) -> bool:
+        """Return whether the model has values that no timing can change."""
+        resolved = self.scenario
+        return resolved.checkpoint is None and resolved.model.build().has_values and is_time_free(resolved)
+
+    def value_settings(self) -> dict[str, Any]:
+        """Return all settings except those of the clock."""
+        return untimed_settings(self.scenario)
+
+
+def _computes_here(resolved: Scenario, mode: Mode) -> bool:
+    """Whether this process runs the model: to simulate, to evaluate it without a step, or to time it for emulation."""
+    if mode == "sim" or resolved.max_steps == 0:
+        return True
+    compute = resolved.compute.build()
+    return resolved.real.emulate != "none" and compute.resolve is not None and compute.flop_rate is None
+
+
+def on_own_devices(resolved: Scenario, mode: Mode) -> AbstractContextManager[None]:
+    """Return a context in which a coordinator leaves the accelerators to the ranks."""
+    return nullcontext() if _computes_here(resolved, mode) else without_accelerator()
+
+
+def _without_training(run: ActiveRun, mode: Mode) -> Outcome | None:
+    """Return the outcome of a run that can be retimed from another one, or has no steps; otherwise None."""
+    start = run.start
+    if start.state is None and (retimed := start.head_start.outcome(run.experiment, run.live, start.cache)):
+        return retimed
+    if run.experiment.task.schedule.last_step != 0:
+        return None
+    from psgdsim.sim.run import evaluate_only
+
+    run.live.enter("evaluating")
+    if mode == "real":
+        logger.info("max_steps is 0: the model is evaluated in this process, and no worker is needed")
+    return evaluate_only(run.experiment, run.live)
+
+
+def _simulate(run: ActiveRun) -> Outcome:
+    from psgdsim.runs.gpu_processes import offer_gpus
+    from psgdsim.runs.shared_variables import SharedVariables
+    from psgdsim.sim.run import run_sim
+
+    offer_gpus(run.experiment)
+    model = run.experiment.task.model
+    if model.host is not None and model.host.start_process is None:  # several processes need jax on the CPU
+        for line in devices.split_warnings(model):
+            logger.warning(line)
+    run.live.enter("compiling and simulating")
+    shared = SharedVariables(run.experiment)
+    outcome = run_sim(run.experiment, run.progress, run.live)
+    outcome.warnings += shared.warnings()
+    return outcome
+
+
+def _run_real_ranks(run: ActiveRun, attempts: Attempts) -> Outcome:
+    from psgdsim.real import inputs
+    from psgdsim.real.coordinator.run import run_real
+    from psgdsim.runs.emulation import group_factory
+
+    for_workers = with_all_plugins(run.experiment.scenario)
+    text = scenario.dump(for_workers)
+    is_local = run.machines is None and for_workers.real.processes == "local"
+    run_attempt = partial(
+        run_real,
+        progress=run.progress,
+        journal=run.live,
+        hosts=run.machines,
+        output=run.live.run_folder / "output",
+        inputs=inputs.of_coordinator(for_workers, run.experiment.task.dataset, is_local=is_local),
+        make_group=group_factory(run.experiment, has_hosts=run.machines is not None),
+    )
+    outcome = attempts.run(lambda resumed, restarts: run_attempt(resumed, text, restarts=restarts))
+    outcome.warnings += relay_remarks(run.experiment.scenario, run.machines, outcome)
+    return outcome
+
+
+def _refuse_simulation_only(resolved: Scenario) -> None:
+    needs_driver = {"changes": resolved.changes, "faults": any(spec.build().needs_driver for spec in resolved.faults)}
+    for key, is_needed in needs_driver.items():
+        if is_needed and resolved.real.emulate == "none":
+            emulation = for_caller("--emulate user", setting_advice("real.emulate", "user"))
+            raise ScenarioError(
+                f"{key}: real mode cannot carry these out; got {len(getattr(resolved, key))} in scenario "
+                f"{resolved.name!r}: use {emulation}, {for_simulation()}, or {setting_advice(key, '[]')}"
+            )
+    if not resolved.model.build().has_values:
+        raise ScenarioError(
+            f"model: {resolved.model.kind!r} has no values that could be trained for real: use {for_simulation()}"
+        )
+
+
+def check_collectives(resolved: Scenario) -> None:
+    """Refuse the features of real mode that need all messages on psgdsim's own connections, beside an engine."""
+    real = resolved.real
+    if real.collectives == "tcp":
+        return
+    require_unix(f"real.collectives: {real.collectives}", "tcp")
+    refused = {
+        "real.emulate": (real.emulate != "none", "delayed"),
+        "real.record": (real.record is not None, "replayed"),
+        CERTS_VARIABLE: (os.environ.get(CERTS_VARIABLE), "encrypted"),
+    }
+    for key, (is_set, lack) in refused.items():
+        if is_set:
+            raise ScenarioError(
+                f"real.collectives: expected tcp beside {key}; got {real.collectives}, whose messages cannot be {lack}"
+            )
+    if requirement := torch_versions.unmet_requirement():
+        raise ScenarioError(f"real.collectives: {real.collectives} {requirement}")
