@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.state.containers import container_base, map_children
 from psgdsim.base.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.base.xla import host_arrays
@@ -67,18 +68,14 @@ def of_kinds(saved: PyTree, like: PyTree) -> PyTree:
     first = next((leaf for leaf in jax.tree.leaves(like) if getattr(leaf, "shape", ())), None)
 
     def convert(part: PyTree, example: PyTree) -> PyTree:
-        if type(part) is dict:
-            examples = example if isinstance(example, dict) else {}
-            return {key: convert(child, examples.get(key)) for key, child in part.items()}
-        if isinstance(part, list | tuple):
-            others = dict(enumerate(example)) if isinstance(example, list | tuple) else {}
-            return _rebuilt(part, [convert(child, others.get(place)) for place, child in enumerate(part)])
+        if container_base(type(part)):
+            return map_children(convert, part, example)
         return map_leaves(lambda leaf: _of_kind(leaf, first if example is None else example), part)
 
     return convert(saved, like)
 
 
-def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:
+def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:  # noqa: PLR0911 - one per kind
     """Like `jax.tree.map`, but it skips plain numbers, and dicts keep their order; a `state_dict` becomes a dict."""
     kind = type(tree)
     if kind in _PLAIN:
@@ -89,14 +86,12 @@ def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:
         return kind([map_leaves(function, child) for child in tree])
     if hasattr(tree, "dtype"):
         return function(tree)
+    if container_base(kind) not in (None, tuple):  # jax takes most of these for leaves
+        return map_children(lambda child, _: map_leaves(function, child), tree)
     children, structure = jax.tree.flatten(tree, is_leaf=lambda part: part is not tree)
     if len(children) == 1 and children[0] is tree:
         return tree
     return jax.tree.unflatten(structure, [map_leaves(function, child) for child in children])
-
-
-def _rebuilt(sequence: Any, children: list[Any]) -> Any:
-    return sequence._make(children) if hasattr(sequence, "_make") else type(sequence)(children)
 
 
 def _frozen(leaf: Array) -> Array:

@@ -16,7 +16,8 @@ from typing import Any, Final, Literal
 from psgdsim.base import trees
 from psgdsim.base.errors import CodecError, place
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.snapshots import NotSaved, Snapshots
+from psgdsim.base.state.serialiser import UnsavableValueError
+from psgdsim.base.state.snapshots import Snapshots
 from psgdsim.base.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array, Key, Payload, PyTree
 from psgdsim.codecs.base import Codec
@@ -135,7 +136,7 @@ def _calling(name: str, seed: int) -> Iterator[None]:
             torch.set_num_threads(1)
         try:
             yield
-        except (CodecError, NotSaved) as error:
+        except (CodecError, UnsavableValueError) as error:
             raise CodecError(f"{name}: {error}") from None
         except Exception as error:  # user code may raise anything
             message = f"{type(error).__name__}: {error}".splitlines()[0]

@@ -2,17 +2,18 @@
 
 Simulations of releases up to 0.10 also made other calls, by whose numbers a checkpoint names its tensors.
 In real elastic runs of releases up to 0.18, only `steps.csv` has the rows of workers that a checkpoint lacks.
+Releases up to 0.20 saved a `Counter` or a `defaultdict` as a dict.
 """
 
 from __future__ import annotations
 
-import itertools
 import math
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base.io.row_file import Row
-from psgdsim.base.io.treedef import named_like
+from psgdsim.base.state.containers import container_base, map_children, with_types_of
 from psgdsim.base.types import Array
 
 FORMER_FORMAT: Final = 1
@@ -70,20 +71,19 @@ def with_present_keys(state: Any, like: Any) -> Any:
         >>> with_present_keys([{"_base": 1}, {"_base": 2}], [{"base": 0}, {"_base": 0}])
         [{'base': 1}, {'_base': 2}]
     """
-    return named_like(_renamed(state, like), like)
+    return with_types_of(_upgraded(state, like), like)
 
 
-def _renamed(state: Any, like: Any) -> Any:
-    if isinstance(state, dict) and isinstance(like, dict):
+def _upgraded(state: Any, like: Any) -> Any:
+    if type(state) is dict and isinstance(like, dict):
         # A user's strategy may still have a key that the built-in ones have given up.
         present = {old: new for old, new in FORMER_KEYS.items() if new in like and old not in like}
-        entries = {present.get(key, key): child for key, child in state.items()}
-        return {key: _renamed(child, like.get(key)) for key, child in entries.items()}
-    if isinstance(state, list | tuple) and isinstance(like, list | tuple):
-        templates = itertools.chain(like, itertools.repeat(None))
-        children = list(map(_renamed, state, templates))
-        return children if isinstance(state, list) else tuple(children)
-    return state
+        state = {present.get(key, key): child for key, child in state.items()}
+        if isinstance(like, Counter):
+            state = Counter(state)
+        elif isinstance(like, defaultdict):
+            state = defaultdict(like.default_factory, state)
+    return map_children(_upgraded, state, like) if container_base(type(state)) else state
 
 
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:

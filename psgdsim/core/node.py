@@ -353,8 +353,8 @@ class Node(FastPaths, ABC):
             step: the step that ended; the first is 1.
             models: the parameters of each model that is trained, usually one.
             state: everything else that the next step depends on, so that the run can be saved and resumed: a pytree
-                like a payload, which may also contain named tuples. A program retrieves it with `restore` before its
-                first step.
+                like a payload, which may also contain named tuples, sets, `deque`, `Counter`, `defaultdict` and
+                `OrderedDict`. A program retrieves it with `restore` before its first step.
 
         Returns:
             True to continue, False to end; in lock step, all ranks get the same answer.

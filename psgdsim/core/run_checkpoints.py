@@ -21,8 +21,8 @@ from psgdsim.base.io import checkpoint
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.io.row_series import STORED, RowSeries
 from psgdsim.base.io.stored import Stored, stored
-from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.state.serialiser import filled, outline
 from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 
 FOLDER: Final = "checkpoints"
@@ -50,7 +50,7 @@ class RunState(NamedTuple):
 
     Attributes:
         step: the last step that all ranks finished.
-        ranks: the driver and program state of each rank, as a tree (see `base.io.treedef.outline`).
+        ranks: the driver and program state of each rank, as a tree (see `base.state.serialiser.outline`).
         evals: the rows of all evaluations until then.
     """
 
@@ -68,7 +68,7 @@ class Packed(NamedTuple):
     """A tree whose arrays are named after their content, so that equal ones are saved and sent only once.
 
     Attributes:
-        outline: see `base.io.treedef.outline`.
+        outline: see `base.state.serialiser.outline`.
         names: the name of each array of the outline.
         arrays: the arrays by name.
     """
@@ -154,7 +154,7 @@ def remove_after(folder: Path, last: int, spared: Collection[int] = ()) -> None:
 
 
 def write(path: Path, tree: Any) -> None:
-    """Write a tree to a file (see `base.io.treedef.outline` for the supported types), or raise `CheckpointError`."""
+    """Write a tree to a file (see `base.state.serialiser.outline` for its types), or raise `CheckpointError`."""
     packed = pack(tree)
     try:
         path.parent.mkdir(exist_ok=True)

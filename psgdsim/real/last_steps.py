@@ -17,8 +17,8 @@ from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import Row, RowLink
 from psgdsim.base.io.row_series import STORED, RowSeries, saved_rows
-from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.log import logger
+from psgdsim.base.state.serialiser import filled, outline
 from psgdsim.base.system import lifetime
 from psgdsim.base.system.locks import folder_lock
 from psgdsim.base.types import Personal

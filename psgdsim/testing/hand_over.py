@@ -90,5 +90,5 @@ class _Handing:
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         self.digests[step] = trees.digest(unwrap(list(models)))
         if state is not None and step in self._steps:
-            self.states[step] = run_checkpoints.dumps(unwrap(state))
+            self.states[step] = run_checkpoints.dumps(map_leaves(unwrap, state))
         return await self._node.checkpoint(step, models, state)

@@ -6,10 +6,14 @@ import copy
 import itertools
 import os
 import time
+from collections import Counter
+from pathlib import Path
 from types import SimpleNamespace
+from typing import NamedTuple
 
 import numpy as np
 import pytest
+from keeping_containers import assert_continues, containers_after
 from patience import PATIENT
 
 import psgdsim
@@ -219,6 +223,34 @@ def test_a_state_comes_back_with_its_types():
     assert [each.requires_grad for each in found[1]] == [False, False, False, True]
     assert repr(found["arrays"]) == repr(state["arrays"])
     assert found["plain"] == state["plain"]
+
+
+def test_a_state_has_the_bytes_of_earlier_releases():
+    saved = np.fromfile(Path(__file__).parents[1] / "integration/compat/saved_state/worker_state.bin", np.uint8)
+    state = {"layer": nn.BatchNorm1d(2).bfloat16().state_dict(), 1: (np.arange(3.0), np.float32(2), [None, np.inf])}
+    np.testing.assert_array_equal(packed(state), saved)
+    np.testing.assert_array_equal(packed(unpacked(saved)), saved)
+
+
+def test_a_state_keeps_its_containers():
+    class Best(NamedTuple):
+        shape: tuple
+        seed: int
+
+    best = Best(torch.Size([2, 3]), 2**100)
+    state = unpacked(packed({"containers": containers_after(2), "best": best}))
+    assert_continues(state["containers"], 3)
+    assert repr(state["best"]) == repr(best)
+
+
+def test_a_counter_in_the_state_adds_up_over_rounds(run):
+    def train(net, batches, worker):
+        batches = list(batches)
+        for _, labels in batches:
+            worker.state.setdefault("seen", Counter()).update(Counter(labels.tolist()))
+        descend(net, batches, worker)
+
+    assert run({"train": train}).client_state(0)["seen"].total() == 3 * 48
 
 
 def remembering():

@@ -17,7 +17,7 @@ REMEMBERING = {"codec": {"kind": "error_feedback", "codec": {"kind": "random_k",
         ("never asks", "resumed after step 2, rank 0 does not ask for its state"),
         ("forgets the optimizer", "rank 0 has other parameters after step 3"),
         ("counts by itself", "begins with step 1; expected 3"),
-        ("hands over a set", "cannot be saved"),
+        ("hands over a function", "cannot be saved"),
         ("rank 0 alone", "rank 1 has passed no state"),
     ],
 )

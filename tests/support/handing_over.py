@@ -20,7 +20,11 @@ def handing_over(flaw: str = "none") -> Strategy:
             ids = task.blocks(node.world_size).ids(step, node.rank)
             _, [gradient] = await node.compute(task.gradients, [state.params], [ids])
             state = await node.compute(task.apply, state, gradient)
-            wrong = {"hands over nothing": None, "hands over a set": {1}, "rank 0 alone": None if node.rank else state}
+            wrong = {
+                "hands over nothing": None,
+                "hands over a function": len,
+                "rank 0 alone": None if node.rank else state,
+            }
             if not await node.checkpoint(step, [state.params], wrong.get(flaw, state)):
                 return
 

@@ -10,7 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import shown
 from psgdsim.base.signatures import num_required
-from psgdsim.base.snapshots import NotSaved, Snapshots
+from psgdsim.base.state.serialiser import UnsavableValueError
+from psgdsim.base.state.snapshots import Snapshots
 from psgdsim.base.types import Array
 from psgdsim.models.base import Turn
 from psgdsim.models.pytorch.network import Network
@@ -160,5 +161,5 @@ def _owners(values: list[Any], seen: set[int]) -> Iterator[Any]:
 def _explained(function: Callable[..., Any], *arguments: Any) -> Any:
     try:
         return function(*arguments)
-    except NotSaved as error:
+    except UnsavableValueError as error:
         raise ValueError(f"optimizer: its state must be kept between rounds, but {error}") from None

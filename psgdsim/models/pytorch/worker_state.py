@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Mapping
+from collections import OrderedDict
 from typing import Any
 
 import msgspec
 
 from psgdsim.base.errors import shown
-from psgdsim.base.io.treedef import filled, outline
 from psgdsim.base.lazy import np
+from psgdsim.base.state.serialiser import TreeWriter, filled
 from psgdsim.models.pytorch.tensors import torch
-
-_KEPT = "tensors, numpy arrays, numbers and texts, also in dicts, lists and tuples"
 
 
 def packed(state: Any) -> np.ndarray:
@@ -26,9 +24,9 @@ def packed(state: Any) -> np.ndarray:
         raise ValueError(f"worker.state: expected a dict; got {shown(state)}")
     if not state:
         return np.zeros(0, np.uint8)
-    _check(state, "worker.state")
-    plain, arrays = outline(state)
-    return np.frombuffer(msgspec.msgpack.encode([plain, [_described(each) for each in arrays]]), np.uint8)
+    writer = _WorkerStateWriter()
+    outline = writer.write(state, "worker.state")
+    return np.frombuffer(msgspec.msgpack.encode([outline, [_described(array) for array in writer.arrays]]), np.uint8)
 
 
 def unpacked(data: np.ndarray, device: Any = "cpu") -> dict[Any, Any]:
@@ -40,24 +38,24 @@ def unpacked(data: np.ndarray, device: Any = "cpu") -> dict[Any, Any]:
     return state
 
 
-def _check(value: Any, path: str) -> None:
-    if isinstance(value, dict | list | tuple):
-        for key, child in value.items() if isinstance(value, Mapping) else enumerate(value):
-            _check(key, path)
-            _check(child, f"{path}[{key!r}]")
-    elif hasattr(value, "state_dict"):
-        raise ValueError(
-            f"{path}: expected {_KEPT}; got a {type(value).__name__}. Keep its state_dict(), and give that to "
-            "load_state_dict in the next round"
-        )
-    elif not (type(value) in (bool, int, float, str, type(None)) or _is_array(value)):
-        raise ValueError(f"{path}: expected {_KEPT}; got {shown(value)}")
+class _WorkerStateWriter(TreeWriter):
+    """Also writes the kinds of tuples, because no initial state could supply them."""
 
+    def write(self, value: Any, path: str) -> Any:
+        if type(value) is int and not -(2**63) <= value < 2**64:  # the range of msgpack
+            return ["int", f"{value:x}"]
+        if isinstance(value, torch.Size):
+            return ["torch.Size", list(value)]
+        if isinstance(value, tuple) and hasattr(value, "_fields"):
+            return ["namedtuple", type(value).__name__, value._fields, super().write(value, path)]
+        if type(value) is OrderedDict and hasattr(value, "_metadata"):  # a `state_dict` is a dict, as in a message
+            value = dict(value)
+        return super().write(value, path)
 
-def _is_array(value: Any) -> bool:
-    if isinstance(value, np.ndarray | np.generic):
-        return not value.dtype.hasobject
-    return isinstance(value, torch.Tensor) and value.layout == torch.strided
+    def _is_array(self, value: Any) -> bool:
+        if isinstance(value, np.ndarray | np.generic):
+            return not value.dtype.hasobject
+        return isinstance(value, torch.Tensor) and value.layout == torch.strided
 
 
 def _described(array: Any) -> list[Any]:

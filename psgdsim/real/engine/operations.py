@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from psgdsim.base.errors import ProgramError
-from psgdsim.base.io.treedef import filled, outline
+from psgdsim.base.state.serialiser import filled, outline
 from psgdsim.base.types import Payload
 from psgdsim.base.xla.host_arrays import ALIGNMENT
 from psgdsim.core import wire
@@ -26,7 +26,7 @@ from psgdsim.real.in_place import is_given_up
 
 
 class Description(NamedTuple):
-    """A payload without the numbers of its arrays; see `treedef.outline`."""
+    """A payload without the numbers of its arrays; see `serialiser.outline`."""
 
     outline: Any
     layouts: list[Layout]

@@ -12,7 +12,7 @@ from typing import Any
 
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError, ProtocolError, StrategyError
-from psgdsim.base.io.treedef import filled, outline
+from psgdsim.base.state.serialiser import filled, outline
 from psgdsim.base.types import Personal, PyTree
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import RankLog

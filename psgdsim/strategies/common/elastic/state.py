@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
-from psgdsim.base.io.treedef import filled, named_like, outline
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.state.containers import container_base, map_children, with_types_of
+from psgdsim.base.state.serialiser import filled, outline
 from psgdsim.base.types import Payload
 from psgdsim.codecs.base import Carried
 from psgdsim.compat.checkpoints import with_present_keys
@@ -20,6 +20,7 @@ NUM_PARTS: Final = 8
 """The messages of a copy, so that it may exceed the largest frame; fixed, because both models of `timed_as` send it."""
 
 _PADDING: Final = "array of padding"
+_OUTLINE: Final = "outline of a container"
 
 
 def renewed(state: Any, initial: Any) -> Any:
@@ -29,16 +30,12 @@ def renewed(state: Any, initial: Any) -> Any:
         >>> renewed({"step": 7, "codec": RESET}, {"step": 0, "codec": [0.0]})
         {'step': 7, 'codec': [0.0]}
     """
-    return named_like(_merged(with_present_keys(state, initial), initial), initial)
+    return with_types_of(_merged(with_present_keys(state, initial), initial), initial)
 
 
 def _merged(state: Any, initial: Any) -> Any:
-    if isinstance(state, dict):
-        entries = initial if isinstance(initial, dict) else {}
-        return {key: _merged(child, entries.get(key)) for key, child in state.items()}
-    if isinstance(state, list | tuple):
-        others = itertools.chain(initial if isinstance(initial, list | tuple) else (), itertools.repeat(None))
-        return (list if isinstance(state, list) else tuple)(map(_merged, state, others))
+    if container_base(type(state)):
+        return map_children(_merged, state, initial)
     return initial if isinstance(state, str) and state == RESET else state
 
 
@@ -50,19 +47,15 @@ def carried_over(initial: Any, own: Any, step: int) -> Any:
         own: this worker's state before the members changed; None for a new member.
         step: the step after which they changed.
     """
-    if isinstance(initial, dict):
-        entries = own if isinstance(own, dict) else {}
-        return {key: carried_over(child, entries.get(key), step) for key, child in initial.items()}
-    if not isinstance(initial, list | tuple):
+    if not container_base(type(initial)):
         return initial
-    others = itertools.chain(own if isinstance(own, list | tuple) else (), itertools.repeat(None))
-    children = [carried_over(child, other, step) for child, other in zip(initial, others, strict=False)]
+    state = map_children(lambda child, own_child: carried_over(child, own_child, step), initial, own)
     if not hasattr(initial, "_fields"):
-        return type(initial)(children)
+        return state
     private, counters = getattr(initial, "_carried", Carried())
     kept = {} if own is None else {name: getattr(own, name) for name in private}
     counts = {name: np.asarray(step, getattr(initial, name).dtype) for name in counters}
-    return cast(Any, initial)._make(children)._replace(**kept, **counts)
+    return state._replace(**kept, **counts)
 
 
 def packed(state: Any, padding: int = 0) -> list[Payload]:
@@ -78,7 +71,7 @@ def packed(state: Any, padding: int = 0) -> list[Payload]:
     if padding:
         like: Any = jax.ShapeDtypeStruct
         parts[-1][_PADDING] = like((padding,), np.uint8)
-    return [(None if i else skeleton, part) for i, part in enumerate(parts)]
+    return [(None if i else _for_wire(skeleton), part) for i, part in enumerate(parts)]
 
 
 def padding_of(payloads: Sequence[Payload]) -> int:
@@ -89,4 +82,18 @@ def padding_of(payloads: Sequence[Payload]) -> int:
 def unpacked(payloads: Sequence[Payload]) -> Any:
     """Return the state that `packed` was given, with plain tuples for named ones."""
     arrays = {name: array for _, part in payloads for name, array in part.items()}
-    return jax.tree.map(lambda leaf: arrays.get(leaf, leaf), payloads[0][0])
+    return _from_wire(jax.tree.map(lambda leaf: arrays.get(leaf, leaf), payloads[0][0]))
+
+
+def _for_wire(tree: Any, _: None = None) -> Any:
+    """Replace each container that no frame carries by its outline."""
+    has_text_keys = type(tree) is dict and all(type(key) is str for key in tree)
+    if has_text_keys or type(tree) in (list, tuple):
+        return map_children(_for_wire, tree)
+    return {_OUTLINE: outline(tree)[0]} if container_base(type(tree)) else tree
+
+
+def _from_wire(tree: Any, _: None = None) -> Any:
+    if type(tree) is dict and _OUTLINE in tree:
+        return filled(tree[_OUTLINE], ())
+    return map_children(_from_wire, tree) if container_base(type(tree)) else tree

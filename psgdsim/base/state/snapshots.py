@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 import sys
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import deque
 from collections.abc import Iterator, Sequence
 from logging import Logger
 from types import MethodType, SimpleNamespace
@@ -18,18 +18,14 @@ import msgspec
 
 from psgdsim.base.generators import generator_state, is_global_generator
 from psgdsim.base.lazy import jax, np
+from psgdsim.base.state.containers import COLLECTIONS, CONTAINERS
+from psgdsim.base.state.serialiser import KNOWN_CLASSES, StateReader, StateWriter, UnsavableValueError
 from psgdsim.base.tensors import is_of, is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array
 
 _ATOMS: Final = (type(None), bool, float, str, bytes)
-_MAPPINGS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (dict, OrderedDict, Counter, defaultdict)}
-_COLLECTIONS: Final[dict[str, Any]] = {kind.__name__: kind for kind in (tuple, set, frozenset)}
 _GENERATORS: Final = (("numpy.random", "Generator"), ("numpy.random", "RandomState"), ("random", "Random"))
 _BIT_GENERATORS: Final = ("MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64")
-
-
-class NotSaved(ValueError):
-    """An attribute has a value that a snapshot cannot hold."""
 
 
 class Snapshots:
@@ -46,21 +42,21 @@ class Snapshots:
     def __init__(self, root: object, shared: Sequence[object] = ()) -> None:
         self._root = root
         self._constants: list[Any] = [root, *shared]
-        self.first = _Writer(self._constants, is_new=True).snapshot(root)
+        self.first = _SnapshotWriter(self._constants, is_new=True).snapshot(root)
 
     def take(self) -> Array:
-        """Return the object's present state; raise `NotSaved` for an attribute that cannot be saved."""
-        return _Writer(self._constants, is_new=False).snapshot(self._root)
+        """Return the object's present state; raise `UnsavableValueError` for an attribute that cannot be saved."""
+        return _SnapshotWriter(self._constants, is_new=False).snapshot(self._root)
 
     def restore(self, snapshot: Array) -> None:
         """Give the object new attributes, which share no memory with the snapshot."""
-        attributes = _Reader(self._constants).read(msgspec.msgpack.decode(snapshot.data))
+        attributes = _SnapshotReader(self._constants).read(msgspec.msgpack.decode(snapshot.data))
         vars(self._root).clear()
         vars(self._root).update(attributes)
 
 
-class _Writer:
-    """Turns values into atoms, or lists that begin with their kind."""
+class _SnapshotWriter(StateWriter):
+    """Writes attributes with their arrays; a value that occurs again is written as a reference."""
 
     def __init__(self, constants: list[Any], *, is_new: bool) -> None:
         self._constants, self._is_new = constants, is_new
@@ -70,13 +66,15 @@ class _Writer:
         self._arrays: list[tuple[int, str, Any]] = []
 
     def snapshot(self, root: object) -> Array:
-        data = msgspec.msgpack.encode(self._write(vars(root), "self", is_attributes=True))
+        data = msgspec.msgpack.encode(self.write(vars(root), "self", is_attributes=True))
         for (_, path, array), (_, other, neighbour) in itertools.pairwise(sorted(self._arrays, key=lambda a: a[:2])):
             if np.shares_memory(array, neighbour):
-                raise NotSaved(f"{other} shares memory with {path}; expected separate arrays: keep a copy of one")
+                raise UnsavableValueError(
+                    f"{other} shares memory with {path}; expected separate arrays: keep a copy of one"
+                )
         return np.frombuffer(data, np.uint8)
 
-    def _write(self, value: Any, path: str, *, is_attributes: bool = False) -> Any:
+    def write(self, value: Any, path: str, *, is_attributes: bool = False) -> Any:  # noqa: PLR0911 - one per kind
         if type(value) in _ATOMS:
             return value
         if type(value) is int:
@@ -89,21 +87,27 @@ class _Writer:
             return ["again", self._seen[id(value)][0]]
         number = len(self._seen)
         self._seen[id(value)] = number, value
-        found = self._container(value, path, is_attributes=is_attributes) or self._array(value, path)
-        found = found or self._generator(value, path) or self._object(value, path)
-        return ["new", number, *found] if found else self._constant(value, path)
+        if type(value) in CONTAINERS:
+            return ["new", number, *self._container(type(value), value, path, is_attributes=is_attributes)]
+        node = self._array(value, path) or self._generator(value, path) or self._object(value, path)
+        return ["new", number, *node] if node else self._constant(value, path)
+
+    def _factory(self, factory: Any, path: str, /) -> Any:
+        is_constant = self._is_new or id(factory) in self._places
+        if not is_constant and factory in KNOWN_CLASSES.values():
+            return super()._factory(factory, path)
+        return self.write(factory, path)
 
     def _immutable(self, value: Any, path: str) -> list[Any] | None:  # noqa: PLR0911 - one per kind
         kind = type(value)
-        if kind in _COLLECTIONS.values():
-            items = [self._write(each, f"{path}[{i}]") for i, each in enumerate(value)]
-            return [kind.__name__, items if kind is tuple else sorted(items, key=repr)]
+        if kind in COLLECTIONS:
+            return self._container(kind, value, path)
         if isinstance(value, tuple) and hasattr(value, "_fields"):
-            return ["named", self._write(kind, path), self._write(tuple(value), path)]
+            return ["named", self.write(kind, path), self.write(tuple(value), path)]
         if kind in (slice, range):
-            return [kind.__name__, self._write((value.start, value.stop, value.step), path)]
+            return [kind.__name__, self.write((value.start, value.stop, value.step), path)]
         if kind is MethodType:
-            return ["method", self._write(value.__func__, path), self._write(value.__self__, path)]
+            return ["method", self.write(value.__func__, path), self.write(value.__self__, path)]
         if isinstance(value, np.generic):
             return ["scalar", _written(np.asarray(value))]
         if isinstance(value, np.dtype):
@@ -111,19 +115,6 @@ class _Writer:
         if is_of(value, "torch", "Size", "dtype", "device"):
             return [f"torch.{kind.__name__}", list(value) if isinstance(value, tuple) else str(value)]
         return None
-
-    def _container(self, value: Any, path: str, *, is_attributes: bool) -> list[Any] | None:
-        kind = type(value)
-        if kind in (list, deque):
-            items = [self._write(each, f"{path}[{i}]") for i, each in enumerate(value)]
-            return [kind.__name__, getattr(value, "maxlen", None), items]
-        if kind not in _MAPPINGS.values():
-            return None
-        default, pairs = self._write(getattr(value, "default_factory", None), path), []
-        for key, each in value.items():
-            inner = f"{path}.{key}" if is_attributes else f"{path}[{key!r}]" if type(key) in (str, int) else path
-            pairs.append([self._write(key, path), self._write(each, inner)])
-        return [kind.__name__, default, pairs]
 
     def _array(self, value: Any, path: str) -> list[Any] | None:
         if isinstance(value, jax.Array) and not jax.numpy.issubdtype(value.dtype, jax.dtypes.prng_key):
@@ -133,12 +124,12 @@ class _Writer:
             return None
         array = to_numpy(value) if is_tensor(value) else value
         if array.dtype.hasobject or array.dtype.names:
-            raise NotSaved(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
+            raise UnsavableValueError(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
         self._arrays.append((array.ctypes.data, path, array))
         if array is value:
             return ["array", _written(array)]
         is_trained = value.is_leaf and value.requires_grad
-        gradient = self._write(value.grad if is_trained else None, f"{path}.grad")
+        gradient = self.write(value.grad if is_trained else None, f"{path}.grad")
         is_parameter = is_of(value, "torch.nn", "Parameter")
         return ["tensor", _written(array), str(value.device), is_parameter, is_trained, gradient]
 
@@ -149,21 +140,21 @@ class _Writer:
         if is_tensor(state):
             return ["torch.Generator", _written(to_numpy(state)), str(value.device)]
         kind = next(kind for module, kind in _GENERATORS if is_of(value, module, kind))
-        return [kind, self._write(state, path)]
+        return [kind, self.write(state, path)]
 
     def _object(self, value: Any, path: str) -> list[Any] | None:
         kind: Any = type(value)
         is_plain = kind.__new__ is object.__new__ or kind is SimpleNamespace
         if not is_plain or not hasattr(value, "__dict__") or isinstance(value, Logger):
             return None
-        return ["object", self._write(kind, path), self._write(vars(value), path, is_attributes=True)]
+        return ["object", self.write(kind, path), self.write(vars(value), path, is_attributes=True)]
 
     def _constant(self, value: Any, path: str) -> list[Any]:
         name = (value if isinstance(value, type) else type(value)).__name__
-        has_hidden_state = isinstance(value, Iterator | bytearray | list | dict | set | np.ndarray)
+        has_hidden_state = isinstance(value, Iterator | bytearray | list | deque | dict | set | np.ndarray)
         if has_hidden_state or not self._is_new:
             advice = "" if has_hidden_state else "; an object of another class must be created in __init__"
-            raise NotSaved(
+            raise UnsavableValueError(
                 f"{path}: expected numbers, text, arrays, tensors, random generators, or containers of these, which a "
                 f"checkpoint can hold; got a {name}{advice}"
             )
@@ -190,53 +181,47 @@ def _read_array(written: list[Any]) -> Any:
     return np.frombuffer(bytearray(data), dtype).reshape(shape)
 
 
-class _Reader:
-    """The inverse of `_Writer`."""
+class _SnapshotReader(StateReader):
+    """The inverse of `_SnapshotWriter`."""
 
     def __init__(self, constants: list[Any]) -> None:
+        super().__init__()
         self._constants = constants
         self._seen: dict[int, Any] = {}
 
-    def read(self, written: Any) -> Any:
-        match written:
-            case ["int", digits]:
-                return int(digits, 16)
+    def _value(self, node: list[Any]) -> Any:
+        match node:
             case ["constant", place]:
                 return self._constants[place]
             case ["again", number]:
                 return self._seen[number]
             case ["new", number, *rest]:
-                value = self._seen[number] = self._new(rest)
+                value = self._seen[number] = self._create(rest)
                 self._fill(value, rest)
                 return value
-            case [kind, *rest]:
-                return self._immutable(kind, *rest)
-        return written
+        return self._immutable(node)
 
-    def _immutable(self, kind: str, first: Any, second: Any = None) -> Any:
-        if kind in _COLLECTIONS:
-            return _COLLECTIONS[kind](map(self.read, first))
+    def _immutable(self, node: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
         torch: Any = sys.modules.get("torch")
-        readers: dict[str, Any] = {
-            "named": lambda: tuple.__new__(self.read(first), self.read(second)),
-            "slice": lambda: slice(*self.read(first)),
-            "range": lambda: range(*self.read(first)),
-            "method": lambda: MethodType(self.read(first), self.read(second)),
-            "scalar": lambda: _read_array(first)[()],
-            "dtype": lambda: np.dtype(first),
-            "torch.Size": lambda: torch.Size(first),
-            "torch.device": lambda: torch.device(first),
-            "torch.dtype": lambda: {str(a): a for a in vars(torch).values() if type(a) is torch.dtype}[first],
-        }
-        return readers[kind]()
+        match node:
+            case ["named", kind, items]:
+                return tuple.__new__(self.read(kind), self.read(items))
+            case ["slice" | "range" as kind, bounds]:
+                return (slice if kind == "slice" else range)(*self.read(bounds))
+            case ["method", function, owner]:
+                return MethodType(self.read(function), self.read(owner))
+            case ["scalar", array]:
+                return _read_array(array)[()]
+            case ["dtype", name]:
+                return np.dtype(name)
+            case ["torch.device", name]:
+                return torch.device(name)
+            case ["torch.dtype", name]:
+                return {str(dtype): dtype for dtype in vars(torch).values() if type(dtype) is torch.dtype}[name]
+        return super()._create(node)
 
-    def _new(self, written: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
-        """Return a value without its children, which may refer to it."""
-        match written:
-            case ["list" | "deque" as kind, maxlen, _]:
-                return [] if kind == "list" else deque(maxlen=maxlen)
-            case ["defaultdict", default, _]:
-                return defaultdict(self.read(default))
+    def _create(self, node: list[Any]) -> Any:
+        match node:
             case ["object", kind, _]:
                 return (found := self.read(kind)).__new__(found)
             case ["array" | "jax" as kind, array]:
@@ -248,20 +233,15 @@ class _Reader:
                 return sys.modules["torch"].Generator(device).set_state(tensor_copy(_read_array(state)))
             case ["Generator" | "RandomState" | "Random" as kind, state]:
                 return _generator(kind, self.read(state))
-        return _MAPPINGS[written[0]]()
+        return super()._create(node)
 
-    def _fill(self, value: Any, written: list[Any]) -> None:
-        kind, children = written[0], written[-1]
-        if kind in ("list", "deque"):
-            value.extend(map(self.read, children))
-        elif kind in _MAPPINGS:
-            for key, each in children:
-                name = self.read(key)
-                value[name] = self.read(each)
-        elif kind == "object":
-            vars(value).update(self.read(children))
-        elif kind == "tensor":
-            value.grad = self.read(children)
+    def _fill(self, value: Any, node: list[Any]) -> None:
+        if node[0] == "object":
+            vars(value).update(self.read(node[-1]))
+        elif node[0] == "tensor":
+            value.grad = self.read(node[-1])
+        else:
+            super()._fill(value, node)
 
 
 def _generator(kind: str, state: Any) -> Any:
