@@ -1,4 +1,8 @@
-"""A hash of a Python object's code and values, which is the same in every process that makes an equal object."""
+"""A hash of a Python object's code and values, which is the same in every process that makes an equal object.
+
+Run folders store these hashes, and psgdsim's own classes and closures count by name. So a name that a model, a data set
+or a notebook's part can reach must stay; `tests/integration/compat/hashed_names.txt` lists them.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +18,10 @@ from contextlib import suppress
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
-from psgdsim.base.edits import is_users
-from psgdsim.base.generators import is_global_generator
+from psgdsim.base.functions import closure_values, code_names, nested_code
+from psgdsim.base.generators import generator_state, global_generators, is_global_generator
 from psgdsim.base.lazy import np
-from psgdsim.base.sources import top_of
+from psgdsim.base.sources import is_library, is_users, top_of
 
 MAX_NBYTES: Final = 2**30
 """Of a larger array, evenly spaced rows of about this size are hashed."""
@@ -25,6 +29,12 @@ MAX_NBYTES: Final = 2**30
 _ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
 _OF_THE_PROCESS: Final = frozenset({"Random", "RandomState", "Logger"})
 """Classes whose objects differ between processes: the generator behind `random.randint`, and a script's logger."""
+
+_HASHED_MODULES: Final = {
+    "psgdsim.scenario.fields": "psgdsim.scenario.schema",
+    "psgdsim.scenario.fields.Script": "psgdsim.scenario.script",
+}
+"""For a class that has moved, or for all classes of a module, the module that stored hashes have."""
 
 
 def content_digest(root: object) -> str:
@@ -57,6 +67,41 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
         return _parts(value) + _details(value)
 
     return _digest(factory, parts_of), functions
+
+
+def global_generator_digests() -> dict[str, str]:
+    """Return a hash of the state of each imported library's global generator, by its name in messages."""
+    return {
+        f"{library}'s global generator": content_digest(generator_state(generator))
+        for library, generator in global_generators().items()
+        if generator is not None
+    }
+
+
+class VariableWatch:
+    """Notices changes of the data in the globals and closures of the user's functions that an object refers to."""
+
+    def __init__(self, root: object) -> None:
+        self._functions = factory_digest(root)[1]
+        self._before = self._digests()
+
+    def changed(self) -> list[str]:
+        """Return the names of the variables that have changed since this watch was created."""
+        return [name for name, digest in self._digests().items() if self._before.get(name) != digest]
+
+    def _digests(self) -> dict[str, str]:
+        values_by_name: dict[str, list[Any]] = {}
+        for function in self._functions:
+            named_globals = {name: function.__globals__.get(name) for name in code_names(function.__code__)}
+            for name, value in (named_globals | closure_values(function)).items():
+                if _is_user_data(value):
+                    values_by_name.setdefault(name, []).append(value)
+        return {name: content_digest(values) for name, values in values_by_name.items()}
+
+
+def _is_user_data(value: object) -> bool:
+    is_code = callable(value) or isinstance(value, ModuleType) or type(value).__module__.startswith("psgdsim.")
+    return value is not None and not is_code
 
 
 def _digest(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
@@ -110,7 +155,8 @@ def _wrapped(wrapper: Any) -> list[Any]:
 
 def _of_class(kind: type) -> list[Any]:
     if is_library(kind.__module__):
-        return [kind.__module__, kind.__qualname__]
+        module = _HASHED_MODULES.get(kind.__module__, kind.__module__)
+        return [_HASHED_MODULES.get(f"{kind.__module__}.{kind.__qualname__}", module), kind.__qualname__]
     defined = _as_defined(kind).items()
     own = [(name, each) for name, each in defined if isinstance(each, FunctionType) or name[:2] != "__"]
     return [kind.__qualname__, kind.__bases__, *own]
@@ -136,10 +182,10 @@ def _unhooked(step: Any) -> Any:
 
 
 def _of_function(function: FunctionType) -> list[Any]:
-    parts = [function.__qualname__, *_closure(function)]
+    parts = [function.__qualname__, *closure_values(function).values()]
     if is_library(function.__globals__.get("__name__", "")):
         return parts
-    names = [name for name in dict.fromkeys(code_names(function.__code__)) if name[:2] != "__"]
+    names = code_names(function.__code__)
     spaces = [function.__globals__]
     for space in spaces:  # it grows by the user's modules, for `nets.UNet`
         for value in (space[name] for name in names if name in space):
@@ -150,29 +196,27 @@ def _of_function(function: FunctionType) -> list[Any]:
     return [*parts, function.__code__, function.__defaults__, function.__kwdefaults__]
 
 
-def _closure(function: FunctionType) -> Iterator[Any]:
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # not assigned yet
-            yield cell.cell_contents
-
-
 def _of_own_function(function: FunctionType) -> list[Any]:
     """Return the parts of a user's function for `factory_digest`."""
     code, space = function.__code__, function.__globals__
     read = _operands(code, "LOAD_GLOBAL", "LOAD_NAME")
-    values = [*_closure(function), *((name, space[name]) for name in read if name in space and name[:2] != "__")]
-    modules = [*_closure(function), *map(space.get, read), *map(_imported, _operands(code, "IMPORT_NAME"))]
-    values += _attributes(modules, list(dict.fromkeys(code_names(code))))
+    values = [
+        *closure_values(function).values(),
+        *((name, space[name]) for name in read if name in space and name[:2] != "__"),
+    ]
+    modules = [
+        *closure_values(function).values(),
+        *map(space.get, read),
+        *map(_imported, _operands(code, "IMPORT_NAME")),
+    ]
+    values += _attributes(modules, code_names(code))
     return [*values, code, function.__defaults__, function.__kwdefaults__, dict(vars(function))]
 
 
 def _operands(code: CodeType, *operations: str) -> list[str]:
     """Return the names that some operations use in a function and in those within it."""
-    names = [each.argval for each in dis.get_instructions(code) if each.opname in operations]
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            names += _operands(constant, *operations)
-    return list(dict.fromkeys(names))
+    instructions = (instruction for inner in nested_code(code) for instruction in dis.get_instructions(inner))
+    return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))
 
 
 def _imported(name: str) -> ModuleType | None:
@@ -189,7 +233,7 @@ def _attributes(values: list[Any], names: list[str]) -> list[Any]:
         module = todo.pop()
         if isinstance(module, ModuleType) and module not in seen and is_users(top_of(module.__name__)):
             seen.add(module)
-            attributes = [vars(module)[name] for name in names if name in vars(module) and name[:2] != "__"]
+            attributes = [vars(module)[name] for name in names if name in vars(module)]
             found += attributes
             todo += attributes
     return found
@@ -205,14 +249,6 @@ def _details(value: Any) -> list[Any]:
         with suppress(Exception):
             return _state(value)
     return []
-
-
-def code_names(code: CodeType) -> Iterator[str]:
-    """Yield the names of globals and attributes in a function and in those within it."""
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from code_names(constant)
 
 
 def _of_array(value: Any) -> list[Any]:
@@ -249,11 +285,3 @@ def _state(value: Any) -> list[Any]:
     """Return what `copy.copy` would make a copy from."""
     state = value.__reduce_ex__(4)
     return [state] if isinstance(state, str) else [list(each) if isinstance(each, Iterator) else each for each in state]
-
-
-def is_library(module: str) -> bool:
-    """Whether a module is part of psgdsim, of Python or of an installed package."""
-    if module.partition(".")[0] in ("psgdsim", *sys.stdlib_module_names):
-        return True
-    found = None if module == "__main__" else sys.modules.get(module) or sys.modules.get(module.partition(".")[0])
-    return found is not None and "-packages" in (vars(found).get("__file__") or "-packages")

@@ -10,17 +10,16 @@ import hashlib
 import importlib.util
 import inspect
 import sys
-import sysconfig
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache
-from importlib.machinery import ModuleSpec, NamespaceLoader, SourceFileLoader
+from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Final
 
-from psgdsim.base.sources import place_of, source_files, top_of
+from psgdsim.base.functions import nested_code
+from psgdsim.base.sources import is_users, place_of, source_files, top_of
 
 _UNKNOWN: Final = ""
 """In place of the hash of a file whose executed content is lost."""
@@ -41,26 +40,6 @@ _records: Final[dict[str, _Record]] = {}
 def spec_of(module: str) -> ModuleSpec | None:
     """Return the spec of a module that has been imported; each import or reload makes a new one."""
     return getattr(sys.modules.get(module), "__spec__", None)
-
-
-def is_users(top: str) -> bool:
-    """Whether a top-level module is the user's Python source, and not psgdsim, a library or the running script."""
-    if top in ("", "__main__", "psgdsim"):
-        return False
-    try:
-        spec = importlib.util.find_spec(top)
-    except (ImportError, ValueError):
-        return False
-    if spec is None or not (spec.loader is None or type(spec.loader) in (SourceFileLoader, NamespaceLoader)):
-        return False
-    place = place_of(top)
-    return place is not None and not _is_installed(place)
-
-
-@cache  # each reading of a scenario asks about all modules with parts
-def _is_installed(place: Path) -> bool:
-    is_standard = place.parent == Path(sysconfig.get_path("stdlib"))
-    return is_standard or any(folder.name.endswith("-packages") for folder in place.parents)
 
 
 def is_gone(module: str) -> bool:
@@ -220,14 +199,7 @@ def _seems_edited(module: ModuleType, file: Path) -> bool:
         written = compile(file.read_bytes(), file, "exec", dont_inherit=True)
     except (OSError, SyntaxError, ValueError):
         return True
-    return not running.issubset(_nested(written))
-
-
-def _nested(code: CodeType) -> Iterator[CodeType]:
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield constant
-            yield from _nested(constant)
+    return not running.issubset(nested_code(written))
 
 
 def _bytecode(file: Path) -> Path:

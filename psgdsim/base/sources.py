@@ -1,13 +1,16 @@
-"""The source files of a module, and of the sibling modules that it imports."""
+"""Whose code a module is, and its source files with those of the sibling modules that it imports."""
 
 from __future__ import annotations
 
 import ast
 import importlib.util
 import re
+import sys
+import sysconfig
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
+from importlib.machinery import NamespaceLoader, SourceFileLoader
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +38,34 @@ def place_of(top: str) -> Path | None:
         if found is not None and found.origin is not None:
             return Path(found.origin)
     return None
+
+
+def is_users(top: str) -> bool:
+    """Whether a top-level module is the user's Python source, and not psgdsim, a library or the running script."""
+    if top in ("", "__main__", "psgdsim"):
+        return False
+    try:
+        spec = importlib.util.find_spec(top)
+    except (ImportError, ValueError):
+        return False
+    if spec is None or not (spec.loader is None or type(spec.loader) in (SourceFileLoader, NamespaceLoader)):
+        return False
+    place = place_of(top)
+    return place is not None and not _is_installed(place)
+
+
+@cache  # each reading of a scenario asks about all modules with parts
+def _is_installed(place: Path) -> bool:
+    is_standard = place.parent == Path(sysconfig.get_path("stdlib"))
+    return is_standard or any(folder.name.endswith("-packages") for folder in place.parents)
+
+
+def is_library(module: str) -> bool:
+    """Whether a module is part of psgdsim, of Python or of an installed package."""
+    if module.partition(".")[0] in ("psgdsim", *sys.stdlib_module_names):
+        return True
+    found = None if module == "__main__" else sys.modules.get(module) or sys.modules.get(module.partition(".")[0])
+    return found is not None and "-packages" in (vars(found).get("__file__") or "-packages")
 
 
 def source_files(top: str) -> dict[str, Path]:

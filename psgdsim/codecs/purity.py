@@ -55,7 +55,7 @@ def _fault(codec: Codec, like: PyTree, first: str, start: Reach) -> str | None:
 
     reach = Reach(codec)
     draws, second = reach.draws(), _behaviour(codec, like)
-    if drawn := [name for name, state in reach.draws().items() if state != draws[name]]:
+    if drawn := [name for name, state in reach.draws().items() if state != draws.get(name)]:
         return f"draws from {drawn[0]}"
     if second != first:
         changed = next(start.changes(), None)

@@ -9,8 +9,10 @@ from contextlib import contextmanager, suppress
 from types import CellType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.content import code_names, content_digest, is_library
-from psgdsim.base.generators import generator_state, global_generators
+from psgdsim.base.content import content_digest, global_generator_digests
+from psgdsim.base.functions import closure_cells, code_names
+from psgdsim.base.generators import generator_state
+from psgdsim.base.sources import is_library
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.host import HostFunctions
 
@@ -100,7 +102,7 @@ class Reach:
         return [(name, value.__wrapped__)] if callable(value) and hasattr(value, "__wrapped__") else []
 
     def _of_function(self, function: FunctionType) -> list[tuple[str, Any]]:
-        cells = list(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
+        cells = closure_cells(function)
         home = function.__globals__.get("__name__", "")
         if home.startswith(("psgdsim.", "jax.")):
             return cells
@@ -111,7 +113,7 @@ class Reach:
         found: list[tuple[str, Any]] = [*cells, ("", vars(function)), ("", function.__kwdefaults__)]
         found.append((f"a default of {function.__name__}", function.__defaults__))
         for space in spaces:
-            own = {key: space[key] for key in names if key in space and not key.startswith("__")}
+            own = {key: space[key] for key in names if key in space}
             self._holders.append(_Holder("", space, own))
             found += [(key, each) for key, each in own.items() if _is_near(each, home)]
         return found
@@ -125,8 +127,8 @@ class Reach:
 
     def draws(self) -> dict[str, str]:
         """Return a hash of each generator's present state, by its name."""
-        shared = {f"{library}'s global generator": each for library, each in global_generators().items()}
-        return {name: content_digest(generator_state(each)) for name, each in (shared | self._generators).items()}
+        own = {name: content_digest(generator_state(generator)) for name, generator in self._generators.items()}
+        return global_generator_digests() | own
 
     def changes(self) -> Iterator[Variable]:
         """Yield the variables that have changed."""

@@ -11,10 +11,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from psgdsim.base.edits import is_users
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.registry import Part
-from psgdsim.base.sources import place_of, source_files, top_of
+from psgdsim.base.sources import is_users, place_of, source_files, top_of
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.system.streams import reserve_stdout
 from psgdsim.real.launchers.devices import environments

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from psgdsim.base.content import content_digest
+from psgdsim.base.content import VariableWatch, global_generator_digests
 from psgdsim.base.errors import listed
-from psgdsim.base.generators import generator_state, global_generators
-from psgdsim.base.variables import Variables
 from psgdsim.scenario.experiment import Experiment
 
 
@@ -15,27 +13,21 @@ class SharedVariables:
     def __init__(self, experiment: Experiment) -> None:
         strategy = experiment.strategy
         is_own = not experiment.scenario.strategy.part.is_built_in and experiment.num_ranks > 1
-        self._variables = Variables((strategy.worker, strategy.server)) if is_own else None
-        self._generators = _generator_digests() if is_own else {}
+        self._variables = VariableWatch((strategy.worker, strategy.server)) if is_own else None
+        self._generators = global_generator_digests() if is_own else {}
 
     def warnings(self) -> list[str]:
         """Return a warning if any of them has changed since."""
         if self._variables is None:
             return []
-        drawn = [name for name, digest in _generator_digests().items() if self._generators.get(name, digest) != digest]
+        drawn = [
+            name for name, digest in global_generator_digests().items() if self._generators.get(name, digest) != digest
+        ]
         changed = [f"the variable {name!r}" for name in self._variables.changed()]
-        changed += [f"{library}'s global generator" for library in drawn]
+        changed += drawn
         warning = (
             f"strategy: its programs change {listed(changed, 3)}, which all ranks share in a simulation, but not in a "
             "real run. If the result depends on that, keep state in the program's local variables, and draw from "
             "psgdsim.rng.stream(task.seed, 'NAME', node.rank)"
         )
         return [warning] if changed else []
-
-
-def _generator_digests() -> dict[str, str]:
-    return {
-        library: content_digest(generator_state(each))
-        for library, each in global_generators().items()
-        if each is not None
-    }

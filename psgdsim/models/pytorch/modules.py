@@ -10,6 +10,7 @@ from functools import partial
 from types import FunctionType
 from typing import Any, cast
 
+from psgdsim.base.functions import closure_values
 from psgdsim.base.signatures import num_required, takes
 from psgdsim.models import layers
 from psgdsim.models.base import Model, Problem, StateKept
@@ -200,7 +201,9 @@ def _made(make: Callable[..., Any], problem: Problem) -> tuple[Any, list[str]]:
 def _has_closures(module: Any) -> bool:
     """Whether a module has a function that refers to a layer; in a copy, it would still call the original."""
     functions = (each for layer in module.modules() for each in vars(layer).values() if isinstance(each, FunctionType))
-    return any(isinstance(cell.cell_contents, torch.nn.Module) for each in functions for cell in each.__closure__ or ())
+    return any(
+        isinstance(value, torch.nn.Module) for function in functions for value in closure_values(function).values()
+    )
 
 
 def _copied(module: Any) -> Any:

@@ -6,8 +6,8 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Final
 
+from psgdsim.base.content import VariableWatch
 from psgdsim.base.lazy import np
-from psgdsim.base.variables import Variables
 from psgdsim.models.base import Turn
 from psgdsim.models.pytorch import worker_state
 from psgdsim.models.pytorch.changes import swapped
@@ -93,7 +93,7 @@ class WithOwnTraining(WithOwnLoss):
 
     def try_training(self) -> None:
         """Make the first trial round, so that later ones are second rounds: those read what a first one has kept."""
-        variables = Variables(self._train)
+        variables = VariableWatch(self._train)
         with contextlib.suppress(Exception), computing(0), self.holding({}):
             _, self._state = self._tried(lambda: self.batch(*self.samples), NUM_PROBED)
             self._trial = PROBE._replace(round=2)

@@ -11,9 +11,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.edits import is_users
 from psgdsim.base.io.hashes import Files, hash_of, named, sha256
-from psgdsim.base.sources import place_of, source_files, top_of
+from psgdsim.base.sources import is_users, place_of, source_files, top_of
 from psgdsim.base.system.files import HAS_CHANGE_TIME
 from psgdsim.data.reading.cache import remembered
 from psgdsim.data.reading.files import is_visible

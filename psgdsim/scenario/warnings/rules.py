@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base import trees
-from psgdsim.base.content import code_names, factory_digest
+from psgdsim.base.content import factory_digest
 from psgdsim.base.errors import CodecError, ScenarioError
+from psgdsim.base.functions import code_names
 from psgdsim.base.lazy import np
 from psgdsim.base.units import TIME, horizon
 from psgdsim.base.wording import for_caller

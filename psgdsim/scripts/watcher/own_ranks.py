@@ -12,12 +12,12 @@ from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
-from types import CodeType
 from typing import Any, Final
 
 import torch
 import torch.distributed as dist
 
+from psgdsim.base.functions import code_names
 from psgdsim.scripts.messages import Ending
 from psgdsim.scripts.watcher.lines import caller, current_place, is_installed, is_scripts
 from psgdsim.scripts.watcher.patches import Wrapper, around
@@ -113,14 +113,8 @@ def _names_in(objects: Iterable[Any], seen: set[Any]) -> Iterator[str]:
             yield from _names_in(filter(inspect.isfunction, vars(each).values()), seen)
         elif inspect.isfunction(each) and each not in seen and not is_installed(each.__code__.co_filename):
             seen.add(each)
-            names = list(_names_of(each.__code__))
+            names = code_names(each.__code__)
             named = [each.__globals__.get(name) for name in names]
             members = [vars(module).get(name) for module in filter(inspect.ismodule, named) for name in names]
             yield from names
             yield from _names_in([*named, *members], seen)
-
-
-def _names_of(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for inner in code.co_consts:
-        yield from _names_of(inner) if isinstance(inner, CodeType) else ()

@@ -13,9 +13,10 @@ import numpy as np
 
 from psgdsim.base.errors import ResumeMismatchError
 from psgdsim.base.io.row_file import RowFile
-from psgdsim.base.io.treedef import filled, named_like, outline
 from psgdsim.base.lazy import jax
 from psgdsim.base.per_rank import Each, PerRank
+from psgdsim.base.state.containers import with_types_of
+from psgdsim.base.state.serialiser import filled, outline
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.recovery.decisions import DecisionLog
@@ -113,7 +114,7 @@ class RankValues:
         like: PyTree = (None, state)
         if kernel.judge is not None:
             like = (like, None)
-        return named_like(found, like)
+        return with_types_of(found, like)
 
     def read(self, value: Any) -> Any:
         """Return the numbers behind a value."""
