@@ -1,21 +1,25 @@
-"""Digests of the plugins and the data on a machine, which tell whether it has the same ones as the coordinator's."""
+"""Digests of the plugins, the script and the data on a machine, and their comparison with the coordinator's."""
 
 from __future__ import annotations
 
 import hashlib
 import os
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
-from psgdsim.base.io.hashes import Files
 from psgdsim.base.log import logger
 from psgdsim.data.base import Dataset
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.reading.inputs import PLUGIN, content_hash, data_files, file_hash, plugin_files
+from psgdsim.scenario.fields import Script
+from psgdsim.scenario.file_digests import (
+    DIGEST_LENGTH,
+    Files,
+    file_digests,
+)
+from psgdsim.scenario.reading import script_files
+from psgdsim.scenario.reading.inputs import PLUGIN, data_files, input_files, plugin_files
 from psgdsim.scenario.reading.objects import objects_of
-
-MAX_FILES: Final = 2000
-"""The most files that are listed one by one, so that the digests fit into a message; other inputs count as a whole."""
+from psgdsim.scenario.script import script_of
 
 LAYOUT: Final = "the list of the data's columns and classes"
 """The name of a digest that must agree even if the samples may differ, because it gives each parameter its meaning."""
@@ -24,7 +28,6 @@ SIZE: Final = "the number of training samples"
 """The name of another one: a rank takes the weights of all workers from its own copy of the data."""
 
 MAX_NAMED: Final = 3
-_DIGEST_LENGTH: Final = 16
 
 Digests = Mapping[str, Mapping[str, str]]
 """The digest of each file of each input; the file of an input that counts as a whole has no name."""
@@ -45,7 +48,7 @@ def _declared(scenario: Scenario) -> set[str]:
     if not names:
         return set()
     data = objects_of(scenario).get("data")
-    known = [*map(_plain, plugin_files(scenario) | data_files(scenario)), *([data.kind] if data else [])]
+    known = [*map(_plain, input_files(scenario)), *([data.kind] if data else [])]
     for name in names:
         if _plain(name) not in known:
             logger.warning(f"real.may_differ: {name} has no effect; the run's inputs are: {', '.join(known) or 'none'}")
@@ -53,12 +56,29 @@ def _declared(scenario: Scenario) -> set[str]:
 
 
 def _plain(name: str) -> str:
-    return os.path.normpath(name.removeprefix(PLUGIN))
+    return os.path.normpath(_as_written(name))
+
+
+def _as_written(name: str) -> str:
+    return name.removeprefix(PLUGIN).removeprefix(script_files.PREFIX)
+
+
+def expected_of_script(scenario: Scenario) -> Digests:
+    """Return the digests of the script's inputs that must be the same everywhere."""
+    exempt = _declared(scenario)
+    inputs = script_files.files_of(script_of(scenario))
+    return file_digests({name: files for name, files in inputs.items() if _plain(name) not in exempt})
+
+
+def of_script(script: Script, names: Collection[str]) -> dict[str, dict[str, str]]:
+    """Return the digests of some of a script's inputs on this machine."""
+    inputs = script_files.files_of(script)
+    return file_digests({name: inputs.get(name, {}) for name in names})
 
 
 def of_rank(scenario: Scenario, dataset: Dataset, names: Collection[str]) -> Digests:
     """Return the digests of some inputs on this machine."""
-    has_data = not all(map(is_plugin, names))
+    has_data = not all(map(_is_plugin, names))
     files = plugin_files(scenario) | (data_files(scenario) if has_data else {})
     found = _digests({name: files[name] for name in names if name in files})
     return found | (_of_loaded_data(scenario, dataset) if has_data else {})
@@ -71,38 +91,61 @@ def _of_loaded_data(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str,
     digests[SIZE] = str(dataset.epoch_samples)
     if (data := objects_of(scenario).get("data")) is not None:
         digests[data.kind] = data.digest
-    return {name: {"": digest[:_DIGEST_LENGTH]} for name, digest in digests.items()}
+    return {name: {"": digest[:DIGEST_LENGTH]} for name, digest in digests.items()}
 
 
-def is_plugin(name: str) -> bool:
-    """Return whether an input is code, given its name."""
+def _is_plugin(name: str) -> bool:
     return name.startswith(PLUGIN)
 
 
 def _digests(inputs: Mapping[str, Files]) -> dict[str, dict[str, str]]:
     """Return the digests of some inputs; a plugin whose source cannot be found is not compared."""
-    found = {name: files for name, files in inputs.items() if files or not is_plugin(name)}
-    return {name: _of_input(files, MAX_FILES // len(found)) for name, files in found.items()}
+    return file_digests({name: files for name, files in inputs.items() if files or not _is_plugin(name)})
 
 
-def _of_input(files: Files, max_files: int) -> dict[str, str]:
-    if len(files) > max_files or not all(name.isprintable() for name in files):
-        return {"": content_hash(files)[:_DIGEST_LENGTH]}
-    return {name: file_hash(file)[:_DIGEST_LENGTH] for name, file in files.items()}
+class InputMismatch(NamedTuple):
+    """An input that differs on a machine, and the files that differ; no files if it counts as a whole."""
+
+    name: str
+    files: list[str]
+
+    @property
+    def is_code(self) -> bool:
+        """Whether the machine must be refused. A script's file of settings is no code: it may also be an output."""
+        if self.name.startswith(script_files.PREFIX):
+            return not self.name.endswith(script_files.SETTINGS)
+        return _is_plugin(self.name)
+
+    @property
+    def description(self) -> str:
+        """A sentence that names the input and its first files."""
+        files = ", ".join(self.files[:MAX_NAMED])
+        if len(self.files) > MAX_NAMED:
+            files += f" and {len(self.files) - MAX_NAMED} more"
+        subject = f"{self.name} ({files})" if files else self.name
+        return f"{subject} differs from the coordinator's"
+
+    def message(self, place: str) -> str:
+        """Return the description with a place and advice."""
+        return f"{place}: {self.description}; {_advice(self.name)}"
 
 
-def differences(expected: Digests, found: Digests) -> Iterator[tuple[str, str]]:
-    """Yield the name of each input that differs, and that name with the files that do.
+def mismatches(expected: Digests, reported: Digests) -> Iterator[InputMismatch]:
+    """Yield each input that differs.
 
     Example:
-        >>> list(differences({"plugin a": {"a.py": "1", "b.py": "2"}}, {"plugin a": {"a.py": "1", "b.py": "3"}}))
-        [('plugin a', 'plugin a (b.py)')]
+        >>> list(mismatches({"plugin a": {"a.py": "1", "b.py": "2"}}, {"plugin a": {"a.py": "1", "b.py": "3"}}))
+        [InputMismatch(name='plugin a', files=['b.py'])]
     """
-    for name in sorted(expected.keys() & found.keys()):
-        ours, theirs = expected[name], found[name]
-        files = sorted(file for file in ours.keys() | theirs.keys() if ours.get(file) != theirs.get(file))
-        if "" in files:
-            yield name, name
-        elif files:
-            more = f" and {len(files) - MAX_NAMED} more" if len(files) > MAX_NAMED else ""
-            yield name, f"{name} ({', '.join(files[:MAX_NAMED])}{more})"
+    for name in sorted(expected.keys() & reported.keys()):
+        files = {file for file, _ in expected[name].items() ^ reported[name].items()}
+        if files:
+            yield InputMismatch(name, [] if "" in files else sorted(files))
+
+
+def _advice(name: str) -> str:
+    if name == LAYOUT:
+        return "the parameters then mean other things there, so give all files the same ones, in the same order"
+    if name == SIZE:
+        return "`epochs` count the coordinator's samples, and averages are not weighted by each machine's own number"
+    return f"copy it there, or add {_as_written(name)} to real.may_differ if that is meant"

@@ -17,8 +17,8 @@ from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
 from psgdsim.scenario.experiment import Experiment, with_clock
+from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.schema import TIME_KEYS
-from psgdsim.scripts import files
 
 if TYPE_CHECKING:
     from psgdsim.sim.values.shapes import Shapes
@@ -100,6 +100,8 @@ def untimed_settings(scenario: Scenario) -> dict[str, Any]:
 def values_key(untimed: Mapping[str, Any], identity: Identity) -> str:
     """Return the key of the values, given `Workload.value_settings`; files that only the clock reads do not count."""
     text = json.dumps(untimed)
-    is_read = {name: name.startswith((*CODE, files.PREFIX)) or json.dumps(name) in text for name in identity.inputs}
+    is_read = {
+        name: name.startswith((*CODE, script_files.PREFIX)) or json.dumps(name) in text for name in identity.inputs
+    }
     inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}
     return replace(identity, settings=untimed, inputs=inputs).key

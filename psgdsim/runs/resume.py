@@ -44,7 +44,6 @@ from psgdsim.runs.results.identity import (
     read_identity,
     settings_of,
 )
-from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.results.provenance import is_outdated, versions_of
 from psgdsim.runs.results.read import objects_for
@@ -53,7 +52,11 @@ from psgdsim.runs.run import checked
 from psgdsim.runs.strategy_workload import check_collectives
 from psgdsim.scenario import PartSpec, Scenario
 from psgdsim.scenario.building.privacy import has_noise_for_length
+from psgdsim.scenario.file_digests import (
+    has_changed,
+)
 from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.reading.objects import Data, Objects, WithObjects, is_of_object, objects_of
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
@@ -356,7 +359,7 @@ def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
 def _changed_plugins(folder: Path, began: Identity, now: Identity) -> Iterator[str]:
     """Refuse data that has changed; warn of a changed plugin or object, which may be the fix that the run needs."""
     for name, digest in now.inputs.items():
-        if began.inputs.get(name, digest).rpartition("+")[2] == digest:
+        if not has_changed(began.inputs, name, digest):
             continue
         if not name.startswith(CODE):
             how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
@@ -370,7 +373,8 @@ def _continued(began: Identity, now: Identity) -> Identity:
     settings = kept | {key: value for key, value in now.settings.items() if key in CHANGEABLE}
     inputs = dict(began.inputs)
     for name, digest in now.inputs.items():
-        if not inputs.setdefault(name, digest).endswith(digest):
+        inputs.setdefault(name, digest)
+        if has_changed(inputs, name, digest):
             inputs[name] += f"+{digest}"
     settings = dict(sorted(settings.items()))
     return replace(began, settings=settings, inputs=inputs, plugin_folders=now.plugin_folders, job=now.job)

@@ -18,7 +18,7 @@ from psgdsim.base.system.memory import private_nbytes
 from psgdsim.base.system.signals import signals_to
 from psgdsim.scripts import copies, mailbox, rounds, servers
 from psgdsim.scripts.messages import Job
-from psgdsim.scripts.processes import Launcher, Processes
+from psgdsim.scripts.processes import PlaceRank, Processes
 from psgdsim.scripts.record import RankRecord, Record
 
 LEAST_NBYTES: Final = 200e6
@@ -56,7 +56,7 @@ class Recording:
     Args:
         job: the script.
         world_size: its number of ranks.
-        launcher: starts the processes.
+        place_rank: returns where a rank starts.
         output: the folder for their output.
         is_enough: is given the record so far whenever that has another step, and returns whether to stop.
 
@@ -65,12 +65,12 @@ class Recording:
     """
 
     def __init__(
-        self, job: Job, world_size: int, launcher: Launcher, output: Path, is_enough: Callable[[Record], bool]
+        self, job: Job, world_size: int, place_rank: PlaceRank, output: Path, is_enough: Callable[[Record], bool]
     ) -> None:
         self.record: Record | None = None
         self._job = job
         self._world_size = world_size
-        self._launcher = launcher
+        self._place_rank = place_rank
         self._output = output
         self._is_enough = is_enough
         self._latest: list[RankRecord] = []  # of the processes that were started last
@@ -126,7 +126,7 @@ class Recording:
         more: Callable[[], Sequence[int]] = tuple,
     ) -> list[RankRecord]:
         """Execute some ranks, and those that `more` returns meanwhile."""
-        with Processes(self._job, self._world_size, self._launcher, self._output) as processes:
+        with Processes(self._job, self._world_size, self._place_rank, self._output) as processes:
             processes.start(ranks)
             records = self._latest = [rank.record for rank in processes.ranks.values()]
 
@@ -183,7 +183,8 @@ class Recording:
         if time.monotonic() < self._next_look:
             return
         self._next_look = time.monotonic() + MEMORY_PERIOD
-        nbytes = sum(private_nbytes(rank.process.pid) for rank in processes.ranks.values())
+        pids = [rank.pid for rank in processes.ranks.values() if rank.placement.is_local and rank.pid is not None]
+        nbytes = sum(map(private_nbytes, pids))
         if nbytes > FULL * machine_memory():
             raise ScenarioError(
                 f"world_size: the {len(processes.ranks)} processes of {self._job.target} take {nbytes / 1e9:.3g} GB "

@@ -89,12 +89,12 @@ def test_each_machine_that_cannot_run_the_script_says_why(cluster, case):
     assert code == 1, said
     assert "`ssh -p 2222 node2 true` has to work without a password" in said
     assert f"empty: no whereabouts.py there, seen from {case / 'empty'}" in said
-    assert f"edited: {case / 'edited' / 'whereabouts.py'} there differs" in said
+    assert "edited: script whereabouts.py (whereabouts.py) differs" in said
     assert f"old: {sys.executable} there has psgdsim 0.0.1" in said
     assert "bare: no Python at /nowhere/python there" in said
 
 
-def test_each_rank_is_a_step_of_a_slurm_allocation(case):
+def test_each_node_is_a_step_of_a_slurm_allocation(case):
     if why := slurm_cluster.missing():
         pytest.skip(why)
     with slurm_cluster.start() as slurm:
@@ -103,5 +103,5 @@ def test_each_rank_is_a_step_of_a_slurm_allocation(case):
     assert ended.returncode == 0, ended.stderr
     found = [whereabouts(case / "run", rank) for rank in (0, 1)]
     assert [(each["LOCAL_RANK"], each["MASTER_ADDR"]) for each in found] == [("0", "127.0.0.1"), ("1", "127.0.0.1")]
-    assert len({each["SLURM_STEP_ID"] for each in found}) == 2
+    assert len({each["SLURM_STEP_ID"] for each in found} - {None}) == 1
     assert psgdsim.load_run(case / "run").summary["steps"] == 3

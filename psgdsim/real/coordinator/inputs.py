@@ -7,7 +7,6 @@ from psgdsim.base.log import logger
 from psgdsim.real import inputs
 from psgdsim.real.coordinator.members import Left, Member
 from psgdsim.real.coordinator.membership import Membership
-from psgdsim.scenario.reading.inputs import PLUGIN
 
 
 class InputCheck:
@@ -24,13 +23,14 @@ class InputCheck:
         Raises:
             PsgdsimError: one of the first ranks has another plugin.
         """
-        for name, what in inputs.differences(self._expected, found):
-            text = f"{member.name} at {member.place}: {what} differs from the coordinator's; {_advice(name)}"
-            if not inputs.is_plugin(name):
+        for mismatch in inputs.mismatches(self._expected, found):
+            name = mismatch.name
+            text = mismatch.message(f"{member.name} at {member.place}")
+            if not mismatch.is_code:
                 self._warn(member, name, text)
             elif member.is_returning:
                 self._warn(member, name, f"{text}; the worker was refused")
-                member.failure = f"{what} differs from the coordinator's"
+                member.failure = mismatch.description
                 self._membership.events.put_nowait(Left(member, member.failure))
                 return
             else:
@@ -42,11 +42,3 @@ class InputCheck:
             self._told.add((member.host, name))
             self._membership.warnings.append(text)
             logger.info(text)
-
-
-def _advice(name: str) -> str:
-    if name == inputs.LAYOUT:
-        return "the parameters then mean other things there, so give all files the same ones, in the same order"
-    if name == inputs.SIZE:
-        return "`epochs` count the coordinator's samples, and averages are not weighted by each machine's own number"
-    return f"copy it there, or add {name.removeprefix(PLUGIN)} to real.may_differ if that is meant"

@@ -2,24 +2,30 @@
 
 `ssh.py` starts it, over ssh or locally. It reads requests from standard input and writes reports to standard output,
 one line of JSON each. When standard input closes, the agent and its ranks exit.
+
+The ranks of a strategy (`Start`) connect to the coordinator themselves. The ranks of a script (`Spawn`) have only
+their standard streams, which the agent forwards.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.system import event_loop, lifetime
+from psgdsim.base.system.processes import PARENT_VARIABLE, child_environment, kill_group
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.devices import environments
 from psgdsim.real.launchers.launch import Child, Launcher
+from psgdsim.real.launchers.survey import Survey, SurveyRequest, survey_machine
 from psgdsim.real.net.connection import cancel
 from psgdsim.real.net.handshake import Claim, Role
 from psgdsim.real.net.tcp import wait_for
@@ -45,6 +51,27 @@ class Start(msgspec.Struct, tag=True):
     address: str
     timeout: float = msgspec.field(name="patience")  # the key that agents of other versions read
     devices: list[str]
+
+
+class Spawn(msgspec.Struct, tag=True):
+    """Asks for a Python process with these arguments, whose standard streams are forwarded."""
+
+    number: int
+    arguments: list[str]
+
+
+class StreamData(msgspec.Struct, tag=True):
+    """Bytes for a spawned process's standard input, or from its standard output or error, by file descriptor."""
+
+    number: int
+    descriptor: int
+    data: bytes
+
+
+class KillGroup(msgspec.Struct, tag=True):
+    """Asks to kill a spawned process and all its descendants."""
+
+    number: int
 
 
 class Signal(msgspec.Struct, tag=True):
@@ -74,6 +101,13 @@ class Unreached(msgspec.Struct, tag=True):
     cause: str
 
 
+class Spawned(msgspec.Struct, tag=True):
+    """The answer to `Spawn`."""
+
+    number: int
+    pid: int
+
+
 class Printed(msgspec.Struct, tag=True):
     """A process has printed a line."""
 
@@ -89,8 +123,43 @@ class Ended(msgspec.Struct, tag=True):
     reason: str = ""
 
 
-Order = Start | Signal
-Report = Here | Unreached | Printed | Ended
+Order = Start | Signal | Spawn | StreamData | KillGroup | SurveyRequest
+Report = Here | Unreached | Printed | Ended | Spawned | StreamData | Survey
+
+
+class _ForwardedProcess(asyncio.SubprocessProtocol):
+    """Reports the output of a spawned process, and then its exit."""
+
+    def __init__(self, number: int, report: Callable[[Report], None]) -> None:
+        self._number = number
+        self._report = report
+        self._has_ended = asyncio.Event()
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+        self._report(Spawned(self._number, transport.get_pid()))
+
+    def pipe_data_received(self, fd: int, data: bytes) -> None:
+        self._report(StreamData(self._number, fd, data))
+
+    def process_exited(self) -> None:
+        # A child of the process may hold the pipes open.
+        asyncio.get_running_loop().call_later(launch.OUTPUT_TIMEOUT, self.connection_lost, None)
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        if not self._has_ended.is_set():
+            self._has_ended.set()
+            self._report(Ended(self._number, self._transport.get_returncode()))
+
+    def write(self, data: bytes) -> None:
+        self._transport.get_pipe_transport(0).write(data)
+
+    def kill(self) -> None:
+        kill_group(self._transport.get_pid())
+
+    async def close(self) -> None:
+        await self._has_ended.wait()
+        self._transport.close()
 
 
 class Agent:
@@ -99,6 +168,8 @@ class Agent:
     def __init__(self, report: Callable[[Report], None]) -> None:
         self._report = report
         self._children: dict[int, Child] = {}
+        self._spawned: dict[int, _ForwardedProcess] = {}
+        self._killed: list[_ForwardedProcess] = []
         self._are_started = False
         self._has_ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._token = os.environ.get(launch.TOKEN_VARIABLE, "")
@@ -114,6 +185,10 @@ class Agent:
             await asyncio.wait({*tasks, self._has_ended}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await cancel(*tasks)
+            for number in list(self._spawned):  # a process that has crashed or hangs cannot end its own children
+                self._kill_group(number)
+            for process in self._killed:
+                await process.close()
             await launch.stop(self._children.values(), timeout=0.0, grace=lifetime.LAST_WILL_TIMEOUT)
             self._launcher.close()
 
@@ -128,10 +203,42 @@ class Agent:
             await self._obey(await queue.get())
 
     async def _obey(self, order: Order) -> None:
-        if isinstance(order, Signal):
-            if order.number in self._children:
-                self._children[order.number].send_signal(order.signum)
-            return
+        match order:
+            case Start():
+                await self._start_ranks(order)
+            case Signal(number, signum) if number in self._children:
+                self._children[number].send_signal(signum)
+            case SurveyRequest():
+                self._report(survey_machine(order))
+            case Spawn():
+                await self._spawn(order)
+            case StreamData(number, _, data) if number in self._spawned:
+                self._spawned[number].write(data)
+            case KillGroup(number) if number in self._spawned:
+                self._kill_group(number)
+
+    async def _spawn(self, order: Spawn) -> None:
+        loop = asyncio.get_running_loop()
+        for signum in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):  # they do not reach another session
+            loop.add_signal_handler(signum, self._finish)
+        environment = child_environment()
+        del environment[PARENT_VARIABLE]
+        process = _ForwardedProcess(order.number, self._report)
+        try:
+            await loop.subprocess_exec(
+                lambda: process, sys.executable, *order.arguments, env=environment, start_new_session=True
+            )
+        except OSError as error:
+            self._report(Ended(order.number, 1, f"its process cannot be started: {error.strerror}"))
+        else:
+            self._spawned[order.number] = process
+
+    def _kill_group(self, number: int) -> None:
+        process = self._spawned.pop(number)
+        process.kill()
+        self._killed.append(process)
+
+    async def _start_ranks(self, order: Start) -> None:
         try:
             await self._try_way(order)
         except ProtocolError as error:
@@ -163,8 +270,11 @@ class Agent:
 
     def _look(self) -> None:
         """See whether anything is left to do here."""
-        is_over = self._are_started and not any(child.is_running for child in self._children.values())
-        if is_over and not self._has_ended.done():
+        if self._are_started and not any(child.is_running for child in self._children.values()):
+            self._finish()
+
+    def _finish(self) -> None:
+        if not self._has_ended.done():
             self._has_ended.set_result(None)
 
 

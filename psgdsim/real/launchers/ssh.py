@@ -12,6 +12,7 @@ import secrets
 import socket
 import sys
 import time
+from abc import ABC, abstractmethod
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -54,87 +55,45 @@ _DROPPED: Final = re.compile(r"exchange_identification|banner exchange: Connecti
 _HOPELESS: Final = re.compile(r"open failed|Permission denied|Could not resolve|verification failed")
 
 
-class Machine:
-    """One machine, and the ranks that are started there.
+class AgentConnection(ABC):
+    """The connection to a machine's agent: logs in until that works, compares the versions, and explains failures.
 
     Args:
-        host: its entry in the hosts file.
-        is_here: whether it is this machine.
-        numbers: the ranks.
-        residents: all ranks that live there.
-        arguments: of the Python interpreter that each becomes; the coordinator's address is appended.
-        token: the shared secret of the run.
-        ports: where the processes of the run may listen, if that is a range.
-        address: returns where the coordinator is found from there; given the address that ssh comes from, or nothing.
-        is_again: whether these ranks have been started there before.
+        host: the machine.
+        has_ssh: whether the login goes through ssh.
         known: the machines that the run has reached; if this is one, its logins are repeated while it is down.
 
     Attributes:
-        forks: the ranks, by number; they begin when the machine is reached.
         is_given_up: whether all logins by ssh have failed.
     """
 
-    def __init__(
-        self,
-        host: Host,
-        numbers: Sequence[int],
-        residents: Sequence[int],
-        arguments: Sequence[str],
-        *,
-        is_here: bool,
-        token: str,
-        ports: range,
-        address: Callable[[str], str],
-        is_again: bool = False,
-        known: reboots.KnownMachines | None = None,
-    ) -> None:
+    def __init__(self, host: Host, *, has_ssh: bool = False, known: reboots.KnownMachines | None = None) -> None:
         self.is_given_up = False
-        self._known = reboots.KnownMachines(0.0) if known is None else known
-        self._has_ssh = not is_here and host.ray_node is None
-        self._is_known = self._has_ssh and host.name in self._known
-        self._room = 0 if is_again else len(numbers)
-        self._is_here, self._residents = is_here, list(residents)
         self._host = host
-        self._arguments = arguments
-        self._address = address
-        self._head = {
-            **host.environment,
-            TOKEN_VARIABLE: token,
-            PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" * (len(ports) > 1),
-        }
-        self.forks = {
-            number: children.AsyncProcess(0, asyncio.StreamReader(), partial(self._send_signal, number))
-            for number in numbers
-        }
+        self._has_ssh = has_ssh
+        self._known = reboots.KnownMachines(0.0) if known is None else known
+        self._is_known = has_ssh and host.name in self._known
         self._process: Process | None = None
-        self._tunnel: Process | None = None
-        self._opening: asyncio.Task[None] | None = None
         self._last_words = self._complaints = ""
         self._is_closing = False
-        self._disconnected: list[int] = []  # the ranks that were running when the connection of ssh broke
         self._python = ""
         self._task = asyncio.create_task(self._lead())
 
-    @property
-    def is_awaited(self) -> bool:
-        """Whether the run has reached the machine before, and these ranks still wait for their login."""
-        return self._is_known and not self._python and bool(self._pending)
+    @abstractmethod
+    async def _log_in(self) -> Process:
+        """Start the command that becomes the agent."""
 
-    def is_cut_off(self, number: int) -> bool:
-        """Return whether a lost rank has started on another machine, and is not known to have ended by itself."""
-        if self._is_here or not self._python:
-            return False
-        return number in self._disconnected or self.forks[number].returncode in (None, launch.CUT_OFF)
+    @abstractmethod
+    def _handle_ready(self, here: agent.Here, /) -> None:
+        """Give the agent its first orders."""
 
-    @property
-    def _pending(self) -> list[int]:
-        return [number for number, fork in self.forks.items() if fork.returncode is None]
+    @abstractmethod
+    def _handle_report(self, report: agent.Report) -> None:
+        """Handle any report after the first."""
 
-    def stop_waiting(self) -> None:
-        """End the ranks that wait for the machine to return."""
-        if self.is_awaited:
-            for number in self._pending:
-                self._send_signal(number, signals.KILL)
+    @abstractmethod
+    def _lose(self, reason: str) -> None:
+        """Mark the machine and all its processes as gone."""
 
     async def close(self) -> None:
         """Disconnect from the machine, which ends the processes started there."""
@@ -142,10 +101,9 @@ class Machine:
         if self._process is not None and self._process.stdin is not None:
             self._process.stdin.close()
         await asyncio.wait({self._task}, timeout=launch.STOP_TIMEOUT)
-        await cancel(self._task, *([self._opening] if self._opening is not None else []))
-        for process in (self._process, self._tunnel):
-            if process is not None:
-                await let_go(process, timeout=0.0)
+        await cancel(self._task)
+        if self._process is not None:
+            await let_go(self._process, timeout=0.0)
 
     async def _lead(self) -> None:
         """Connect to the machine and handle its reports until it is gone."""
@@ -154,11 +112,12 @@ class Machine:
         except OSError as error:
             self._lose(f"ssh cannot be started here: {error.strerror}; install the package openssh-client")
             return
+        self._handle_disconnect(code)
+
+    def _handle_disconnect(self, code: int) -> None:
         if self._has_ssh and not self._python:
             self.is_given_up = True
             self._known.forget(self._host.name)
-        if code in (SSH_FAILED, -signals.KILL):  # the latter by `_give_up`
-            self._disconnected = self._pending
         self._lose(self._explain(code))
 
     async def _attend_with_retries(self) -> int:
@@ -202,9 +161,7 @@ class Machine:
     async def _attend(self) -> int:
         """Log in once, and return the exit code when the connection has ended."""
         self._last_words = self._complaints = ""
-        self._process = process = await log_in(
-            self._host, agent.__name__, self._head, is_here=self._is_here, room=self._room
-        )
+        self._process = process = await self._log_in()
         assert process.stdout is not None
         complaining = asyncio.create_task(self._read_complaints(process))
         try:
@@ -227,7 +184,7 @@ class Machine:
         text = _printable(line.decode(errors="replace"))
         if text:
             self._last_words = text
-            if not self.is_awaited:  # or every failed login would repeat its lines
+            if self._python or not self._is_known:  # or every failed login would repeat its lines
                 logger.info(f"[{self._host.name}] {text}")
 
     def _handle_line(self, line: bytes) -> None:
@@ -238,24 +195,135 @@ class Machine:
             return
         if isinstance(report, agent.Here):
             self._begin(report)
-        elif isinstance(report, agent.Unreached):
-            if self._opening is None and self._has_ssh:
-                self._opening = asyncio.create_task(self._go_through_ssh(report.cause))
-            else:
-                self._lose(f"it cannot reach the coordinator: {report.cause}")
-        elif isinstance(report, agent.Printed):
-            self.forks[report.number].stdout.feed_data(f"{report.text}\n".encode())
         else:
-            self._end(report.number, report.exit_code, report.reason)
+            self._handle_report(report)
 
     def _begin(self, here: agent.Here) -> None:
-        """Start the pending ranks, unless the machine has another version."""
+        """Accept the agent, unless the machine has another version."""
         self._python = here.python
         self._known.note_up(self._host.name)
         if here.version != __version__:
             versions = f"{here.python} there has psgdsim {here.version}, this machine {__version__}"
             self._lose(f"{versions}: install the same on both")
             return
+        self._handle_ready(here)
+
+    def _order(self, order: agent.Order) -> None:
+        if self._process is not None and self._process.stdin is not None:
+            self._process.stdin.write(msgspec.json.encode(order) + b"\n")
+
+    def _explain(self, code: int) -> str:
+        """Return why the machine is gone, and what to do."""
+        if self._is_known and not self._python and (cause := self._why_down(code)):
+            return f"its machine is not back after {self._known.timeout:g} s (real.join_timeout): {cause}"
+        if not self._python:
+            return _why_not_started(self._host, code, self._last_words, self._complaints)
+        said = _said(code, self._last_words)
+        if code == SSH_FAILED:
+            return f"the connection of ssh to {self._host.address} has ended: {said}"
+        return f"the process that starts its ranks has ended: {said}"
+
+
+class Machine(AgentConnection):
+    """One machine, and the ranks that are started there.
+
+    Args:
+        host: its entry in the hosts file.
+        is_here: whether it is this machine.
+        numbers: the ranks.
+        residents: all ranks that live there.
+        arguments: of the Python interpreter that each becomes; the coordinator's address is appended.
+        token: the shared secret of the run.
+        ports: where the processes of the run may listen, if that is a range.
+        address: returns where the coordinator is found from there; given the address that ssh comes from, or nothing.
+        is_again: whether these ranks have been started there before.
+        known: the machines that the run has reached; if this is one, its logins are repeated while it is down.
+
+    Attributes:
+        forks: the ranks, by number; they begin when the machine is reached.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        numbers: Sequence[int],
+        residents: Sequence[int],
+        arguments: Sequence[str],
+        *,
+        is_here: bool,
+        token: str,
+        ports: range,
+        address: Callable[[str], str],
+        is_again: bool = False,
+        known: reboots.KnownMachines | None = None,
+    ) -> None:
+        super().__init__(host, has_ssh=not is_here and host.ray_node is None, known=known)
+        self._room = 0 if is_again else len(numbers)
+        self._is_here, self._residents = is_here, list(residents)
+        self._arguments = arguments
+        self._address = address
+        self._head = {
+            **host.environment,
+            TOKEN_VARIABLE: token,
+            PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" * (len(ports) > 1),
+        }
+        self.forks = {
+            number: children.AsyncProcess(0, asyncio.StreamReader(), partial(self._send_signal, number))
+            for number in numbers
+        }
+        self._tunnel: Process | None = None
+        self._opening: asyncio.Task[None] | None = None
+        self._disconnected: list[int] = []  # the ranks that were running when the connection of ssh broke
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the run has reached the machine before, and these ranks still wait for their login."""
+        return self._is_known and not self._python and bool(self._pending)
+
+    def is_cut_off(self, number: int) -> bool:
+        """Return whether a lost rank has started on another machine, and is not known to have ended by itself."""
+        if self._is_here or not self._python:
+            return False
+        return number in self._disconnected or self.forks[number].returncode in (None, launch.CUT_OFF)
+
+    @property
+    def _pending(self) -> list[int]:
+        return [number for number, fork in self.forks.items() if fork.returncode is None]
+
+    def stop_waiting(self) -> None:
+        """End the ranks that wait for the machine to return."""
+        if self.is_awaited:
+            for number in self._pending:
+                self._send_signal(number, signals.KILL)
+
+    async def close(self) -> None:
+        """Disconnect from the machine, and close the tunnel."""
+        await super().close()
+        if self._opening is not None:
+            await cancel(self._opening)
+        if self._tunnel is not None:
+            await let_go(self._tunnel, timeout=0.0)
+
+    async def _log_in(self) -> Process:
+        return await log_in(self._host, agent.__name__, self._head, is_here=self._is_here, room=self._room)
+
+    def _handle_disconnect(self, code: int) -> None:
+        if code in (SSH_FAILED, -signals.KILL):  # the latter by `_give_up`
+            self._disconnected = self._pending
+        super()._handle_disconnect(code)
+
+    def _handle_report(self, report: agent.Report) -> None:
+        if isinstance(report, agent.Unreached):
+            if self._opening is None and self._has_ssh:
+                self._opening = asyncio.create_task(self._go_through_ssh(report.cause))
+            else:
+                self._lose(f"it cannot reach the coordinator: {report.cause}")
+        elif isinstance(report, agent.Printed):
+            self.forks[report.number].stdout.feed_data(f"{report.text}\n".encode())
+        elif isinstance(report, agent.Ended):
+            self._end(report.number, report.exit_code, report.reason)
+
+    def _handle_ready(self, here: agent.Here) -> None:
         self._start(self._address(here.caller), timeout=0.0)
 
     def _start(self, address: str, timeout: float) -> None:
@@ -304,10 +372,6 @@ class Machine:
         if self.forks[number].returncode is None and self._process is not None and self._process.returncode is None:
             self._process.kill()
 
-    def _order(self, order: agent.Order) -> None:
-        if self._process is not None and self._process.stdin is not None:
-            self._process.stdin.write(msgspec.json.encode(order) + b"\n")
-
     def _end(self, number: int, exit_code: int, reason: str) -> None:
         fork = self.forks[number]
         if fork.returncode is None:
@@ -315,23 +379,11 @@ class Machine:
             fork.end(exit_code, reason)
 
     def _lose(self, reason: str) -> None:
-        """Mark the machine and all its processes as gone."""
         for number in self.forks:
             self._end(number, 1, reason)
 
-    def _explain(self, code: int) -> str:
-        """Return why the machine is gone, and what to do."""
-        if self._is_known and not self._python and (cause := self._why_down(code)):
-            return f"its machine is not back after {self._known.timeout:g} s (real.join_timeout): {cause}"
-        if not self._python:
-            return why_not_started(self._host, code, self._last_words, self._complaints)
-        said = _said(code, self._last_words)
-        if code == SSH_FAILED:
-            return f"the connection of ssh to {self._host.address} has ended: {said}"
-        return f"the process that starts its ranks has ended: {said}"
 
-
-def why_not_started(host: Host, code: int, last_words: str, complaints: str) -> str:
+def _why_not_started(host: Host, code: int, last_words: str, complaints: str) -> str:
     """Return why a login has ended before its module has answered, and what to do."""
     address, said = host.address, _said(code, last_words)
     if is_dropped(code, complaints):
@@ -390,11 +442,16 @@ async def log_in(
         OSError: there is no ssh.
     """
     command = login_command(host, module, is_here=is_here, timeout=timeout, room=room)
+    return await start_login(command, preamble(variables))
+
+
+async def start_login(command: Sequence[str], first_input: bytes, env: Mapping[str, str] | None = None) -> Process:
+    """Start a command with pipes as its standard streams, out of the reach of Ctrl-C."""
     process = await asyncio.create_subprocess_exec(
-        *command, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=agent.MAX_LINE_NBYTES, start_new_session=True
+        *command, env=env, stdin=PIPE, stdout=PIPE, stderr=PIPE, limit=agent.MAX_LINE_NBYTES, start_new_session=True
     )
     assert process.stdin is not None
-    process.stdin.write(preamble(variables))
+    process.stdin.write(first_input)
     return process
 
 

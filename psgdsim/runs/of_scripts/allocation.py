@@ -21,7 +21,7 @@ _OF_TASKS: Final = (
 """The variables from which `srun` would take settings that are meant for one step of all tasks."""
 
 _ONE_TASK: Final = ("--nodes=1", "--ntasks=1", "--overlap", "--whole", "--cpu-bind=none", "--mpi=none", "--export=ALL")
-"""Each rank is a step that sees all of the job's cores and GPUs on its node, as under `torchrun`."""
+"""Each agent is a step that sees all of the job's cores and GPUs on its node, as `torchrun` does."""
 
 
 def places_in(variables: Mapping[str, str], world_size: int) -> list[Host] | None:

@@ -1,81 +1,52 @@
-"""A script's ranks on several machines: one login for each rank, whose pipes carry its output and its record."""
+"""The environment variables that tell a script's ranks their machine, their devices and their network."""
 
 from __future__ import annotations
 
-import subprocess
-import time
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from pathlib import Path
+from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
-import msgspec
-
-from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.hashes import sha256
-from psgdsim.real.launchers import ssh
-from psgdsim.runs.of_scripts import survey
-from psgdsim.runs.of_scripts.survey import Question, Survey
+from psgdsim.base.system.interfaces import LOOPBACK_INTERFACE
+from psgdsim.real.launchers.survey import Survey
 from psgdsim.scenario.cluster.hosts import Host
-from psgdsim.scenario.fields import Script
-from psgdsim.scripts.processes import LOOPBACK, MAX_LOGINS, place_variables
 
-GUARD: Final = "psgdsim.runs.of_scripts.guard"
-
-SURVEY_TIMEOUT: Final = 120
-"""How long a machine may take to describe itself, the login included [s]."""
-
-Login = Callable[[Host, str], Sequence[str]]
-"""Returns the command that runs a module on a machine, after reading `ssh.preamble`."""
+LOOPBACK: Final = {
+    "MASTER_ADDR": "127.0.0.1",
+    "GLOO_SOCKET_IFNAME": LOOPBACK_INTERFACE,
+    "NCCL_SOCKET_IFNAME": LOOPBACK_INTERFACE,
+}
+"""The variables that keep all connections within one machine."""
 
 
-def by_ssh(host: Host, module: str) -> list[str]:
-    """Log in as real mode does; the connection ends if the machine is silent for a minute."""
-    return ssh.login_command(host, module, is_here=ssh.is_this_machine(host), options=["ServerAliveInterval=15"])
+def place_variables(node: int, num_nodes: int, local_rank: int, per_node: int, given: Container[str]) -> dict[str, str]:
+    """Return the variables with which `torchrun` tells a process its machine, on which the `given` ones are set."""
+    numbers = {
+        "GROUP_RANK": node,
+        "GROUP_WORLD_SIZE": num_nodes,
+        "LOCAL_RANK": local_rank,
+        "LOCAL_WORLD_SIZE": per_node,
+    }
+    if per_node > 1 and "OMP_NUM_THREADS" not in given:
+        numbers["OMP_NUM_THREADS"] = 1
+    return {name: str(value) for name, value in numbers.items()}
 
 
-class OnMachines:
-    """Starts each rank on its machine, after asking all machines whether they can run the script.
+def rank_variables(places: Sequence[Host], surveys: Mapping[str, Survey], network: str) -> list[dict[str, str]]:
+    """Return the variables of each rank.
 
     Args:
         places: the machine of each rank.
-        script: the script.
+        surveys: the survey of each machine by its name, in the order of the ranks.
         network: the interface that the ranks are to use, or the address of rank 0; empty to find out.
-        login: reaches a machine.
-
-    Raises:
-        PsgdsimError: a machine cannot be reached, or lacks something.
     """
-
-    is_remote = True
-
-    def __init__(self, places: Sequence[Host], script: Script, network: str, login: Login) -> None:
-        self._places = places
-        self._login = login
-        self._residents: dict[str, list[int]] = {}
-        for rank, host in enumerate(places):
-            self._residents.setdefault(host.name, []).append(rank)
-        hosts = [places[ranks[0]] for ranks in self._residents.values()]
-        self._surveys = _survey_all(hosts, script, login)
-        self._networks = network_variables(self._surveys, network)
-
-    def command(self, rank: int, /) -> Sequence[str]:
-        """Return the login."""
-        return self._login(self._places[rank], GUARD)
-
-    def preamble(self, rank: int, /) -> bytes:
-        """Return the machine's `environment`, which may hold secrets and is therefore no argument."""
-        return ssh.preamble(self._places[rank].environment)
-
-    def variables(self, rank: int, /) -> Mapping[str, str]:
-        """Return those that `torchrun` sets, the interface and the devices."""
-        name = self._places[rank].name
-        residents, found = self._residents[name], self._surveys[name]
-        node, local_rank = list(self._residents).index(name), residents.index(rank)
-        place = place_variables(node, len(self._residents), local_rank, len(residents), found.kept)
-        return place | self._networks[name] | _devices(found.gpus, local_rank) | found.kept
+    networks = network_variables(surveys, network)
+    variables = {}
+    for node, (name, survey) in enumerate(surveys.items()):
+        residents = [rank for rank, host in enumerate(places) if host.name == name]
+        for local_rank, rank in enumerate(residents):
+            place = place_variables(node, len(surveys), local_rank, len(residents), survey.kept)
+            variables[rank] = place | networks[name] | _devices(survey.gpus, local_rank) | survey.kept
+    return [variables[rank] for rank in range(len(places))]
 
 
 def _devices(gpus: Sequence[str], local_rank: int) -> dict[str, str]:
@@ -117,46 +88,3 @@ def _address(name: str, own: Survey, network: str, callers: Sequence[str]) -> st
 
 def _choices(name: str, own: Survey) -> str:
     return f"an interface of {name} ({', '.join(own.interfaces.values()) or 'it has only the loopback'})"
-
-
-# --- asking the machines ------------------------------------------------------------------------------------------
-
-
-def _survey_all(hosts: Sequence[Host], script: Script, login: Login) -> dict[str, Survey]:
-    digest = None if script.path is None else sha256(Path(script.path))
-
-    def ask(host: Host) -> Survey:
-        return _survey(host, Question(__version__, script.name, digest, host.devices), login)
-
-    with ThreadPoolExecutor(MAX_LOGINS) as pool:
-        surveys = dict(zip((host.name for host in hosts), pool.map(ask, hosts), strict=True))
-    if problems := [f"{name}: {each.problem}" for name, each in surveys.items() if each.problem]:
-        raise PsgdsimError("\n".join(problems))
-    return surveys
-
-
-def _survey(host: Host, question: Question, login: Login) -> Survey:
-    command = login(host, survey.MODULE)
-    try:
-        ended = _ask(command, ssh.preamble(host.environment) + msgspec.json.encode(question) + b"\n")
-    except OSError as error:
-        return Survey(problem=f"{command[0]} cannot be started here: {error.strerror}")
-    except subprocess.TimeoutExpired:
-        return Survey(problem=f"no answer in {SURVEY_TIMEOUT} s")
-    for line in ended.stdout.splitlines():
-        with suppress(msgspec.MsgspecError):  # what a login shell prints
-            return msgspec.json.decode(line, type=Survey)
-    complaints = ended.stderr.decode(errors="replace")
-    last_words = complaints.strip().rpartition("\n")[2]
-    return Survey(problem=ssh.why_not_started(host, ended.returncode, last_words, complaints))
-
-
-def _ask(command: Sequence[str], question: bytes) -> subprocess.CompletedProcess[bytes]:
-    """Run a command, and again if a busy server has dropped the login."""
-    pauses = ssh.login_pauses()
-    while True:
-        ended = subprocess.run(command, input=question, capture_output=True, timeout=SURVEY_TIMEOUT, check=False)  # noqa: S603 - the user's own ssh
-        pause = next(pauses, None)
-        if pause is None or not ssh.is_dropped(ended.returncode, ended.stderr.decode(errors="replace")):
-            return ended
-        time.sleep(pause)

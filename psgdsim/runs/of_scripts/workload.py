@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -18,9 +18,9 @@ from psgdsim.runs.emulation import limits
 from psgdsim.runs.folder import Start
 from psgdsim.runs.of_scripts import clock
 from psgdsim.runs.of_scripts.ending import Enough
-from psgdsim.runs.of_scripts.launchers import launcher_for
 from psgdsim.runs.of_scripts.notes import notes_on
 from psgdsim.runs.of_scripts.outcome import summary_of, timed_outcome
+from psgdsim.runs.of_scripts.placement import place_ranks
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.results.live import Live
 from psgdsim.runs.results.summary import summarize
@@ -29,9 +29,10 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import RealMode
+from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.script import of_execution, script_of
-from psgdsim.scripts import files, tables
 from psgdsim.scripts import record as records
+from psgdsim.scripts import tables
 from psgdsim.scripts.messages import Engine, Job
 from psgdsim.scripts.record import Record
 from psgdsim.scripts.recording import Recording, check_memory
@@ -43,7 +44,7 @@ SAVED_EVERY: Final = 60.0
 """The time between two saves of the record so far [s]."""
 
 
-_FOLLOWED_KEYS: Final = ("host", "emulate")
+_FOLLOWED_KEYS: Final = ("host", "emulate", "may_differ")
 """The keys of `real` that a script follows; `_check_real_mode` refuses those that would change the run."""
 
 _STOP_RULES: Final = ("max_steps", "target", "target_accuracy")
@@ -74,7 +75,7 @@ class ScriptWorkload(Workload):
         world_size = self.scenario.world_size
         if script.record is None:
             require_unix("script", "a script.record from another machine")
-            files.check(script)
+            script_files.check(script)
         if self.mode == "real":
             _check_real_mode(self.scenario, has_hosts=has_hosts)
         is_remote = self.mode == "real" and (has_hosts or is_for_slurm or "SLURM_JOB_NODELIST" in os.environ)
@@ -185,8 +186,9 @@ def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Li
     notes: list[str] = []
     recording = None
     try:
-        with launcher_for(resolved, mode, machines, notes) as launcher:
-            recording = Recording(job, resolved.world_size, launcher, live.run_folder / "output", follow)
+        with ExitStack() as closing:
+            place_rank = place_ranks(resolved, mode, machines, closing, notes)
+            recording = Recording(job, resolved.world_size, place_rank, live.run_folder / "output", follow)
             recording.run()
     except PsgdsimError as error:
         return _RecordResult(recording.record if recording else None, error)

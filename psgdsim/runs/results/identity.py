@@ -24,11 +24,14 @@ from psgdsim.base.log import logger
 from psgdsim.base.registry import Part
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_of
-from psgdsim.runs.results.inputs import input_files
 from psgdsim.scenario import Scenario
+from psgdsim.scenario.file_digests import (
+    content_hash,
+    has_changed,
+)
 from psgdsim.scenario.parts.families import BY_NAME, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
-from psgdsim.scenario.reading.inputs import PLUGIN, content_hash, plugin_folders
+from psgdsim.scenario.reading.inputs import PLUGIN, input_files, plugin_folders
 from psgdsim.scenario.reading.objects import homes, objects_of
 from psgdsim.scenario.reading.own_parts import local_parts
 from psgdsim.scenario.schema import NO_EFFECT
@@ -105,7 +108,7 @@ class Identity:
         return [
             f"{name} has changed since the run began"
             for name, part in self._local_parts().items()
-            if part is not None and is_local(part) and not self.inputs[name].endswith(code_digest(part))
+            if part is not None and is_local(part) and has_changed(self.inputs, name, code_digest(part))
         ]
 
     def _missing_parts(self) -> list[str]:

@@ -14,12 +14,15 @@ from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.runs.results.identity import OBJECT, Identity, read_identity
-from psgdsim.runs.results.inputs import input_files
 from psgdsim.scenario.building.meaning import of_run
 from psgdsim.scenario.building.model import model_files
 from psgdsim.scenario.experiment import build
+from psgdsim.scenario.file_digests import (
+    content_hash,
+    has_changed,
+)
 from psgdsim.scenario.parts.local_code import holding_code
-from psgdsim.scenario.reading.inputs import PLUGIN, content_hash
+from psgdsim.scenario.reading.inputs import PLUGIN, input_files
 from psgdsim.scenario.reading.objects import Objects, WithObjects, objects_of
 from psgdsim.scenario.reading.overrides import assignments_of
 from psgdsim.scenario.stored import old_overrides
@@ -51,7 +54,7 @@ def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task
             logger.warning(f"{folder}: {line}")
         _check_inputs(folder, began, resolved, needs_data=needs_data)
     for key, given in objects_of(resolved).items():
-        if began is not None and not began.inputs.get(f"{OBJECT}{key}", given.digest).endswith(given.digest):
+        if began is not None and has_changed(began.inputs, f"{OBJECT}{key}", given.digest):
             logger.warning(f"{folder}: {OBJECT}{key} has changed since the run began")
     return build(resolved, is_timed=False, trained=kept_meaning(folder) or of_run(folder)).task
 
@@ -68,7 +71,9 @@ def _check_inputs(folder: Path, began: Identity, resolved: scenario.Scenario, *,
     of_model, tokenizer = model_files(resolved), resolved.data.parameters.get("tokenizer")
     for name, files in input_files(resolved).items():
         is_of_data = needs_data and bool(files) and name in began.inputs and not name.startswith(PLUGIN)
-        if (name in of_model or is_of_data) and began.inputs.get(name) != content_hash(files):
+        if (name in of_model or is_of_data) and (
+            name not in began.inputs or has_changed(began.inputs, name, content_hash(files))
+        ):
             message = f"{folder}: the input {name} has changed since the run began"
             if name in of_model or (name == tokenizer and Path(name).is_file()):  # a folder may have other files
                 raise ScenarioError(message)

@@ -17,10 +17,12 @@ from psgdsim.base.xla.plugins import has_accelerator_plugin
 from psgdsim.compat.sweeps import OldRun
 from psgdsim.runs.results import backup, load_run
 from psgdsim.runs.results.identity import Identity, device_kinds, identify, read_identity
-from psgdsim.runs.results.inputs import input_files
 from psgdsim.runs.sweeps.plan import ON_HOSTS, Job, distinct
 from psgdsim.runs.sweeps.table import RECORD, Record, read_records
-from psgdsim.scenario.reading.inputs import file_hash
+from psgdsim.scenario.file_digests import (
+    file_hash,
+)
+from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.stored import scenario_data
 
 _ASK_DEVICE = "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platform == 'cpu' else f'({d.device_kind})')"

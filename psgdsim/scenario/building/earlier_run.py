@@ -9,11 +9,15 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.hashes import hash_of, named
 from psgdsim.base.wording import for_caller
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
+from psgdsim.scenario.file_digests import (
+    content_hash,
+    has_changed,
+    named,
+)
 from psgdsim.scenario.spec import PartSpec, parameters_model
 from psgdsim.scenario.yaml.reader import parse
 
@@ -90,12 +94,12 @@ def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) ->
 def _check_inputs(spec: PartSpec, hashes: dict[str, str]) -> None:
     model = spec.build()
     for name in model.setup.sources:
-        if name in hashes and hashes[name] != _hash(model, name):
+        if name in hashes and has_changed(hashes, name, _hash(model, name)):
             raise ValueError(f"its input {name} has changed since it began")
 
 
 def _hash(model: Model, name: str) -> str:
-    return hash_of(named(name, model.setup.sources[name]()))
+    return content_hash(named(name, model.setup.sources[name]()))
 
 
 def _check_counts(model: Model, counts: dict[str, int]) -> None:

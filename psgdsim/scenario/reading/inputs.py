@@ -1,22 +1,19 @@
-"""The files that a scenario reads, plugins included, and hashes of their content."""
+"""The files that a scenario reads: its data, its plugins and its script. `file_digests` compares them."""
 
 from __future__ import annotations
 
 import glob
 import os
 import re
-import time
 from collections.abc import Iterator
-from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.io.hashes import Files, hash_of, named, sha256
 from psgdsim.base.sources import is_users, place_of, source_files, top_of
-from psgdsim.base.system.files import HAS_CHANGE_TIME
-from psgdsim.data.reading.cache import remembered
 from psgdsim.data.reading.files import is_visible
 from psgdsim.scenario.building.model import model_files
+from psgdsim.scenario.file_digests import Files, named
+from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.own_parts import specs_of, unlisted_modules
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
@@ -24,15 +21,17 @@ from psgdsim.scenario.spec import DataSpec, PartSpec
 PLUGIN: Final = "plugin "
 """With its module, the name of a plugin among the inputs."""
 
-REMEMBERED_NBYTES: Final = 2**26
-"""The hash of a larger file is kept in the user's cache, because each rank that starts needs it [byte]."""
-
-SETTLED: Final = 2.0
-"""Seconds after which another change to a file is sure to change its time stamps, on any file system."""
-
 _PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
 _RESULTS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
 """Files that mark a folder as results rather than input, even inside the data folder."""
+
+
+def input_files(scenario: Scenario) -> dict[str, Files]:
+    """Return the files of each input, keyed by its path as written, by `script PATH` or by `plugin NAME`."""
+    paths = data_files(scenario)
+    if scenario.script is not None:
+        paths |= script_files.files_of(scenario.script)
+    return dict(sorted(paths.items())) | plugin_files(scenario)
 
 
 def data_files(scenario: Scenario) -> dict[str, Files]:
@@ -52,31 +51,6 @@ def plugin_files(scenario: Scenario) -> dict[str, Files]:
         if not covered.issuperset(files.values()):
             found[module] = files
     return {PLUGIN + module: found[module] for module in sorted(found)}
-
-
-def content_hash(files: Files) -> str:
-    """Return a hash of the names and the content of some files."""
-    return hash_of(files, file_hash)
-
-
-def file_hash(file: Path) -> str:
-    """Return the SHA-256 of a file, empty if it cannot be read; an unchanged file is not read again."""
-    try:
-        status = file.stat()
-        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLED
-        if not is_settled:
-            return sha256(file)
-        stamp = status.st_ino, status.st_mtime_ns, status.st_ctime_ns
-        return _settled_hash(file.absolute(), status.st_size, stamp)
-    except OSError:
-        return ""
-
-
-@lru_cache(maxsize=2**16)
-def _settled_hash(file: Path, nbytes: int, stamp: tuple[int, ...]) -> str:
-    if nbytes < REMEMBERED_NBYTES or not HAS_CHANGE_TIME:
-        return sha256(file)
-    return str(remembered(("sha256", file, nbytes, stamp), lambda: sha256(file)))
 
 
 def plugin_folders(scenario: Scenario) -> dict[str, str]:

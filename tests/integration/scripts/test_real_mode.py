@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import numpy as np
@@ -17,12 +15,12 @@ from systems import needs_unix
 import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.system.processes import start_module
 from psgdsim.real.launchers.slurm import BatchJob
+from psgdsim.real.launchers.survey import Survey
 from psgdsim.runs.of_scripts.allocation import places_in
-from psgdsim.runs.of_scripts.machines import GUARD, network_variables
-from psgdsim.runs.of_scripts.survey import Survey
-from psgdsim.scripts import files, record
+from psgdsim.runs.of_scripts.machines import network_variables
+from psgdsim.scenario.reading import script_files
+from psgdsim.scripts import record
 
 SCRIPT = Path(__file__).parents[2] / "support" / "scripts" / "socket_bytes.py"
 CASE = {
@@ -48,7 +46,7 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 )
 @needs_unix("scripts")
 def test_what_a_script_cannot_follow_is_refused_before_its_folder_is_made(change, message, tmp_path, monkeypatch):
-    monkeypatch.setattr(files, "check", lambda _: None)  # it asks for PyTorch
+    monkeypatch.setattr(script_files, "check", lambda _: None)  # it asks for PyTorch
     with pytest.raises(ScenarioError, match=message):
         psgdsim.run(CASE, mode="real", overrides=[change], out=tmp_path / "run")
     assert not (tmp_path / "run").exists()
@@ -104,18 +102,6 @@ def test_ranks_use_the_network_of_ssh_unless_one_is_named(network, address, inte
 def test_an_unknown_interface_is_refused():
     with pytest.raises(PsgdsimError, match=r"real.host: expected an interface of here \(eth0, ib0\)"):
         network_variables(SURVEYS, "ib1")
-
-
-@on_linux
-def test_the_guard_kills_a_rank_that_cannot_notice_the_end_of_psgdsim():
-    with start_module(GUARD) as guard:
-        children = Path(f"/proc/{guard.pid}/task/{guard.pid}/children")
-        while (
-            not (rank := children.read_text().strip()) or b"watcher" not in Path(f"/proc/{rank}/cmdline").read_bytes()
-        ):
-            time.sleep(0.01)
-        os.kill(int(rank), signal.SIGSTOP)
-    assert not Path(f"/proc/{rank}").exists()
 
 
 @pytest.mark.parametrize(

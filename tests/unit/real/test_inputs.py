@@ -47,7 +47,7 @@ def test_a_declared_table_may_have_other_samples_but_no_other_columns(tmp_path, 
     expected = digests_of(tmp_path, table("a,b,label"))
     assert digests_of(tmp_path, table("a,b,label", first=100)) == expected
     swapped = digests_of(tmp_path, table("b,a,label"))
-    assert list(inputs.differences(expected, swapped)) == [(inputs.LAYOUT, inputs.LAYOUT)]
+    assert list(inputs.mismatches(expected, swapped)) == [(inputs.LAYOUT, [])]
 
 
 def test_a_declared_name_that_is_no_input_is_a_warning(tmp_path, monkeypatch):

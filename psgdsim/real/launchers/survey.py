@@ -1,4 +1,4 @@
-"""What a machine tells about itself before a script's ranks start there; as a program, it prints that."""
+"""The facts that an agent reports about its machine before a script's ranks start there."""
 
 from __future__ import annotations
 
@@ -8,35 +8,28 @@ import socket
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
-from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.io.hashes import sha256
-from psgdsim.base.sources import top_of
 from psgdsim.base.system.interfaces import address_of, interface_names
 from psgdsim.real.launchers.devices import environments
-
-MODULE: Final = "psgdsim.runs.of_scripts.survey"
 
 _KEPT: Final = ("OMP_NUM_THREADS", "GLOO_SOCKET_IFNAME", "NCCL_SOCKET_IFNAME")
 
 
-class Question(msgspec.Struct):
-    """What a machine must have.
+class SurveyRequest(msgspec.Struct, tag=True):
+    """Asks whether a machine can run a script.
 
     Attributes:
-        version: that of psgdsim.
-        target: the script's file, or its module.
-        digest: the hash of that file; None for a module.
+        script: the scenario's section `script`, as plain data.
+        inputs: the names of the inputs whose digests are wanted.
         devices: as in the hosts file.
     """
 
-    version: str
-    target: str
-    digest: str | None
+    script: dict[str, Any]
+    inputs: list[str]
     devices: tuple[str, ...]
 
 
@@ -51,6 +44,7 @@ class Survey(msgspec.Struct, tag=True):
         named: the address of its host name.
         gpus: CUDA's names of the devices in question; empty for the CPU.
         kept: the variables for which psgdsim has defaults, and that the user has set there.
+        digests: the digests of the requested inputs (see `real.inputs`).
     """
 
     problem: str = ""
@@ -60,13 +54,14 @@ class Survey(msgspec.Struct, tag=True):
     named: str = ""
     gpus: list[str] = []
     kept: dict[str, str] = {}
+    digests: dict[str, dict[str, str]] = {}
 
 
-def answer(question: Question) -> Survey:
+def survey_machine(request: SurveyRequest) -> Survey:
     """Describe this machine."""
     try:
-        _check(question)
-        chosen = environments(question.devices, len(question.devices)) if question.devices else []
+        digests = _script_digests(request)
+        chosen = environments(request.devices, len(request.devices)) if request.devices else []
     except PsgdsimError as error:
         return Survey(problem=str(error))
     caller, _, called, *_ = [*os.environ.get("SSH_CONNECTION", "").split(), "", "", ""]
@@ -77,21 +72,24 @@ def answer(question: Question) -> Survey:
         named=_named_address(),
         gpus=[each["CUDA_VISIBLE_DEVICES"] for each in chosen],
         kept={name: os.environ[name] for name in _KEPT if name in os.environ},
+        digests=digests,
     )
 
 
-def _check(question: Question) -> None:
-    python, target = sys.executable, question.target
-    if question.version != __version__:
-        versions = f"{python} there has psgdsim {__version__}, this machine {question.version}"
-        raise PsgdsimError(f"{versions}: install the same on both")
+def _script_digests(request: SurveyRequest) -> dict[str, dict[str, str]]:
+    """Return the digests of the script's files; raise `PsgdsimError` if the script or PyTorch is missing."""
+    # These imports are slow, and most agents get no such request.
+    from psgdsim.real import inputs
+    from psgdsim.scenario.fields import Script
+    from psgdsim.scenario.reading import script_files
+
+    script = Script.model_construct(**request.script)
     if importlib.util.find_spec("torch") is None:
-        raise PsgdsimError(f"{python} there has no PyTorch; install it, or name another python in the hosts file")
-    is_there = Path(target).is_file() if question.digest else importlib.util.find_spec(top_of(target)) is not None
-    if not is_there:
-        raise PsgdsimError(f"no {target} there, seen from {Path.cwd()}: copy it, or set workdir in the hosts file")
-    if question.digest and sha256(Path(target)) != question.digest:
-        raise PsgdsimError(f"{Path(target).resolve()} there differs from the script on this machine: copy it again")
+        advice = "install it, or name another python in the hosts file"
+        raise PsgdsimError(f"{sys.executable} there has no PyTorch; {advice}")
+    if script_files.locate(script) is None:
+        raise PsgdsimError(f"no {script.name} there, seen from {Path.cwd()}: copy it, or set workdir in the hosts file")
+    return inputs.of_script(script, request.inputs)
 
 
 def _interfaces() -> dict[str, str]:
@@ -106,8 +104,3 @@ def _named_address() -> str:
     with suppress(OSError, UnicodeError):
         return socket.gethostbyname(socket.gethostname())
     return ""
-
-
-if __name__ == "__main__":
-    asked = msgspec.json.decode(sys.stdin.buffer.readline(), type=Question)
-    sys.stdout.buffer.write(msgspec.json.encode(answer(asked)) + b"\n")

@@ -10,32 +10,31 @@ from typing import Final
 
 from psgdsim.base import torch_versions
 from psgdsim.base.errors import ScenarioError, closest
-from psgdsim.base.io.hashes import Files
 from psgdsim.base.sources import files_around, place_of, top_of
 from psgdsim.scenario.fields import Script
-from psgdsim.scripts import record
+from psgdsim.scenario.file_digests import Files
 
 PREFIX: Final = "script "
 """How the names of a script's files begin among the inputs of a run."""
 
-SETTINGS: Final = (".py", ".yaml", ".yml", ".toml", ".json", ".gin", ".ini", ".cfg")
-"""An argument that names a file with one of these endings is part of the script."""
+RECORD_FILE: Final = "record.json"
+
+SETTINGS: Final = (".yaml", ".yml", ".toml", ".json", ".gin", ".ini", ".cfg")
+"""An argument that names a Python file, or a file with one of these endings, is part of the script."""
 
 _QUOTED_SOURCE: Final = re.compile(rb"""["']([\w./-]+\.py)["']""")
 
 
 def check(script: Script) -> None:
-    """Raise `ScenarioError` if a script cannot be started, or its record cannot be read."""
-    if script.record is not None:
-        return
+    """Raise `ScenarioError` if a script cannot be started."""
     if lack := torch_versions.unmet_requirement():
         raise ScenarioError(f"script: {lack}")
-    if script.path is not None and not os.path.isfile(script.path):  # noqa: PTH113 - any text, without an error
+    if script.path is not None and locate(script) is None:
         path = Path(script.path)
         meant = closest(path.name, [file.name for file in path.parent.glob("*.py")])
         hint = f"; did you mean {meant!r}?" if meant else ""
         raise ScenarioError(f"script.path: expected a file, here or beside the scenario's; got {script.path!r}{hint}")
-    if _home(script) is None:
+    if locate(script) is None:
         raise ScenarioError(f"script.module: expected a module that is installed, or here; got {script.module!r}")
 
 
@@ -43,17 +42,17 @@ def files_of(script: Script) -> dict[str, Files]:
     """Return by name its code with the local modules that it imports, and the files of settings among its arguments."""
     if script.record is not None:
         path = Path(script.record)
-        return {f"{PREFIX}record": {"": path / record.FILE if path.is_dir() else path}}
-    home = _home(script)
+        return {f"{PREFIX}record": {"": path / RECORD_FILE if path.is_dir() else path}}
+    home = locate(script)
     code = {} if home is None else files_around(home) | {str(file): file for file in _executed_by(home)}
     return {PREFIX + script.name: code} | {PREFIX + str(file): {"": file} for file in _named_files(script)}
 
 
-def _home(script: Script) -> Path | None:
-    """Return the file of a script, or the file or folder of its top-level module."""
-    if script.module is None:
-        return Path(script.path or "")
-    top = top_of(script.module)
+def locate(script: Script) -> Path | None:
+    """Return the file of a script, or the file or folder of its top-level module; None if that is missing."""
+    if script.path is not None:
+        return Path(script.path) if os.path.isfile(script.path) else None  # noqa: PTH113 - any text, without an error
+    top = top_of(script.name)
     return next((place for place in (Path(top), Path(f"{top}.py")) if place.exists()), None) or place_of(top)
 
 
@@ -65,4 +64,4 @@ def _executed_by(home: Path) -> Iterator[Path]:
 
 def _named_files(script: Script) -> Iterator[Path]:
     names = (argument.rpartition("=")[2] for argument in script.args)
-    return (Path(name) for name in names if name.endswith(SETTINGS) and os.path.isfile(name))  # noqa: PTH113 - as above
+    return (Path(name) for name in names if name.endswith((".py", *SETTINGS)) and os.path.isfile(name))  # noqa: PTH113 - as above

@@ -1,0 +1,87 @@
+"""Decide whether two copies of an input have the same files: then and now, or here and on another machine.
+
+`reading.inputs` lists the files of each input. A run's fingerprint stores their `content_hash`. Machines exchange
+`file_digests`, so that a message can name the file that differs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import time
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from pathlib import Path
+from typing import Final
+
+from psgdsim.base.system.files import HAS_CHANGE_TIME
+from psgdsim.data.reading.cache import remembered
+
+REMEMBERED_NBYTES: Final = 2**26
+"""The hash of a larger file is kept in the user's cache, because each rank that starts needs it [byte]."""
+
+SETTLED: Final = 2.0
+"""Seconds after which another change to a file is sure to change its time stamps, on any file system."""
+
+MAX_FILES: Final = 2000
+"""The most files that are listed one by one, so that the digests fit into a message; other inputs count as a whole."""
+
+DIGEST_LENGTH: Final = 16
+
+Files = Mapping[str, Path]
+"""The files of one input, by their names within it."""
+
+
+def named(text: str, files: Sequence[Path]) -> Files:
+    """Return the files of the input that a scenario calls `text`."""
+    return {"" if file == Path(text) else file.name: file for file in files}
+
+
+def _sha256(file: Path) -> str:
+    """Return the SHA-256 of a file."""
+    with file.open("rb") as stream:
+        return hashlib.file_digest(stream, "sha256").hexdigest()
+
+
+def content_hash(files: Files) -> str:
+    """Return a hash of the names and the content of some files."""
+    digest = hashlib.sha256()
+    for name, file in sorted(files.items()):
+        digest.update(os.fsencode(f"{name}\0{file_hash(file)}\0"))
+    return digest.hexdigest()
+
+
+def has_changed(stored: Mapping[str, str], name: str, digest: str) -> bool:
+    """Return whether a fingerprint's inputs have another latest hash under a name; resuming appends `+HASH`."""
+    return name in stored and stored[name].rpartition("+")[2] != digest
+
+
+def file_digests(inputs: Mapping[str, Files]) -> dict[str, dict[str, str]]:
+    """Return a short digest of each file of each input; an input that counts as a whole has one without a name."""
+    return {name: _of_input(files, MAX_FILES // len(inputs)) for name, files in inputs.items()}
+
+
+def _of_input(files: Files, max_files: int) -> dict[str, str]:
+    if len(files) > max_files or not all(name.isprintable() for name in files):
+        return {"": content_hash(files)[:DIGEST_LENGTH]}
+    return {name: file_hash(file)[:DIGEST_LENGTH] for name, file in files.items()}
+
+
+def file_hash(file: Path) -> str:
+    """Return the SHA-256 of a file, empty if it cannot be read; an unchanged file is not read again."""
+    try:
+        status = file.stat()
+        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLED
+        if not is_settled:
+            return _sha256(file)
+        stamp = status.st_ino, status.st_mtime_ns, status.st_ctime_ns
+        return _settled_hash(file.absolute(), status.st_size, stamp)
+    except OSError:
+        return ""
+
+
+@lru_cache(maxsize=2**16)
+def _settled_hash(file: Path, nbytes: int, stamp: tuple[int, ...]) -> str:
+    if nbytes < REMEMBERED_NBYTES or not HAS_CHANGE_TIME:
+        return _sha256(file)
+    return str(remembered(("sha256", file, nbytes, stamp), lambda: _sha256(file)))
