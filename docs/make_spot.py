@@ -16,7 +16,7 @@ from matplotlib.figure import Figure
 import psgdsim
 from psgdsim.report import plot_timeline
 from psgdsim.report.plots.legends import merge_legends
-from psgdsim.runs.sweeps.run import SweepResult
+from psgdsim.sweeps import SweepResult
 
 METHODS = ("all-reduce with restarts", "elastic all-reduce", "elastic DiLoCo")
 MTBF, STEP, WRITE, RESTART = 3600, 10, 40, 50

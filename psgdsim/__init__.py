@@ -76,12 +76,12 @@ if _typing.TYPE_CHECKING:
     from psgdsim.planning import estimate as estimate
     from psgdsim.planning import plan as plan
     from psgdsim.report.html import save_report as save_report
+    from psgdsim.report.results import RunResult as RunResult
+    from psgdsim.report.results import load_run as load_run
+    from psgdsim.report.results import resume as resume
+    from psgdsim.report.results import run as run
     from psgdsim.runs.export import save_model as save_model
     from psgdsim.runs.replay import replay as replay
-    from psgdsim.runs.results import RunResult as RunResult
-    from psgdsim.runs.results import load_run as load_run
-    from psgdsim.runs.resume import resume as resume
-    from psgdsim.runs.run import run as run
     from psgdsim.scenario import Scenario as Scenario
     from psgdsim.scripts.metrics import log as log
     from psgdsim.strategies.base import register_strategy as register_strategy
@@ -95,13 +95,13 @@ if _typing.TYPE_CHECKING:
 else:
     # Imported lazily (PEP 562), so that the command's help stays fast.
     _HOMES = {
-        "RunResult": "runs.results",
+        "RunResult": "report.results",
         "Scenario": "scenario",
         "also_called": "base.names",
         "compare": "comparisons",
         "estimate": "planning",
         "explain": "explanations",
-        "load_run": "runs.results",
+        "load_run": "report.results",
         "load_sweep": "sweeps",
         "log": "scripts.metrics",
         "plan": "planning",
@@ -122,8 +122,8 @@ else:
         "register_strategy": "strategies.base",
         "register_topology": "topologies.base",
         "replay": "runs.replay",
-        "resume": "runs.resume",
-        "run": "runs.run",
+        "resume": "report.results",
+        "run": "report.results",
         "save_model": "runs.export",
         "save_report": "report.html",
         "sweep": "sweeps",

@@ -10,7 +10,7 @@ from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, Folders, Metric
 
 if TYPE_CHECKING:
-    from psgdsim.report.compare.table import Comparison
+    from psgdsim.report.compare.table import RankedTable
 
 
 def compare(
@@ -59,7 +59,7 @@ def compare(
     typer.echo(as_table(found, form, is_wide=wide, page=output.page()))
 
 
-def _plain(found: Comparison) -> list[dict[str, object]]:
+def _plain(found: RankedTable) -> list[dict[str, object]]:
     return [
         {
             "settings": dict(row.settings),

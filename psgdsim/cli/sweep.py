@@ -11,7 +11,7 @@ from psgdsim.cli import output
 from psgdsim.cli.scenarios import File, Mode
 
 if TYPE_CHECKING:
-    from psgdsim.runs.sweeps import SweepResult
+    from psgdsim.runs.sweeps import StoredSweep
 
 Jobs = Annotated[int | None, typer.Option(min=1, help="Number of runs at the same time (default: one per core).")]
 Executor = Annotated[str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")]
@@ -68,7 +68,7 @@ def sweep(
     print_sweep(result)
 
 
-def print_sweep(result: SweepResult) -> None:
+def print_sweep(result: StoredSweep) -> None:
     """Print the path of a sweep's table, and raise an error if a run has failed."""
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.runs.sweeps import outcome

@@ -15,11 +15,20 @@ from psgdsim.planning.libraries import library_of
 from psgdsim.planning.search import Search
 from psgdsim.planning.standings import Point, Standings
 from psgdsim.planning.trials import Arm, Trial
+from psgdsim.report.compare.plans import Listing
+from psgdsim.report.results import SweepResult
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 _Value = TypeVar("_Value")
+
+
+@dataclass(frozen=True, repr=False)
+class PlanRuns(SweepResult):
+    """The runs and the answer of one plan, whatever later plans write to its folder."""
+
+    listing: Listing | None = None
 
 
 @dataclass(frozen=True, repr=False)

@@ -19,7 +19,7 @@ from psgdsim.base.io.csv_files import table_text
 from psgdsim.models.base import Model
 from psgdsim.planning import arguments, figure, text
 from psgdsim.planning import notes as remarks
-from psgdsim.planning.answer import Plan, candidates_of, first_of_each, missed_of
+from psgdsim.planning.answer import Plan, PlanRuns, candidates_of, first_of_each, missed_of
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.long_search import LongSearch
 from psgdsim.planning.meter import Meter
@@ -28,7 +28,7 @@ from psgdsim.planning.networks import about_network
 from psgdsim.planning.search import MAX_LEADERS, Objective, Search
 from psgdsim.planning.trials import Runs, Trial, Trials
 from psgdsim.planning.widths import read_wider
-from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, PlanRuns, is_plan
+from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, is_plan
 from psgdsim.runs.console import console
 from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps.executors import fitting, use_executor

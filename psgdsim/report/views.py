@@ -1,4 +1,4 @@
-"""How runs and sweeps show themselves in Python; their methods call these functions."""
+"""The lines and tables that a run or a sweep prints as."""
 
 from __future__ import annotations
 
@@ -13,18 +13,14 @@ from psgdsim.report.compare.groups import short_value
 from psgdsim.report.compare.ranking import some_settings
 from psgdsim.report.compare.statistics import MEASURES, interval
 from psgdsim.report.compare.steps import STEP, STEP_MEASURES, UTILISATION
-from psgdsim.report.explain import explain
 from psgdsim.report.metrics import value_of
-from psgdsim.report.plots.dispatch import plot
 from psgdsim.report.summary import summary_blocks
 from psgdsim.report.units import rounded
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.progress import num_models
-from psgdsim.runs.sweeps import SweepResult, outcome
+from psgdsim.runs.sweeps import StoredSweep, outcome
 from psgdsim.runs.sweeps.result import resumed_runs
 from psgdsim.scenario.sweep import telling_keys
-
-__all__ = ["explain", "of_run", "of_sweep", "plot"]
 
 MAX_ROWS: Final = 30
 """Of a longer sweep, only the first and the last rows are shown."""
@@ -49,7 +45,7 @@ def of_run(run: RunResult) -> Iterator[Block]:
         yield f"error: {error['message']}"
 
 
-def of_sweep(sweep: SweepResult) -> Iterator[Block]:
+def of_sweep(sweep: StoredSweep) -> Iterator[Block]:
     """Yield a line about a sweep, a table with a row for each run, and its failures."""
     yield f"{sweep.folder}: {_counts(sweep)}"
     names = list(sweep.settings)
@@ -77,7 +73,7 @@ def of_sweep(sweep: SweepResult) -> Iterator[Block]:
     yield from outcome.failures(sweep)
 
 
-def _counts(sweep: SweepResult) -> str:
+def _counts(sweep: StoredSweep) -> str:
     num = len(sweep.settings)
     others = {
         "failed": int((sweep.table["status"] == "failed").sum()) if num else 0,
@@ -88,7 +84,7 @@ def _counts(sweep: SweepResult) -> str:
     return ", ".join([f"{num} run" if num == 1 else f"{num} runs", *counts])
 
 
-def _completed(sweep: SweepResult, name: str, status: str) -> RunResult | None:
+def _completed(sweep: StoredSweep, name: str, status: str) -> RunResult | None:
     try:
         return load_run(sweep.folder / name) if status == "completed" else None
     except PsgdsimError:  # it has been removed since

@@ -16,7 +16,7 @@ import grimp
 import pytest
 
 import psgdsim
-from psgdsim.runs import results
+from psgdsim.report import results
 
 ROOT = Path(__file__).parents[2]
 HEAVY = ("jax", "numpy", "matplotlib", "simpy", "optax", "networkx")
@@ -53,6 +53,16 @@ def test_a_package_has_no_import_cycle_even_for_annotations(
     imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.find_descendants(package)}
     order = list(graphlib.TopologicalSorter(imports).static_order())  # its error names a cycle
     assert order.index(f"{package}.{lower}") < order.index(f"{package}.{upper}")
+
+
+def test_no_modules_import_each_other_even_inside_functions() -> None:
+    graph = grimp.build_graph("psgdsim", exclude_type_checking_imports=True, cache_dir=None)
+    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
+    graphlib.TopologicalSorter(imports).prepare()  # its error names a cycle
+
+
+def test_runs_does_not_import_report_even_for_annotations(graph: grimp.ImportGraph) -> None:
+    assert not graph.direct_import_exists(importer="psgdsim.runs", imported="psgdsim.report", as_packages=True)
 
 
 @pytest.mark.parametrize("module", ["psgdsim", "psgdsim.cli", "psgdsim.scenario"])
@@ -129,5 +139,7 @@ def test_public_names() -> None:
 
 
 def test_all_public_names_can_be_imported_and_run_is_the_function_however_much_is_imported() -> None:
-    code = "import psgdsim.runs.run, psgdsim.runs.results\nfrom psgdsim import *\nprint(run is psgdsim.runs.run.run)"
+    code = (
+        "import psgdsim.runs.run, psgdsim.runs.results\nfrom psgdsim import *\nprint(run is psgdsim.report.results.run)"
+    )
     assert _python(code).stdout == "True\n"

@@ -10,7 +10,7 @@ from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.differences import MODE, SEED, Settings
 from psgdsim.report.compare.groups import STATUS, Reading, Run, groups, without
 from psgdsim.report.compare.speedup import is_scaling
-from psgdsim.report.compare.table import Comparison
+from psgdsim.report.compare.table import RankedTable
 
 SCENARIO: Final = "scenario"
 
@@ -21,7 +21,7 @@ LONGEST: Final = 80
 """A longer label leaves no room for a plot [characters]."""
 
 
-def brief_rows(found: Comparison) -> tuple[Comparison, str]:
+def brief_rows(found: RankedTable) -> tuple[RankedTable, str]:
     """Return a comparison with brief settings, and a line about those that it omits, if any."""
     if not found.scenarios:
         return found, ""

@@ -20,7 +20,7 @@ from psgdsim.report.compare.brief import brief_rows
 from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
 from psgdsim.report.compare.steps import STEADY_RATE, STEP, UTILISATION
-from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, Comparison, Row
+from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, RankedTable, Row
 from psgdsim.report.units import bytes_unit, number_text, rounded, time_unit
 
 Format = Literal["text", "markdown", "latex", "csv"]
@@ -48,7 +48,7 @@ _LATEX: Final = {
 }  # fmt: skip
 
 
-def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False, page: Page = FILE) -> str:
+def as_table(found: RankedTable, form: Format = "text", *, is_wide: bool = False, page: Page = FILE) -> str:
     """Return a comparison as a table, with all measures if `is_wide`; `page` is the layout of plain text."""
     if form == "csv":
         owner = {"metrics_of": found.metrics_of} if found.metrics_of else {}
@@ -60,7 +60,7 @@ def as_table(found: Comparison, form: Format = "text", *, is_wide: bool = False,
     return "\n".join((_markdown if form == "markdown" else _latex)(head, parts, footnote(found)))
 
 
-def _text(found: Comparison, width: int | None) -> Iterator[Block]:
+def _text(found: RankedTable, width: int | None) -> Iterator[Block]:
     omitted = ""
     if width and _is_crowded(found, width):
         found, omitted = brief_rows(found)
@@ -73,20 +73,20 @@ def _text(found: Comparison, width: int | None) -> Iterator[Block]:
     yield from filter(None, [footnote(found), omitted, _hidden(found, head) if width else ""])
 
 
-def _hidden(found: Comparison, head: Sequence[str]) -> str:
+def _hidden(found: RankedTable, head: Sequence[str]) -> str:
     """Return a line about the measures that differ between the rows but have no column; empty if there are none."""
     names = [name for name in as_cells(found)[0] if name not in head]
     how = for_caller("--wide", "to_pandas()")
     return f"hidden columns: {listed(names, 3)}; {how} shows all" if names else ""
 
 
-def _is_crowded(found: Comparison, width: int) -> bool:
+def _is_crowded(found: RankedTable, width: int) -> bool:
     """Whether the settings are too wide to stand beside even one measure."""
     columns = zip(*as_cells(found, width), strict=True)
     return _length([max(map(len, column)) for column in columns]) > width
 
 
-def as_blocks(found: Comparison) -> Iterator[Block]:
+def as_blocks(found: RankedTable) -> Iterator[Block]:
     """Yield a comparison for a notebook, which has room for all measures that differ."""
     head, *cells = as_cells(found)
     yield Table(head, cells, [part[0] for part in found.parts[1:]])
@@ -99,12 +99,12 @@ def without_nan(row: Mapping[str, object]) -> dict[str, object]:
     return {key: None if isinstance(value, float) and math.isnan(value) else value for key, value in row.items()}
 
 
-def footnote(found: Comparison) -> str:
+def footnote(found: RankedTable) -> str:
     """Return the meaning of the asterisk in a table's header; empty if there is none."""
     return f"* of {found.metrics_of}" if found.metrics_of else ""
 
 
-def as_cells(found: Comparison, width: int | None = None, *, has_units_in_header: bool = False) -> Cells:
+def as_cells(found: RankedTable, width: int | None = None, *, has_units_in_header: bool = False) -> Cells:
     """Return a comparison as text cells, header first, omitting measures that are equal in all rows.
 
     The last measures are omitted too, until the lines have at most `width` characters.
@@ -137,7 +137,7 @@ def setting_names(keys: Sequence[str]) -> dict[str, str]:
     return {key: end if counts[end] == 1 and end not in ("kind", "epsilon") else key for key, end in ends.items()}
 
 
-def _column(name: str, found: Comparison, *, has_unit_in_header: bool) -> list[str]:
+def _column(name: str, found: RankedTable, *, has_unit_in_header: bool) -> list[str]:
     if not has_unit_in_header:
         return [_header(name, found), *(_cell(name, row, found) for row in found.rows)]
     means = [each.mean for row in found.rows if (each := row.measures.get(name)) and each.num]
@@ -150,7 +150,7 @@ def _is_new(column: Sequence[str], earlier: Cells) -> bool:
     return any(column[1:]) and not any(" to " in other[0] and other[1:] == column[1:] for other in earlier)
 
 
-def _names(found: Comparison) -> list[str]:
+def _names(found: RankedTable) -> list[str]:
     """Return the measures that tell the rows apart, the most informative first."""
     names = list(dict.fromkeys(name for row in found.rows for name in row.measures))
     names = [
@@ -169,12 +169,12 @@ def _names(found: Comparison) -> list[str]:
     return list(filter(is_shown, dict.fromkeys(names)))
 
 
-def _header(name: str, found: Comparison) -> str:
+def _header(name: str, found: RankedTable) -> str:
     text = _HEADERS.get(name, re.sub("^MB to ", "sent to ", name.removesuffix(" [s]")))
     return text + "*" * bool(found.metrics_of and name not in _NO_METRICS)
 
 
-def _cell(name: str, row: Row, found: Comparison, size: float | None = None) -> str:
+def _cell(name: str, row: Row, found: RankedTable, size: float | None = None) -> str:
     value = row.measures.get(name)
     if value is not None and value.num:
         return measure_text(name, value, size) + (f" ({value.num} of {row.num})" if value.num < row.num else "")

@@ -15,7 +15,7 @@ from psgdsim.report.compare.differences import SEED, as_resumed, differences
 from psgdsim.report.compare.plans import STAGE_KEYS, Listing, counted_runs, is_plan, plan_among, plan_warnings
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, provenance_warnings
-from psgdsim.runs.sweeps import SweepResult, load_sweep, outcome
+from psgdsim.runs.sweeps import StoredSweep, load_sweep, outcome
 from psgdsim.runs.sweeps.result import resumed_runs
 from psgdsim.runs.sweeps.table import RECORD, TABLE, read_left_out
 from psgdsim.scenario.sweep import is_label
@@ -164,7 +164,7 @@ def read(folders: Iterable[Source]) -> Reading:
     warnings, named, given = list[str](), set[Path](), folders_in(folders)
     places = list(map(Path, given))
     for each, folder in zip(given, places, strict=True):
-        if isinstance(each, SweepResult):  # a later sweep that has reused a run has put its own settings on it
+        if isinstance(each, StoredSweep):  # a later sweep that has reused a run has put its own settings on it
             swept |= {each.folder / name: settings for name, settings in each.settings.items()}
         if (folder / TABLE).exists():
             sweep = load_sweep(each)
@@ -208,7 +208,7 @@ def read_named(folders: Iterable[Source]) -> Reading:
     return found._replace(runs=runs, unfinished=[run for run in found.unfinished if run.result.folder not in places])
 
 
-def _of_sweep(sweep: SweepResult, warnings: list[str]) -> Iterator[tuple[RunResult, str]]:
+def _of_sweep(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[RunResult, str]]:
     """Yield each run in a sweep's table with its error; add a warning for runs without results, or with newer ones."""
     folder, table = sweep.folder, sweep.table
     counts = Counter[str]()

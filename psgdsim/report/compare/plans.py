@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 from psgdsim.report.compare.differences import swept_settings
 from psgdsim.report.large_models import probe_warnings
 from psgdsim.runs.results import write_text
-from psgdsim.runs.sweeps import SweepResult
+from psgdsim.runs.sweeps import StoredSweep
 
 ANSWER: Final = "plan.txt"
 """The file that tells the folder of a plan from that of another sweep."""
@@ -57,16 +56,18 @@ class Listing(NamedTuple):
         write_text(folder / LISTING, json.dumps(self._asdict(), indent=2) + "\n")
 
 
-@dataclass(frozen=True, repr=False)
-class PlanRuns(SweepResult):
-    """The runs and the answer of one plan, whatever later plans write to its folder."""
+@runtime_checkable
+class HasListing(Protocol):
+    """A result that keeps the listing of its plan, whatever later plans write to its folder."""
 
-    listing: Listing | None = None
+    @property
+    def listing(self) -> Listing | None:
+        """The plan's question and answer."""
 
 
 def read_listing(folder: str | os.PathLike[str]) -> Listing | None:
     """Return the listing in a folder; None unless it is that of a plan that has ended, since version 0.8."""
-    if isinstance(folder, PlanRuns):
+    if isinstance(folder, HasListing):
         return folder.listing
     try:
         found = json.loads(Path(folder, LISTING).read_text(encoding="utf-8"))
@@ -85,7 +86,7 @@ def is_plan(folder: Path) -> bool:
     return (folder / ANSWER).exists()
 
 
-def counted_runs(plan: SweepResult, runs: Iterable[Path]) -> list[Path]:
+def counted_runs(plan: StoredSweep, runs: Iterable[Path]) -> list[Path]:
     """Return those of a plan's runs that it lists, or else the last of each candidate and seed in its table."""
     if listing := read_listing(plan):
         return [folder for folder in runs if folder.name in listing.runs]
@@ -96,7 +97,7 @@ def counted_runs(plan: SweepResult, runs: Iterable[Path]) -> list[Path]:
     return list(found.values())
 
 
-def plan_warnings(plan: SweepResult, runs: Iterable[Path]) -> Iterator[str]:
+def plan_warnings(plan: StoredSweep, runs: Iterable[Path]) -> Iterator[str]:
     """Yield a plan's answer, or else the reasons why its runs do not show it."""
     folder = plan.folder
     if listing := read_listing(plan):

@@ -9,11 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from psgdsim.base.display import Block, Displayed, as_lines
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.terminal import Page
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
@@ -49,7 +47,6 @@ from psgdsim.scenario.yaml.scalars import scalar
 
 if TYPE_CHECKING:
     import pandas as pd
-    from matplotlib.axes import Axes
 
 CLOSEST: Final = "closest value"
 """The measure for the best value that the metric of a target had during a run."""
@@ -89,23 +86,8 @@ class Row(NamedTuple):
 
 
 @dataclass(frozen=True, repr=False)
-class Comparison(Displayed):
-    """Rows, the best first. It prints as the table of `psgdsim compare`, and goes wherever its folders go.
-
-    Attributes:
-        rows: one for each setting.
-        by: the measure that they are ordered by.
-        remarks: warnings that the comparison may be unfair, one line each.
-        unfinished: for each row, how many more runs of its setting failed or have not ended.
-        within: the keys for each of whose values the rows are ranked separately.
-        behind: for each row, whether the seeds show that it is worse than the first one of its ranking.
-        metric: the metric that ranks the rows.
-        metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
-        unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
-        sources: the runs and sweeps that were compared.
-        options: the `target`, `metric`, `best_of` and `by` that it was asked for; its plot and report keep them.
-        scenarios: for each row, the name of its scenario.
-    """
+class RankedTable:
+    """The ranked rows of a comparison. Users get the subclass `Comparison`, which documents the attributes."""
 
     rows: tuple[Row, ...]
     by: str
@@ -124,23 +106,6 @@ class Comparison(Displayed):
         if len(self.sources) != 1:
             raise PsgdsimError(f"expected one folder; got a comparison of {len(self.sources)}")
         return os.fspath(self.sources[0])
-
-    def text(self, page: Page) -> str:
-        """Return the table and the notes as text for a terminal or a file."""
-        from psgdsim.report.compare.formats import as_table
-
-        return "\n".join([as_table(self, page=page), *as_lines(self.notes(), page)])
-
-    def _blocks(self) -> Iterator[Block]:
-        from psgdsim.report.compare.formats import as_blocks
-
-        return as_blocks(self)
-
-    def plot(self, kind: str | None = None, **options: Any) -> Axes:
-        """Draw the runs, by default the time to the comparison's target; the options are those of `psgdsim.plot`."""
-        from psgdsim.report import views
-
-        return views.plot(self, kind=kind, **options)
 
     def notes(self) -> list[str]:
         """Return the remarks as they are printed."""
@@ -177,7 +142,7 @@ def compare(
     target_loss: float | None = None,
     metric: str | None = None,
     by: str | None = None,
-) -> Comparison:
+) -> RankedTable:
     """Rank runs and sweeps; runs that differ only in their seed are one row.
 
     Args:
@@ -209,7 +174,7 @@ def compare(
 
 def options_for(sources: Sequence[Source], given: Options) -> Options:
     """Return the options that a call is given; without any, those of the comparison that is its only source."""
-    if len(sources) == 1 and isinstance(sources[0], Comparison) and all(each is None for each in given):
+    if len(sources) == 1 and isinstance(sources[0], RankedTable) and all(each is None for each in given):
         return sources[0].options
     return given
 
@@ -221,7 +186,7 @@ def compare_runs(
     target_loss: float | None = None,
     metric: str | None = None,
     by: str | None = None,
-) -> Comparison:
+) -> RankedTable:
     """Compare runs that have been read, as `compare` does."""
     runs = reading.runs
     if plan := reading.plan:
@@ -242,7 +207,7 @@ def compare_runs(
     behind = list(itertools.starmap(ranking.is_behind, pairs))
     if answered:  # it gave poor ones a single seed
         behind = [group is not best and group.runs[0].folder.name not in answered.best for group, best in pairs]
-    return Comparison(
+    return RankedTable(
         tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
         name,
         (

@@ -20,10 +20,11 @@ from psgdsim.report.compare.speedup import ADDED
 from psgdsim.report.compare.statistics import rate
 from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.prediction import plot_prediction
+from psgdsim.report.results import SweepResult
 from psgdsim.report.units import number_text, time_text
 from psgdsim.runs.results import RunResult, write_text
 from psgdsim.runs.results.summary import finite
-from psgdsim.runs.sweeps import SweepResult, outcome
+from psgdsim.runs.sweeps import outcome
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.sweep import telling_keys
 

@@ -15,13 +15,14 @@ from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.report.fidelity.calibration import calibrate_on
 from psgdsim.report.fidelity.cluster import GUESS, MeasuredCluster, measure_cluster
 from psgdsim.report.fidelity.curve_errors import CurveComparison
+from psgdsim.report.results import SweepResult
 from psgdsim.runs import preflight
 from psgdsim.runs.console import console
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.results import write_text
 from psgdsim.runs.results.identity import identify, settings_of
 from psgdsim.runs.results.progress import CALIBRATIONS
-from psgdsim.runs.sweeps import SweepResult, baseline, outcome
+from psgdsim.runs.sweeps import baseline, outcome
 from psgdsim.runs.sweeps.executors import use_executor
 from psgdsim.runs.sweeps.plan import Job, Source, job_with, mode_in_key, named, plan
 from psgdsim.runs.sweeps.run import Settings, axes_of, locked, session

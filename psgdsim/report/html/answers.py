@@ -14,7 +14,7 @@ from psgdsim.report.compare.privacy import is_trade_off
 from psgdsim.report.compare.ranking import some_settings
 from psgdsim.report.compare.statistics import Interval, is_significant
 from psgdsim.report.compare.steps import STEP, UTILISATION
-from psgdsim.report.compare.table import CLOSEST, Comparison
+from psgdsim.report.compare.table import CLOSEST, RankedTable
 from psgdsim.report.large_models import whose
 from psgdsim.report.metrics import METRICS, label_of
 from psgdsim.report.personal import OF_CLIENTS
@@ -51,7 +51,7 @@ def of_run(summary: Mapping[str, Any], *, is_personal: bool = False) -> Iterator
         yield Answer(mean_text("efficiency", Interval(summary["efficiency"], math.nan, 1)), "efficiency")
 
 
-def finalists(found: Comparison, part: Sequence[int]) -> list[int]:
+def finalists(found: RankedTable, part: Sequence[int]) -> list[int]:
     """Return the rows of a ranking that neither the seeds nor the evaluations tell from its first.
 
     If that has one seed, only rare evaluations add other rows.
@@ -61,7 +61,7 @@ def finalists(found: Comparison, part: Sequence[int]) -> list[int]:
     return [i for i in part if i == part[0] or found.unresolved[i] or (has_seeds and not found.behind[i])]
 
 
-def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+def verdict(found: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:
     """Return the result of one ranking in a sentence, given the name of each row of the comparison."""
     first, name = found.rows[part[0]], names[part[0]]
     if has_trade_off(found, part):
@@ -76,12 +76,12 @@ def verdict(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str
     return _of_one_seed(found, part, names) if first.num == 1 else _of_seeds(found, part, names)
 
 
-def has_trade_off(found: Comparison, part: Sequence[int]) -> bool:
+def has_trade_off(found: RankedTable, part: Sequence[int]) -> bool:
     """Whether the rows of a ranking spend different epsilons."""
     return EPSILON in found.rows[0].measures and is_trade_off(found.rows[i].measures[EPSILON].mean for i in part)
 
 
-def _against_epsilon(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+def _against_epsilon(found: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:
     def epsilon(row: int) -> float:
         measure = found.rows[row].measures[EPSILON]
         return measure.mean if measure.num else math.inf
@@ -95,7 +95,7 @@ def _against_epsilon(found: Comparison, part: Sequence[int], names: Sequence[str
     return f"{what} against epsilon: {listed([*map(result, sorted(part, key=epsilon))], _MAX_BUDGETS, '; ')}."
 
 
-def _of_one_seed(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+def _of_one_seed(found: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:
     means = {i: found.rows[i].measures[found.by].mean for i in part}
     equal = [names[i] for i in part if math.isclose(means[i], means[part[0]])]
     if len(equal) > 1:
@@ -103,7 +103,7 @@ def _of_one_seed(found: Comparison, part: Sequence[int], names: Sequence[str]) -
     return f"The best result is that of {names[part[0]]}, but with only one seed its lead may be chance."
 
 
-def _of_seeds(found: Comparison, part: Sequence[int], names: Sequence[str]) -> str:
+def _of_seeds(found: RankedTable, part: Sequence[int], names: Sequence[str]) -> str:
     first, name = found.rows[part[0]], names[part[0]]
     num = first.measures[found.by].num
     if num < first.num:
@@ -114,12 +114,12 @@ def _of_seeds(found: Comparison, part: Sequence[int], names: Sequence[str]) -> s
     return f"The best is {name}." if len(close) == 1 else f"Too close to call: {some_settings(close)}."
 
 
-def _is_better_but_unfinished(found: Comparison, row: int) -> bool:
+def _is_better_but_unfinished(found: RankedTable, row: int) -> bool:
     """Whether a row ranks behind the first only because some of its runs have failed or not ended."""
     return bool(found.unfinished[row]) and is_significant(found.rows[row].chance) and not found.behind[row]
 
 
-def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
+def of_settings(found: RankedTable, rows: Sequence[int]) -> Iterator[Answer]:
     """Yield the headline numbers of some rows: the range of their means, or of their values if they have two seeds."""
     owner = f" of {found.metrics_of}" if found.metrics_of else ""
     labels = {
@@ -144,7 +144,7 @@ def of_settings(found: Comparison, rows: Sequence[int]) -> Iterator[Answer]:
             yield Answer(" to ".join(dict.fromkeys(ends)), label)
 
 
-def target_text(found: Comparison) -> str:
+def target_text(found: RankedTable) -> str:
     """Return the target of a comparison in words."""
     value, owner = found.by.removesuffix(" [s]").split()[-1], f" of {found.metrics_of}" if found.metrics_of else ""
     if found.metric == "test_accuracy":

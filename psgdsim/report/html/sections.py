@@ -12,7 +12,7 @@ from psgdsim.report.compare.brief import brief_runs
 from psgdsim.report.compare.formats import as_cells, footnote
 from psgdsim.report.compare.groups import Group, Reading, Run, groups, runs_of, without
 from psgdsim.report.compare.ranking import RATE, Ranking
-from psgdsim.report.compare.table import Comparison, compare_runs
+from psgdsim.report.compare.table import RankedTable, compare_runs
 from psgdsim.report.explain.advice import Finding, findings
 from psgdsim.report.html import answers, figures
 from psgdsim.report.html.plot_style import MAX_CURVES, mark
@@ -101,11 +101,11 @@ def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
     yield from _scenario(ranked[0].runs[0], "Scenario of the first row")
 
 
-def _compared(reading: Reading, question: Question) -> Comparison:
+def _compared(reading: Reading, question: Question) -> RankedTable:
     return compare_runs(reading, question.target, question.best_of, metric=question.metric, by=question.by)
 
 
-def _about_seeds(found: Comparison) -> Iterator[str]:
+def _about_seeds(found: RankedTable) -> Iterator[str]:
     nums = {row.num for row in found.rows}
     if max(nums) > 2:
         yield "Numbers are means over the seeds."
@@ -113,7 +113,9 @@ def _about_seeds(found: Comparison) -> Iterator[str]:
         yield "Two seeds are shown as their range."
 
 
-def _over_settings(reading: Reading, question: Question, found: Comparison, among: Sequence[Run]) -> list[figures.Plot]:
+def _over_settings(
+    reading: Reading, question: Question, found: RankedTable, among: Sequence[Run]
+) -> list[figures.Plot]:
     if question.target is not None:
         label = f"time to {answers.target_text(found)} [s]"
     elif found.metric is not None:
@@ -124,7 +126,7 @@ def _over_settings(reading: Reading, question: Question, found: Comparison, amon
     return list(figures.over_settings(ranking, keys_in(question.best_of), label, among))
 
 
-def _tables(reading: Reading, question: Question, found: Comparison, further: Comparison | None) -> Iterator[str]:
+def _tables(reading: Reading, question: Question, found: RankedTable, further: RankedTable | None) -> Iterator[str]:
     """Yield the table behind the verdict, and one by a further measure with the warnings that only it has."""
     what = "Settings" if question.best_of else "All settings"
     yield f"<h2>{what}, the best first by {_measure_in_words(found)}</h2>{_cells(found)}"
@@ -136,11 +138,11 @@ def _tables(reading: Reading, question: Question, found: Comparison, further: Co
         yield from _list(Finding(remark) for remark in further.remarks if remark not in found.remarks)
 
 
-def _measure_in_words(found: Comparison) -> str:
+def _measure_in_words(found: RankedTable) -> str:
     return html.escape(in_words(found.by.removesuffix(" [s]").replace("MB to ", "bytes to ")))
 
 
-def _headline(found: Comparison, ranked: Sequence[Group], question: Question) -> Iterator[str]:
+def _headline(found: RankedTable, ranked: Sequence[Group], question: Question) -> Iterator[str]:
     """Yield the verdict with its numbers, or a table of them with one row for each value of `by`."""
     names = [setting_in_words(Group(without(group.settings, found.within), ()).name) for group in ranked]
     keys = [key for key in swept_keys(runs_of(ranked)) if key not in keys_in(question.best_of)]
@@ -166,7 +168,7 @@ def _headline(found: Comparison, ranked: Sequence[Group], question: Question) ->
 
 
 def _curves(
-    found: Comparison, ranked: Sequence[Group], question: Question, over: list[figures.Plot], among: Sequence[Run]
+    found: RankedTable, ranked: Sequence[Group], question: Question, over: list[figures.Plot], among: Sequence[Run]
 ) -> Iterator[str]:
     """Yield the plots over the swept settings, then those of the best ones: of the middle ranking if not all fit."""
     speedups = list(figures.speedups(runs_of(ranked, *keys_in(question.best_of)), among))
@@ -225,7 +227,7 @@ def _scenario(run: RunResult, heading: str) -> Iterator[str]:
     yield f"<h2>{heading}</h2>{whole}"
 
 
-def _cells(found: Comparison) -> str:
+def _cells(found: RankedTable) -> str:
     head, *rows = as_cells(found)
     parts = (f"<tbody>{''.join(_row(rows[i], 'td') for i in part)}</tbody>" for part in found.parts)
     note = f"<small>{html.escape(footnote(found))}</small>"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -12,7 +11,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base import trees
-from psgdsim.base.display import Block, Displayed
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
@@ -26,10 +24,8 @@ from psgdsim.runs.results.liveness import is_alive
 
 if TYPE_CHECKING:
     import pandas as pd
-    from matplotlib.axes import Axes
 
     from psgdsim.models.base import Model
-    from psgdsim.report.explain import Explanation
     from psgdsim.scenario import Scenario
     from psgdsim.scenario.reading.objects import Data, Objects
 
@@ -56,16 +52,13 @@ class _PartOfSummary(dict[str, Any]):
 
 
 @dataclass(frozen=True)
-class RunResult(Displayed):
-    """The results of a run: all of them, or those so far if it is still running or was killed.
-
-    Tables are read from the run folder on first use. A table that does not exist raises a `PsgdsimError`. The run
-    prints as its summary, and goes wherever a folder goes.
+class StoredRun:
+    """A run folder, whose tables are read on first use. Users get the subclass `RunResult`, which can plot itself.
 
     Attributes:
         folder: the run folder.
-        summary: the content of `summary.json`. Of a run whose `status` is `running` or `killed`, some keys are missing.
-        error: the error that ended the run, if `run` has just returned it.
+        summary: the content of `summary.json`, or the status of an unfinished run.
+        error: the error that ended the run, if it ran in this process.
     """
 
     folder: Path
@@ -87,27 +80,10 @@ class RunResult(Displayed):
             for name, value in facts.items()
             if value is not None
         )
-        return f"RunResult({', '.join(parts)})"
+        return f"{type(self).__name__}({', '.join(parts)})"
 
     def __fspath__(self) -> str:
         return os.fspath(self.folder)
-
-    def _blocks(self) -> Iterable[Block]:
-        from psgdsim.report import views
-
-        return views.of_run(self)
-
-    def plot(self, kind: str | None = None, **options: Any) -> Axes:
-        """Draw the run, by default its test accuracy or loss over time; the options are those of `psgdsim.plot`."""
-        from psgdsim.report import views
-
-        return views.plot(self, kind=kind, **options)
-
-    def explain(self) -> Explanation:
-        """Find the run's bottlenecks, as `psgdsim.explain` does."""
-        from psgdsim.report import views
-
-        return views.explain(self)
 
     @cached_property
     def scenario(self) -> Scenario:
@@ -301,15 +277,18 @@ class RunResult(Displayed):
         return MissingFile(f"{self.folder / name}: no such file: {why.get(status, f'the run has {status}')}")
 
 
+RunResult = StoredRun
+
+
 def objects_for(run: object, model: Model | None, data: Data | None) -> Objects:
-    """Return the objects that a call is given; a `RunResult` in place of a folder brings its own."""
+    """Return the objects that a call is given; a result in place of a folder brings its own."""
     from psgdsim.scenario.reading.objects import given_objects
 
-    held = run._objects if isinstance(run, RunResult) else {}  # noqa: SLF001 - of this module
+    held = run._objects if isinstance(run, StoredRun) else {}  # noqa: SLF001 - of this module
     return {key: replace(given) for key, given in held.items()} | given_objects(model, data)  # a copy is hashed anew
 
 
-def load_run(folder: str | os.PathLike[str]) -> RunResult:
+def load_run(folder: str | os.PathLike[str]) -> StoredRun:
     """Open a run folder; the run may still be running (see `summary["status"]`).
 
     Args:
@@ -331,7 +310,7 @@ def load_run(folder: str | os.PathLike[str]) -> RunResult:
             if name != "summary.json" and (path / "summary.json").exists():  # it has just ended
                 continue
             summary["status"] = "killed"
-        return RunResult(path, summary if name == "summary.json" else _PartOfSummary(summary))
+        return StoredRun(path, summary if name == "summary.json" else _PartOfSummary(summary))
     one_run = for_caller("its runs", "its runs, such as psgdsim.load_sweep(folder).runs[0]")
     of_sweep = f"; it is a sweep: name one of {one_run}, or repeat the sweep to continue it"
     hint = of_sweep if any((path / each / "sweep.csv").exists() for each in ("", "real")) else ""

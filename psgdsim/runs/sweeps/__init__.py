@@ -6,6 +6,6 @@ baseline/       the runs on one worker that it has added for speed-ups
 outdated/       the runs that `recompute_old` has replaced
 """
 
-from psgdsim.runs.sweeps.result import SweepResult as SweepResult
+from psgdsim.runs.sweeps.result import StoredSweep as StoredSweep
 from psgdsim.runs.sweeps.result import load_sweep as load_sweep
 from psgdsim.runs.sweeps.run import sweep as sweep

@@ -12,7 +12,7 @@ from typing import Final
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress, logger
 from psgdsim.runs.sweeps.plan import Job, named
-from psgdsim.runs.sweeps.result import SweepResult
+from psgdsim.runs.sweeps.result import StoredSweep
 from psgdsim.runs.sweeps.table import BASELINE, read_record
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import STAND_INS
@@ -51,7 +51,7 @@ def is_missing(jobs: Sequence[Job]) -> bool:
 def add(
     make_job: Callable[[Setting], Job],
     jobs: Sequence[Job],
-    sweep: SweepResult,
+    sweep: StoredSweep,
     run: Callable[[Sequence[Job], Path], list[Job]],
 ) -> None:
     """Run the baselines of the completed jobs of a sweep, unless they are there already."""

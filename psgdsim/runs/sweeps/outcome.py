@@ -13,7 +13,7 @@ from psgdsim.scenario.sweep import Setting, telling_keys
 
 if TYPE_CHECKING:
     from psgdsim.runs.sweeps.plan import Refused
-    from psgdsim.runs.sweeps.result import SweepResult
+    from psgdsim.runs.sweeps.result import StoredSweep
 
 MAX_KINDS: Final = 5
 """The number of different reasons or warnings that are shown."""
@@ -24,7 +24,7 @@ def as_words(setting: Mapping[str, str]) -> str:
     return ", ".join(f"{key}={value}" for key, value in setting.items())
 
 
-def skipped(result: SweepResult) -> Iterator[str]:
+def skipped(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each reason for which combinations are not valid."""
     return refusals(result.settings.values(), result.refused, "skipped", "`refused` has all")
 
@@ -46,7 +46,7 @@ def left_out(names: Sequence[str]) -> str:
     return f"left out {len(names)} invalid setting{'s' * (len(names) > 1)}: {listed(names, separator='; ')}"
 
 
-def failures(result: SweepResult) -> Iterator[str]:
+def failures(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each kind of error."""
     errors = [(row["folder"], row["error"].partition("\n")[0]) for row in _rows(result) if row["status"] == "failed"]
     if len(errors) == len(result.settings) > 1:
@@ -55,14 +55,14 @@ def failures(result: SweepResult) -> Iterator[str]:
     return _by_kind(errors, "failed:", "run", "the column `error` has all")
 
 
-def warnings(result: SweepResult) -> Iterator[str]:
+def warnings(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each kind of warning of the runs."""
     summaries = {name: read_summary(result.folder / name) for name in result.settings}
     said = ((name, line) for name, summary in summaries.items() for line in summary.get("remarks", ()))
     return _by_kind(said, "warning in", "run", "each run's log.txt has its own")
 
 
-def _rows(result: SweepResult) -> Iterator[dict[str, str]]:
+def _rows(result: StoredSweep) -> Iterator[dict[str, str]]:
     columns = {name: result.table[name].tolist() for name in ("folder", "status", "error") if name in result.table}
     for cells in zip(*columns.values(), strict=True):
         yield {"error": "", **dict(zip(columns, map(str, cells), strict=True))}

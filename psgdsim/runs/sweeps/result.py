@@ -1,18 +1,17 @@
-"""The results of a sweep, as Python sees them."""
+"""Read the folder of a sweep."""
 
 from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from psgdsim.base.display import Block, Displayed
 from psgdsim.base.lazy import np
-from psgdsim.runs.results import RunResult, backup, load_run
+from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.sweeps.plan import Refused
 from psgdsim.runs.sweeps.table import RECORD, num_planned, read_columns, read_settings, read_text, text_columns
@@ -20,19 +19,11 @@ from psgdsim.scenario.reading.objects import Objects
 
 if TYPE_CHECKING:
     import pandas as pd
-    from matplotlib.axes import Axes
 
 
 @dataclass(frozen=True, repr=False)
-class SweepResult(Displayed):
-    """The results of a sweep. It prints as a table, iterates over `runs`, and goes wherever a folder goes.
-
-    It keeps its own table, whatever later sweeps add to the folder.
-
-    Attributes:
-        folder: the sweep's folder.
-        refused: the invalid combinations, which were skipped.
-    """
+class StoredSweep:
+    """A sweep's folder, with its table as it was when opened. Users get the subclass `SweepResult`."""
 
     folder: Path
     refused: tuple[Refused, ...] = ()
@@ -50,15 +41,6 @@ class SweepResult(Displayed):
     def __fspath__(self) -> str:
         return os.fspath(self.folder)
 
-    def __iter__(self) -> Iterator[RunResult]:
-        return iter(self.runs)
-
-    def __getitem__(self, index: int) -> RunResult:
-        return self.runs[index]
-
-    def __len__(self) -> int:
-        return len(self.runs)
-
     @cached_property
     def table(self) -> dict[str, np.ndarray]:
         """The columns of `sweep.csv`, one row per run."""
@@ -74,34 +56,23 @@ class SweepResult(Displayed):
         return read_frame(io.StringIO(self._text), {name: self.table[name] for name in text_columns(self.table)})
 
     @cached_property
-    def runs(self) -> list[RunResult]:
+    def runs(self) -> Sequence[StoredRun]:
         """The runs that completed, in the order of the table."""
         rows = zip(self.table["folder"].tolist(), self.table["status"].tolist(), strict=True)
         runs = (load_run(self.folder / folder) for folder, status in rows if status == "completed")
         return [replace(run, _objects=self._objects) for run in runs]
 
-    def plot(self, kind: str | None = None, **options: Any) -> Axes:
-        """Draw the runs, such as with `plot("speedup")`; the options are those of `psgdsim.plot`."""
-        from psgdsim.report import views
 
-        return views.plot(self, kind=kind, **options)
-
-    def _blocks(self) -> Iterable[Block]:
-        from psgdsim.report import views
-
-        return views.of_sweep(self)
-
-
-def resumed_runs(sweep: SweepResult) -> list[Path]:
+def resumed_runs(sweep: StoredSweep) -> list[Path]:
     """Return the folders of the runs that `resume` has continued since the sweep; they have lost its record."""
     folders = (sweep.folder / name for name in sweep.settings)
     return [each for each in folders if (each / backup.SUMMARY).exists() and not (each / RECORD).exists()]
 
 
-def load_sweep(folder: str | os.PathLike[str]) -> SweepResult:
+def load_sweep(folder: str | os.PathLike[str]) -> StoredSweep:
     """Open the folder of a sweep.
 
     Raises:
         PsgdsimError: the folder contains no sweep.
     """
-    return folder if isinstance(folder, SweepResult) else SweepResult(Path(folder))
+    return folder if isinstance(folder, StoredSweep) else StoredSweep(Path(folder))

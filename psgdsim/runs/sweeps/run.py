@@ -36,7 +36,7 @@ from psgdsim.runs.sweeps.fixed_seeds import fixed_seed_notes
 from psgdsim.runs.sweeps.groups import next_job, num_at_once
 from psgdsim.runs.sweeps.plan import Job, Source, Variant, job_with, mode_in_key, named, plan
 from psgdsim.runs.sweeps.replacements import replacement_notes
-from psgdsim.runs.sweeps.result import SweepResult
+from psgdsim.runs.sweeps.result import StoredSweep
 from psgdsim.runs.sweeps.reuse import find
 from psgdsim.runs.sweeps.shares import with_shares
 from psgdsim.runs.sweeps.sharing import Sharing, grouped
@@ -77,7 +77,7 @@ def sweep(
     quiet: bool = False,
     progress: bool | None = None,
     announce: Callable[[str], None] | None = None,
-) -> SweepResult:
+) -> StoredSweep:
     """Run a scenario with every combination of some settings.
 
     Finished runs in the sweep's folder are reused if their fingerprint is unchanged: scenario, inputs, plugins,
@@ -134,7 +134,7 @@ def sweep(
             earlier = earlier_jobs(whole, axes, how, folder)
             left_out = read_left_out(folder) if earlier else []
             ended = run(_with_earlier(planned, earlier))
-            result = SweepResult(folder, tuple(refused), whole.objects)
+            result = StoredSweep(folder, tuple(refused), whole.objects)
             write_left_out(folder, [*left_out, *outcome.refused_names(result.settings.values(), refused)])
             if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
                 baselines.add(partial(job_with, whole, mode=how), ended, result, run)

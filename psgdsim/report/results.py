@@ -1,0 +1,148 @@
+"""The results that users get, and the public functions that return them.
+
+The lower layers work with plain data: `StoredRun`, `StoredSweep` and `RankedTable`. The subclasses here add printing,
+plots and explanations, so that running a scenario does not depend on analysing it.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import fields
+from functools import cached_property, wraps
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+from psgdsim.base.display import Block, Displayed, as_lines
+from psgdsim.base.terminal import Page
+from psgdsim.report import views
+from psgdsim.report.compare import formats, table
+from psgdsim.report.explain import Explanation, explain
+from psgdsim.report.plots.dispatch import plot
+from psgdsim.runs import results, sweeps
+from psgdsim.runs.resume import resume as resume_run
+from psgdsim.runs.run import run as run_scenario
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+_Arguments = ParamSpec("_Arguments")
+_Result = TypeVar("_Result", bound=Displayed)
+_PlainResult = results.StoredRun | sweeps.StoredSweep | table.RankedTable
+
+
+class RunResult(results.StoredRun, Displayed):
+    """The results of a run: all of them, or those so far if it is still running or was killed.
+
+    Tables are read from the run folder on first use. A table that does not exist raises a `PsgdsimError`. The run
+    prints as its summary, and goes wherever a folder goes.
+
+    Attributes:
+        folder: the run folder.
+        summary: the content of `summary.json`. Of a run whose `status` is `running` or `killed`, some keys are missing.
+        error: the error that ended the run, if `run` has just returned it.
+    """
+
+    def plot(self, kind: str | None = None, **options: Any) -> Axes:
+        """Draw the run, by default its test accuracy or loss over time; the options are those of `psgdsim.plot`."""
+        return plot(self, kind=kind, **options)
+
+    def explain(self) -> Explanation:
+        """Find the run's bottlenecks, as `psgdsim.explain` does."""
+        return explain(self)
+
+    def _blocks(self) -> Iterable[Block]:
+        return views.of_run(self)
+
+
+class SweepResult(sweeps.StoredSweep, Displayed):
+    """The results of a sweep. It prints as a table, iterates over `runs`, and goes wherever a folder goes.
+
+    It keeps its own table, whatever later sweeps add to the folder.
+
+    Attributes:
+        folder: the sweep's folder.
+        refused: the invalid combinations, which were skipped.
+    """
+
+    def __iter__(self) -> Iterator[RunResult]:
+        return iter(self.runs)
+
+    def __getitem__(self, index: int) -> RunResult:
+        return self.runs[index]
+
+    def __len__(self) -> int:
+        return len(self.runs)
+
+    @cached_property
+    def runs(self) -> list[RunResult]:
+        """The runs that completed, in the order of the table."""
+        return [_as_public(RunResult, stored_run) for stored_run in super().runs]
+
+    def plot(self, kind: str | None = None, **options: Any) -> Axes:
+        """Draw the runs, such as with `plot("speedup")`; the options are those of `psgdsim.plot`."""
+        return plot(self, kind=kind, **options)
+
+    def _blocks(self) -> Iterable[Block]:
+        return views.of_sweep(self)
+
+
+class Comparison(table.RankedTable, Displayed):
+    """Rows, the best first. It prints as the table of `psgdsim compare`, and goes wherever its folders go.
+
+    Attributes:
+        rows: one for each setting.
+        by: the measure that they are ordered by.
+        remarks: warnings that the comparison may be unfair, one line each.
+        unfinished: for each row, how many more runs of its setting failed or have not ended.
+        within: the keys for each of whose values the rows are ranked separately.
+        behind: for each row, whether the seeds show that it is worse than the first one of its ranking.
+        metric: the metric that ranks the rows.
+        metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
+        unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
+        sources: the runs and sweeps that were compared.
+        options: the `target`, `metric`, `best_of` and `by` that it was asked for; its plot and report keep them.
+        scenarios: for each row, the name of its scenario.
+    """
+
+    def text(self, page: Page) -> str:
+        """Return the table and the notes as text for a terminal or a file."""
+        return "\n".join([formats.as_table(self, page=page), *as_lines(self.notes(), page)])
+
+    def plot(self, kind: str | None = None, **options: Any) -> Axes:
+        """Draw the runs, by default the time to the comparison's target; the options are those of `psgdsim.plot`."""
+        return plot(self, kind=kind, **options)
+
+    def _blocks(self) -> Iterable[Block]:
+        return formats.as_blocks(self)
+
+
+def _as_public(result_class: type[_Result], plain: _PlainResult) -> _Result:
+    """Return a plain result as an instance of its public subclass."""
+    if isinstance(plain, result_class):
+        return plain
+    result = object.__new__(result_class)  # the constructor would read a sweep's table again, which may have changed
+    vars(result).update({field.name: getattr(plain, field.name) for field in fields(plain)})
+    return result
+
+
+def _returning(
+    result_class: type[_Result], function: Callable[_Arguments, _PlainResult]
+) -> Callable[_Arguments, _Result]:
+    """Return a function with the same arguments and docstring, whose result has a public class."""
+
+    @wraps(function)
+    def public(*arguments: _Arguments.args, **keywords: _Arguments.kwargs) -> _Result:
+        return _as_public(result_class, function(*arguments, **keywords))
+
+    public.__module__ = __name__  # a process pool finds a function by its module and name
+    public.__annotations__ = function.__annotations__ | {"return": result_class}
+    vars(public)["__signature__"] = inspect.signature(function).replace(return_annotation=result_class.__name__)
+    return public
+
+
+run = _returning(RunResult, run_scenario)
+resume = _returning(RunResult, resume_run)
+load_run = _returning(RunResult, results.load_run)
+sweep = _returning(SweepResult, sweeps.sweep)
+load_sweep = _returning(SweepResult, sweeps.load_sweep)
+compare = _returning(Comparison, table.compare)
