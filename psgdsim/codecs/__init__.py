@@ -1,44 +1,78 @@
 """Gradient codecs, which compress updates for transmission. `base` defines the codec interface."""
 
-from psgdsim.codecs.alternating import sgq as sgq
-from psgdsim.codecs.alternating import tqn as tqn
-from psgdsim.codecs.base import Codec as Codec
-from psgdsim.codecs.base import CodecFacts as CodecFacts
-from psgdsim.codecs.base import Reduction as Reduction
-from psgdsim.codecs.base import carry_over as carry_over
-from psgdsim.codecs.base import codecs as codecs
-from psgdsim.codecs.base import flat as flat
-from psgdsim.codecs.base import has_momentum as has_momentum
-from psgdsim.codecs.base import leafwise as leafwise
-from psgdsim.codecs.base import register_codec as register_codec
-from psgdsim.codecs.base import stateless as stateless
-from psgdsim.codecs.cast import cast as cast
-from psgdsim.codecs.chain import chain as chain
-from psgdsim.codecs.compressed import compressed as compressed
-from psgdsim.codecs.differences import diana as diana
-from psgdsim.codecs.differences import ef21 as ef21
-from psgdsim.codecs.feedback import error_feedback as error_feedback
-from psgdsim.codecs.grid import laq_grid as laq_grid
-from psgdsim.codecs.host import on_host as on_host
-from psgdsim.codecs.identity import identity as identity
-from psgdsim.codecs.layers import layers as layers
-from psgdsim.codecs.low_rank import power_sgd as power_sgd
-from psgdsim.codecs.momentum import dgc as dgc
-from psgdsim.codecs.momentum import momentum_correction as momentum_correction
-from psgdsim.codecs.momentum import worker_momentum as worker_momentum
-from psgdsim.codecs.natural import natural as natural
-from psgdsim.codecs.natural import natural_dithering as natural_dithering
-from psgdsim.codecs.quantize import block_quantize as block_quantize
-from psgdsim.codecs.quantize import qsgd as qsgd
-from psgdsim.codecs.quantize import terngrad as terngrad
-from psgdsim.codecs.rotation import drive as drive
-from psgdsim.codecs.rotation import eden as eden
-from psgdsim.codecs.sign import one_bit as one_bit
-from psgdsim.codecs.sign import scaled_sign as scaled_sign
-from psgdsim.codecs.sign import sign as sign
-from psgdsim.codecs.sketch import count_sketch as count_sketch
-from psgdsim.codecs.sketch import fetch_sgd as fetch_sgd
-from psgdsim.codecs.small import unless_larger as unless_larger
-from psgdsim.codecs.sparsify import random_k as random_k
-from psgdsim.codecs.sparsify import threshold as threshold
-from psgdsim.codecs.sparsify import top_k as top_k
+from psgdsim.codecs.alternating import sgq, tqn
+from psgdsim.codecs.base import (
+    Codec,
+    CodecFacts,
+    Reduction,
+    carry_over,
+    codecs,
+    flat,
+    has_momentum,
+    leafwise,
+    register_codec,
+    stateless,
+)
+from psgdsim.codecs.cast import cast
+from psgdsim.codecs.chain import chain
+from psgdsim.codecs.compressed import compressed
+from psgdsim.codecs.differences import diana, ef21
+from psgdsim.codecs.feedback import error_feedback
+from psgdsim.codecs.grid import laq_grid
+from psgdsim.codecs.host import on_host
+from psgdsim.codecs.identity import identity
+from psgdsim.codecs.layers import layers
+from psgdsim.codecs.low_rank import power_sgd
+from psgdsim.codecs.momentum import dgc, momentum_correction, worker_momentum
+from psgdsim.codecs.natural import natural, natural_dithering
+from psgdsim.codecs.quantize import block_quantize, qsgd, terngrad
+from psgdsim.codecs.rotation import drive, eden
+from psgdsim.codecs.sign import one_bit, scaled_sign, sign
+from psgdsim.codecs.sketch import count_sketch, fetch_sgd
+from psgdsim.codecs.small import unless_larger
+from psgdsim.codecs.sparsify import random_k, threshold, top_k
+
+__all__ = [
+    "Codec",
+    "CodecFacts",
+    "Reduction",
+    "block_quantize",
+    "carry_over",
+    "cast",
+    "chain",
+    "codecs",
+    "compressed",
+    "count_sketch",
+    "dgc",
+    "diana",
+    "drive",
+    "eden",
+    "ef21",
+    "error_feedback",
+    "fetch_sgd",
+    "flat",
+    "has_momentum",
+    "identity",
+    "laq_grid",
+    "layers",
+    "leafwise",
+    "momentum_correction",
+    "natural",
+    "natural_dithering",
+    "on_host",
+    "one_bit",
+    "power_sgd",
+    "qsgd",
+    "random_k",
+    "register_codec",
+    "scaled_sign",
+    "sgq",
+    "sign",
+    "stateless",
+    "terngrad",
+    "threshold",
+    "top_k",
+    "tqn",
+    "unless_larger",
+    "worker_momentum",
+]

@@ -1,37 +1,72 @@
 """Data sets, their partition into blocks, and the order of samples. `base` defines a data set."""
 
-from psgdsim.data.base import Dataset as Dataset
-from psgdsim.data.base import DatasetPart as DatasetPart
-from psgdsim.data.base import Partition as Partition
-from psgdsim.data.base import datasets as datasets
-from psgdsim.data.base import partitions as partitions
-from psgdsim.data.base import register_dataset as register_dataset
-from psgdsim.data.base import register_partition as register_partition
-from psgdsim.data.blocks.assignment import Assignment as Assignment
-from psgdsim.data.blocks.assignment import AssignmentName as AssignmentName
-from psgdsim.data.blocks.assignment import assign as assign
-from psgdsim.data.blocks.assignment import register_assignment as register_assignment
-from psgdsim.data.blocks.order import SampleOrder as SampleOrder
-from psgdsim.data.blocks.order import split_rows as split_rows
-from psgdsim.data.blocks.partition import by_group as by_group
-from psgdsim.data.blocks.partition import contiguous as contiguous
-from psgdsim.data.blocks.partition import dirichlet as dirichlet
-from psgdsim.data.blocks.partition import dirichlet_per_class as dirichlet_per_class
-from psgdsim.data.blocks.partition import iid as iid
-from psgdsim.data.blocks.partition import label_shards as label_shards
-from psgdsim.data.blocks.partition import power_law as power_law
-from psgdsim.data.blocks.partition import repeated as repeated
-from psgdsim.data.blocks.quantity import quantity_skew as quantity_skew
-from psgdsim.data.digits import digits as digits
-from psgdsim.data.language.chat import chat as chat
-from psgdsim.data.language.text import text as text
-from psgdsim.data.pytorch.datasets import from_torch as from_torch
-from psgdsim.data.streams import some_rows as some_rows
-from psgdsim.data.synthetic import none as none
-from psgdsim.data.synthetic import synthetic_classification as synthetic_classification
-from psgdsim.data.synthetic import synthetic_linear as synthetic_linear
-from psgdsim.data.tabular.table import table as table
-from psgdsim.data.vision.cifar import cifar10 as cifar10
-from psgdsim.data.vision.images import images as images
-from psgdsim.data.vision.mnist import fashion_mnist as fashion_mnist
-from psgdsim.data.vision.mnist import mnist as mnist
+from psgdsim.data.base import (
+    Dataset,
+    DatasetPart,
+    Partition,
+    datasets,
+    partitions,
+    register_dataset,
+    register_partition,
+)
+from psgdsim.data.blocks.assignment import Assignment, AssignmentName, assign, register_assignment
+from psgdsim.data.blocks.order import SampleOrder, split_rows
+from psgdsim.data.blocks.partition import (
+    by_group,
+    contiguous,
+    dirichlet,
+    dirichlet_per_class,
+    iid,
+    label_shards,
+    power_law,
+    repeated,
+)
+from psgdsim.data.blocks.quantity import quantity_skew
+from psgdsim.data.digits import digits
+from psgdsim.data.language.chat import chat
+from psgdsim.data.language.text import text
+from psgdsim.data.pytorch.datasets import from_torch
+from psgdsim.data.streams import some_rows
+from psgdsim.data.synthetic import none, synthetic_classification, synthetic_linear
+from psgdsim.data.tabular.table import table
+from psgdsim.data.vision.cifar import cifar10
+from psgdsim.data.vision.images import images
+from psgdsim.data.vision.mnist import fashion_mnist, mnist
+
+__all__ = [
+    "Assignment",
+    "AssignmentName",
+    "Dataset",
+    "DatasetPart",
+    "Partition",
+    "SampleOrder",
+    "assign",
+    "by_group",
+    "chat",
+    "cifar10",
+    "contiguous",
+    "datasets",
+    "digits",
+    "dirichlet",
+    "dirichlet_per_class",
+    "fashion_mnist",
+    "from_torch",
+    "iid",
+    "images",
+    "label_shards",
+    "mnist",
+    "none",
+    "partitions",
+    "power_law",
+    "quantity_skew",
+    "register_assignment",
+    "register_dataset",
+    "register_partition",
+    "repeated",
+    "some_rows",
+    "split_rows",
+    "synthetic_classification",
+    "synthetic_linear",
+    "table",
+    "text",
+]

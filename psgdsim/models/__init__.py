@@ -1,29 +1,50 @@
 """Models: pure functions of parameters and a batch of samples. `base` defines the interface."""
 
-from psgdsim.base.layout import Layout as Layout
-from psgdsim.base.types import Params as Params
-from psgdsim.models.base import Facts as Facts
-from psgdsim.models.base import Model as Model
-from psgdsim.models.base import Stage as Stage
-from psgdsim.models.base import compose as compose
-from psgdsim.models.base import models as models
-from psgdsim.models.base import register_model as register_model
-from psgdsim.models.binary_linear import binary_linear as binary_linear
-from psgdsim.models.cnn import cnn as cnn
-from psgdsim.models.layers import classifier as classifier
-from psgdsim.models.linear_regression import linear_regression as linear_regression
-from psgdsim.models.mlp import mlp as mlp
-from psgdsim.models.modules import from_equinox as from_equinox
-from psgdsim.models.modules import from_flax as from_flax
-from psgdsim.models.modules import from_haiku as from_haiku
-from psgdsim.models.modules import from_nnx as from_nnx
-from psgdsim.models.precision import in_precision as in_precision
-from psgdsim.models.pytorch.hugging_face.model import hugging_face as hugging_face
-from psgdsim.models.pytorch.modules import from_torch as from_torch
-from psgdsim.models.pytorch.worker import Batches as Batches
-from psgdsim.models.pytorch.worker import Worker as Worker
-from psgdsim.models.quadratic import quadratic as quadratic
-from psgdsim.models.resnet import resnet as resnet
-from psgdsim.models.sized import sized as sized
-from psgdsim.models.softmax_regression import softmax_regression as softmax_regression
-from psgdsim.models.transformer import transformer as transformer
+from psgdsim.base.layout import Layout
+from psgdsim.base.types import Params
+from psgdsim.models.base import Facts, Model, Stage, compose, models, register_model
+from psgdsim.models.binary_linear import binary_linear
+from psgdsim.models.cnn import cnn
+from psgdsim.models.layers import classifier
+from psgdsim.models.linear_regression import linear_regression
+from psgdsim.models.mlp import mlp
+from psgdsim.models.modules import from_equinox, from_flax, from_haiku, from_nnx
+from psgdsim.models.precision import in_precision
+from psgdsim.models.pytorch.hugging_face.model import hugging_face
+from psgdsim.models.pytorch.modules import from_torch
+from psgdsim.models.pytorch.worker import Batches, Worker
+from psgdsim.models.quadratic import quadratic
+from psgdsim.models.resnet import resnet
+from psgdsim.models.sized import sized
+from psgdsim.models.softmax_regression import softmax_regression
+from psgdsim.models.transformer import transformer
+
+__all__ = [
+    "Batches",
+    "Facts",
+    "Layout",
+    "Model",
+    "Params",
+    "Stage",
+    "Worker",
+    "binary_linear",
+    "classifier",
+    "cnn",
+    "compose",
+    "from_equinox",
+    "from_flax",
+    "from_haiku",
+    "from_nnx",
+    "from_torch",
+    "hugging_face",
+    "in_precision",
+    "linear_regression",
+    "mlp",
+    "models",
+    "quadratic",
+    "register_model",
+    "resnet",
+    "sized",
+    "softmax_regression",
+    "transformer",
+]

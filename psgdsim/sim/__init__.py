@@ -1,3 +1,5 @@
 """The simulator: programs in virtual time, on a model of machines and links."""
 
-from psgdsim.sim.network.flows import simulate_flows as simulate_flows
+from psgdsim.sim.network.flows import simulate_flows
+
+__all__ = ["simulate_flows"]

@@ -22,6 +22,9 @@ from psgdsim.sim.values import Computed, Value, unwrap, wrap
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.base import TopologyPart
 
+__all__ = ["Program", "ProgramRun", "run_program", "sized", "time_program"]
+
+
 Program = Callable[[Node], Coroutine[Any, Any, Any]]
 """The program that every rank runs."""
 

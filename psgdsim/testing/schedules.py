@@ -25,6 +25,9 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.testing.watched import CancelledRunError, WatchedSimulation
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart
 
+__all__ = ["LONGEST", "MAX_STEPS", "MULTICASTS", "Draw", "RandomSchedules", "Spec", "tiny_scenario"]
+
+
 Spec = str | Mapping[str, Any]
 """A strategy as written in a scenario, such as `{"kind": "sgp", "tau": 1}`; a bare name uses all defaults."""
 

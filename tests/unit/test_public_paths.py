@@ -77,3 +77,11 @@ def test_public_modules_are_attributes_of_the_package_and_do_not_import_jax() ->
     code = f"import sys, psgdsim; {modules}; print('jax' in sys.modules)"
     ended = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=False)
     assert (ended.stdout, ended.stderr) == ("False\n", "")
+
+
+def test_the_public_interface_equals_its_snapshot() -> None:
+    script = ROOT / "tests/support/public_interface.py"
+    # A new process, because other tests register parts of their own.
+    current = subprocess.check_output([sys.executable, script], cwd=ROOT, text=True)
+    snapshot = script.with_suffix(".txt").read_text(encoding="utf-8")
+    assert current.splitlines() == snapshot.splitlines(), f"if the change is intended, see {script.name}"
