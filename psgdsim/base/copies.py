@@ -68,7 +68,7 @@ def of_kinds(saved: PyTree, like: PyTree) -> PyTree:
     first = next((leaf for leaf in jax.tree.leaves(like) if getattr(leaf, "shape", ())), None)
 
     def convert(part: PyTree, example: PyTree) -> PyTree:
-        if container_base(type(part)):
+        if container_base(part):
             return map_children(convert, part, example)
         return map_leaves(lambda leaf: _of_kind(leaf, first if example is None else example), part)
 
@@ -86,7 +86,7 @@ def map_leaves(function: Callable[[Any], Any], tree: PyTree) -> PyTree:  # noqa:
         return kind([map_leaves(function, child) for child in tree])
     if hasattr(tree, "dtype"):
         return function(tree)
-    if container_base(kind) not in (None, tuple):  # jax takes most of these for leaves
+    if container_base(tree) not in (None, tuple):  # jax takes most of these for leaves
         return map_children(lambda child, _: map_leaves(function, child), tree)
     children, structure = jax.tree.flatten(tree, is_leaf=lambda part: part is not tree)
     if len(children) == 1 and children[0] is tree:

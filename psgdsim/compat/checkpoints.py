@@ -83,7 +83,7 @@ def _upgraded(state: Any, like: Any) -> Any:
             state = Counter(state)
         elif isinstance(like, defaultdict):
             state = defaultdict(like.default_factory, state)
-    return map_children(_upgraded, state, like) if container_base(type(state)) else state
+    return map_children(_upgraded, state, like) if container_base(state) else state
 
 
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:

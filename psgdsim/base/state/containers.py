@@ -14,9 +14,14 @@ COLLECTIONS: Final = (tuple, set, frozenset)
 CONTAINERS: Final = (*MAPPINGS, *SEQUENCES, *COLLECTIONS)
 
 
+def container_base(value: object) -> Any:
+    """Return the class in `CONTAINERS` that a value behaves like; None if there is none, or it overrides a method."""
+    kind: type = type(value)
+    return _unchanged_base(kind)
+
+
 @functools.lru_cache(maxsize=1024)
-def container_base(kind: Any) -> Any:
-    """Return the class in `CONTAINERS` that a class behaves like; None if there is none, or it overrides a method."""
+def _unchanged_base(kind: type) -> type | None:
     if issubclass(kind, tuple):
         return tuple
     added_names: set[str] = set()
@@ -62,7 +67,7 @@ def with_types_of(tree: Any, template: Any) -> Any:
         >>> with_types_of(((1, 2), (3,)), (Pair(0, 0), None))
         (Pair(a=1, b=2), (3,))
     """
-    if not container_base(type(tree)):
+    if not container_base(tree):
         return tree
     tree = map_children(with_types_of, tree, template)
     if isinstance(tree, tuple):

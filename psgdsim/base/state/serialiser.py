@@ -75,7 +75,7 @@ class TreeWriter(StateWriter):
             return {"float": repr(value)}  # JSON has no NaN or infinity
         if type(value) in _ATOMS:
             return value
-        kind = container_base(type(value))
+        kind = container_base(value)
         if kind in (dict, list, tuple):
             return {kind.__name__: self._container(kind, value, path)[-1]}
         if kind is not None:

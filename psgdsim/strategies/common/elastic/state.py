@@ -34,7 +34,7 @@ def renewed(state: Any, initial: Any) -> Any:
 
 
 def _merged(state: Any, initial: Any) -> Any:
-    if container_base(type(state)):
+    if container_base(state):
         return map_children(_merged, state, initial)
     return initial if isinstance(state, str) and state == RESET else state
 
@@ -47,7 +47,7 @@ def carried_over(initial: Any, own: Any, step: int) -> Any:
         own: this worker's state before the members changed; None for a new member.
         step: the step after which they changed.
     """
-    if not container_base(type(initial)):
+    if not container_base(initial):
         return initial
     state = map_children(lambda child, own_child: carried_over(child, own_child, step), initial, own)
     if not hasattr(initial, "_fields"):
@@ -90,10 +90,10 @@ def _for_wire(tree: Any, _: None = None) -> Any:
     has_text_keys = type(tree) is dict and all(type(key) is str for key in tree)
     if has_text_keys or type(tree) in (list, tuple):
         return map_children(_for_wire, tree)
-    return {_OUTLINE: outline(tree)[0]} if container_base(type(tree)) else tree
+    return {_OUTLINE: outline(tree)[0]} if container_base(tree) else tree
 
 
 def _from_wire(tree: Any, _: None = None) -> Any:
     if type(tree) is dict and _OUTLINE in tree:
         return filled(tree[_OUTLINE], ())
-    return map_children(_from_wire, tree) if container_base(type(tree)) else tree
+    return map_children(_from_wire, tree) if container_base(tree) else tree
