@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
-
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
 from psgdsim.sim.values.handles import Arguments, DType, Leaf, Value, code_of
 from psgdsim.sim.values.one_by_one import piecewise
-from psgdsim.sim.values.tracing import Traced, trace
+from psgdsim.sim.values.tracing import TraceCache, Traced
 
 
 class Blank(Value):
@@ -45,8 +43,7 @@ class Shapes:
     """A backend that infers only the shapes and dtypes of results."""
 
     def __init__(self) -> None:
-        self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
-        self._traced: dict[Hashable, Traced | None] = {}
+        self._traces = TraceCache(_kind)
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of blank values; fail if its shapes depend on numbers."""
@@ -65,17 +62,7 @@ class Shapes:
     def of(self, kernel: Kernel, arguments: Arguments) -> Traced | None:
         """Return the cached trace of a call; None if the kernel needs concrete values."""
         leaves, tree = jax.tree.flatten(arguments)
-        key = id(kernel), tree, *map(_kind, leaves)
-        if key not in self._traced:
-            self._kernels.append(kernel)
-            self._traced[key] = trace(kernel, tree, leaves)
-        traced = self._traced[key]
-        if traced is not None and traced.plain:  # the trace holds only for these values of its static numbers
-            key = *key, *[leaves[i] for i in traced.plain]
-            if key not in self._traced:
-                self._traced[key] = trace(kernel, tree, leaves)
-            traced = self._traced[key]
-        return traced
+        return self._traces.get(kernel, tree, leaves)
 
 
 def _kind(leaf: Leaf) -> object:

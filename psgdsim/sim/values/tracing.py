@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
@@ -57,6 +57,29 @@ class Traced:
     def nbytes(self) -> int:
         """The size of one result [byte]."""
         return sum(aval.size * aval.dtype.itemsize for aval in self.out_avals)
+
+
+class TraceCache:
+    """The traces of kernels; calls share one if `leaf_key` is equal for all leaves of their arguments."""
+
+    def __init__(self, leaf_key: Callable[[Leaf], object]) -> None:
+        self._leaf_key = leaf_key
+        self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
+        self._traced: dict[Hashable, Traced | None] = {}
+
+    def get(self, kernel: Kernel, tree: TreeDef, leaves: list[Leaf]) -> Traced | None:
+        """Return the trace of a call; None if the kernel needs concrete values."""
+        key = id(kernel), tree, *map(self._leaf_key, leaves)
+        if key not in self._traced:
+            self._kernels.append(kernel)
+            self._traced[key] = trace(kernel, tree, leaves)
+        traced = self._traced[key]
+        if traced is not None and traced.plain:  # the trace holds only for these values of its static numbers
+            key = *key, *[leaves[i] for i in traced.plain]
+            if key not in self._traced:
+                self._traced[key] = trace(kernel, tree, leaves)
+            traced = self._traced[key]
+        return traced
 
 
 def trace(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> Traced | None:

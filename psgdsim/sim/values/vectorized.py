@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
@@ -27,7 +27,7 @@ from psgdsim.sim.values.one_by_one import OneByOne, piecewise
 from psgdsim.sim.values.row_programs import SMALLEST_CHUNK, Input, Plan, Program, Source, compile_plan
 from psgdsim.sim.values.rows import Call, OfAllRanks, Rows
 from psgdsim.sim.values.shapes import Blank, Shapes
-from psgdsim.sim.values.tracing import Traced, trace
+from psgdsim.sim.values.tracing import TraceCache, Traced
 
 MAX_PENDING: Final = 64
 """The maximum number of deferred calls; each keeps its inputs alive."""
@@ -45,8 +45,7 @@ class VectorizedValues:
         self._alone: OneByOne | Shapes = OneByOne()
         self._shapes = Shapes()
         self._devices = Devices(num_ranks)
-        self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
-        self._traced: dict[Hashable, Traced | None] = {}
+        self._traces = TraceCache(_kind)
         self._shared_programs: dict[Traced, Callable[..., list[Array]]] = {}
         self._programs: dict[Plan, Program] = {}
         self._compiled: dict[tuple[Plan, _Held], tuple[Plan, Program]] = {}  # the complete plan of each outline
@@ -92,17 +91,7 @@ class VectorizedValues:
         return traced.out_tree.unflatten(self._defer(traced, data))
 
     def _trace(self, kernel: Kernel, tree: TreeDef, leaves: list[Leaf]) -> Traced:
-        samples = [_sample(leaf) for leaf in leaves]
-        key = id(kernel), tree, *[_kind(leaf) for leaf in samples]
-        if key not in self._traced:
-            self._kernels.append(kernel)
-            self._traced[key] = trace(kernel, tree, samples)
-        traced = self._traced[key]
-        if traced is not None and traced.plain:  # the trace holds only for these values of its static numbers
-            key = *key, *[samples[i] for i in traced.plain]
-            if key not in self._traced:
-                self._traced[key] = trace(kernel, tree, samples)
-            traced = self._traced[key]
+        traced = self._traces.get(kernel, tree, [_sample(leaf) for leaf in leaves])
         if traced is None or any(type(leaves[i]) is PerRank for i in traced.plain):
             raise Parted(f"kernel {kernel.name!r} needs numbers of its own for each rank")
         return traced
