@@ -11,7 +11,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.large_models import compressed_alike
 from psgdsim.planning.methods import Variant, merged, of_sweep
-from psgdsim.planning.shortlist import ONE_STEP, PER_SITE, Entry, entries, is_federated
+from psgdsim.planning.shortlist import ONE_STEP, entries, is_federated
 from psgdsim.planning.sites import island_size
 from psgdsim.runs.results.identity import settings_of
 from psgdsim.runs.sweeps.plan import Source, as_assignments
@@ -20,6 +20,8 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.sweep import Setting
 from psgdsim.scenario.yaml.writer import as_yaml
+from psgdsim.strategies.catalogue.entry import PlanCandidate
+from psgdsim.strategies.catalogue.methods import PER_SITE
 
 BUCKET: Final = 25 * 2**20
 """The size of the buckets of PyTorch's DDP [byte]; larger models get them, and the chunks of NCCL."""
@@ -95,7 +97,7 @@ class Candidates:
         own = max(self._inherited.get("replicas", 1), shard.group_size(self._base.world_size) if shard else 1)
         return tuple(sizes) if max(sizes) > own else ()
 
-    def _entries(self) -> list[Entry]:
+    def _entries(self) -> list[PlanCandidate]:
         """Return the shortlist; if the model's own code refuses the baseline, only the methods with whole rounds."""
         task = self._experiment.task
         found = [each for each in entries(self._base) if each.method != PER_SITE or self._replicas]
@@ -105,11 +107,11 @@ class Candidates:
         self.left_out |= {each.method: "the model's own code needs whole rounds of local steps" for each in refused}
         return [ONE_STEP, *(each for each in found if each not in refused)]
 
-    def _acts_between_steps(self, entry: Entry) -> bool:
+    def _acts_between_steps(self, entry: PlanCandidate) -> bool:
         found = self._read(_setting(entry))
         return found is not None and found.strategy.build().steps.between_steps is not None
 
-    def _can_run(self, entry: Entry) -> bool:
+    def _can_run(self, entry: PlanCandidate) -> bool:
         from psgdsim.sim.refusals import check_simulated
 
         if (found := self._read(_setting(entry))) is None:
@@ -130,7 +132,7 @@ class Candidates:
         keys -= {"accumulation"} if self._experiment.strategy.steps.accumulation == 1 else set()  # `halos` has another
         return {key: value for key, value in spec.document().items() if key in keys}
 
-    def _overlap(self, baseline: Entry) -> dict[str, Any]:
+    def _overlap(self, baseline: PlanCandidate) -> dict[str, Any]:
         """Return the keys with which a large model's gradients are sent during the backward pass."""
         if sum(self._experiment.clock_task.backward.leaf_nbytes) <= BUCKET:
             return {}
@@ -139,18 +141,18 @@ class Candidates:
                 return keys
         return {}
 
-    def _has_required_keys(self, entry: Entry) -> bool:
+    def _has_required_keys(self, entry: PlanCandidate) -> bool:
         is_lost = any(fault.may_lose_ranks for fault in self._experiment.faults) and not self._experiment.may_restart
         required = (*_REQUIRED, *["on_peer_loss"] * is_lost)
         if lacking := [key for key in required if key in self._inherited and key not in _keys_of(entry)]:
             self.left_out[entry.method] = f"it has no strategy.{lacking[0]}"
         return not lacking
 
-    def _variant(self, entry: Entry) -> Variant:
+    def _variant(self, entry: PlanCandidate) -> Variant:
         """Return an entry with each group of the scenario's keys that it can take beside those before."""
         known = _keys_of(entry)
 
-        def extended(entry: Entry, *keys: str) -> Entry:
+        def extended(entry: PlanCandidate, *keys: str) -> PlanCandidate:
             given = {key: value for key, value in self._inherited.items() if key in keys and key in known}
             return entry._replace(strategy={**given, **entry.strategy, **(given if "algorithm" in keys else {})})
 
@@ -185,16 +187,16 @@ class Candidates:
         return self.variants[-1]
 
 
-def _keys_of(entry: Entry) -> set[str]:
+def _keys_of(entry: PlanCandidate) -> set[str]:
     return {each.name for each in FAMILIES["strategies"][entry.strategy["kind"]].parameters}
 
 
-def _setting(entry: Entry) -> dict[str, str]:
+def _setting(entry: PlanCandidate) -> dict[str, str]:
     parts: Mapping[str, Any] = {"strategy": dict(entry.strategy), "codec": dict(entry.codec), **entry.more}
     return {key: as_yaml(value) for key, value in parts.items()}
 
 
-def _ways_to_survive(entry: Entry) -> Iterator[Entry]:
+def _ways_to_survive(entry: PlanCandidate) -> Iterator[PlanCandidate]:
     """Yield an entry, then the closest ones for a server that cannot wait, and for one that needs a quorum."""
     yield entry
     if "on_peer_loss" in entry.strategy:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.planning.methods import Variant
@@ -17,35 +17,10 @@ from psgdsim.scenario.sweep import Setting
 MIN_ROUNDS: Final = 100
 """A band comes from runs of at least this many rounds, and of twice as many, because a large run has hundreds."""
 
-PERIODS: Final = (30, 100)
-"""The periods of large runs: Charles et al., arXiv 2503.09799, and Douillard et al., arXiv 2501.18512."""
-
 MAX_PERIOD: Final = 128
 """A longer period gets no band, because its runs would take too long."""
 
 _SCALE_RANK: Final = "timed_as.scale_rank"
-
-
-class Limits(NamedTuple):
-    """The limits that a scenario's model puts on the shortlist.
-
-    Attributes:
-        periods: those of all local methods, of which the first is tried first; empty for each method's own.
-        gains_from_float16: whether that type can make messages smaller.
-        chunk: the side of the squares into which DeMo cuts a matrix.
-    """
-
-    periods: tuple[int, ...] = ()
-    gains_from_float16: bool = True
-    chunk: int = 64
-
-
-def limits_of(base: Scenario) -> Limits:
-    """Return the limits of a scenario's shortlist."""
-    if base.timed_as is None:
-        return Limits()
-    # A small model's matrices must fill a chunk, like the large one's.
-    return Limits(periods=PERIODS, gains_from_float16=base.timed_as.dtype == "float32", chunk=32)
 
 
 def check_learns(base: Scenario) -> None:

@@ -11,10 +11,11 @@ from typing import Any, Final
 from psgdsim.scenario.vocabulary import titles_of
 from psgdsim.scenario.yaml.writer import as_yaml
 from psgdsim.strategies.base import strategies
+from psgdsim.strategies.catalogue.methods import METHODS
 
 Spec = Mapping[str, Any]
 
-_TELLING: Final = ("code", "pieces", "downlink", "k", "backup", "staleness_bound", "proximal")
+_TELLING: Final = [key for method in METHODS for key in method.summary_keys]
 """The settings that are named if they have a value, besides the first one of a part."""
 
 _OF_LINKS: Final = {

@@ -1,51 +1,16 @@
-"""The strategies' presets, the names that several strategies share, and the methods that psgdsim lacks."""
+"""The names that several strategies share, and the methods that psgdsim lacks."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
 from psgdsim.base.names import Differs, FamilyNames, Given, In, Meaning, Preset, Refusal, Translation, only, plain
+from psgdsim.strategies.catalogue.methods import PRESETS
 
 _OWN: Final = "a strategy of your own can do it (docs/own_strategy.md)"
 
-
-def _all_reduce(algorithm: str) -> Preset:
-    return Preset("all_reduce", {"algorithm": algorithm})
-
-
-def _sharded(stage: int, title: str) -> Preset:
-    return Preset("all_reduce", {"shard.stage": stage}, title=title)
-
-
-def _server(sync: str, title: str = "", **defaults: Any) -> Preset:
-    return Preset("parameter_server", {"sync": sync}, defaults, title)
-
-
-def _fedopt(optimizer: str, learning_rate: float, title: str) -> Preset:
-    rate = {"server_optimizer.learning_rate": learning_rate}
-    return Preset("fedavg", {"server_optimizer.kind": optimizer}, rate, title)
-
-
 _KINDS: Final[dict[str, Preset | Differs]] = {
-    "ddp distributed_data_parallel": Preset("all_reduce", defaults={"bucket_size": "25 MiB"}),
-    "ring_all_reduce ring": _all_reduce("ring"),
-    "tree_all_reduce": _all_reduce("tree"),
-    "hierarchical_all_reduce": _all_reduce("hierarchical"),
-    "fsdp zero3 zero_stage_3 fully_sharded_data_parallel": _sharded(3, "FSDP"),
-    "zero2 zero_stage_2": _sharded(2, "ZeRO-2"),
-    "zero1 zero_stage_1": _sharded(1, "ZeRO-1"),
-    "bsp sync_ps sync_parameter_server": _server("bsp"),
-    "async asynchronous async_sgd asp async_ps async_parameter_server": _server("async"),
-    "ssp stale_synchronous stale_synchronous_parallel bounded_staleness": _server("ssp", "SSP", staleness_bound=3),
-    "backup_workers": _server("backup", backup=1),
-    "dc_asgd": Preset("parameter_server", {"sync": "async"}, {"delay_compensation.kind": "constant"}),
-    "fedprox": Preset("fedavg", defaults={"proximal": 0.01}, title="FedProx"),
-    "scaffold": Preset("fedavg", {"control_variates": True}, title="SCAFFOLD"),
-    "fedadam": _fedopt("fed_adam", 0.1, "FedAdam"),
-    "fedyogi": _fedopt("fed_yogi", 0.1, "FedYogi"),
-    "fedavgm": _fedopt("momentum", 1.0, "FedAvgM"),
-    "fedsgd": Preset("fedavg", {"local_epochs": 1, "full_batch": True}),
-    "ccdc": Preset("coded_shuffle", {"code": "ccdc"}, {"redundancy": 2}, "CCDC"),
+    **PRESETS,
     "hogwild": Differs("Hogwild! shares memory; over a network, a server applies the gradients", "{kind: asgd}"),
     "downpour downpour_sgd": Differs("Downpour SGD is asynchronous SGD with a server", "{kind: asgd}"),
     "zero deepspeed deepspeed_zero": Differs("ZeRO has three stages", "{kind: all_reduce, shard: {stage: 2}}"),

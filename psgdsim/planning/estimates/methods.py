@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import shown
@@ -12,29 +12,22 @@ from psgdsim.base.units import SIZE
 from psgdsim.core.backward import FORWARD_SHARE
 from psgdsim.planning.estimates.arguments import option, read_whole, refused
 from psgdsim.planning.estimates.job import Job, as_written, long_latency
-from psgdsim.planning.libraries import longest_delay
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
 from psgdsim.strategies.base import Strategy
+from psgdsim.strategies.catalogue.entry import Keys, Placement
+from psgdsim.strategies.catalogue.methods import METHODS, POWER_SGD_RANK
 
 OWN: Final = "your scenario"
-EXACT: Final = ("DDP", "FSDP", "HSDP")
+
+_ROWS: Final = {entry.estimate.name or entry.title: (entry, entry.estimate) for entry in METHODS if entry.estimate}
+
+EXACT: Final = [name for name, (_, settings) in _ROWS.items() if settings.is_exact]
 """The methods that compute what one large GPU would."""
 
 BUCKET: Final = 25 * 2**20
 """The default of PyTorch's DDP [byte]."""
-
-RANK: Final = 4
-"""That of the language model in the PowerSGD paper (arXiv 1905.13727)."""
-
-PERIOD: Final = 100
-FRAGMENTS: Final = 4
-DELAY: Final = 2
-"""The period of Streaming DiLoCo (arXiv 2501.18512), whose delays are 1 to 5 steps."""
-
-SPARSE_PERIOD: Final = 15
-"""That of SparseLoCo (arXiv 2508.15706)."""
 
 ROOM: Final = 0.5
 """The share of a GPU's memory that a default island may fill with the model's state."""
@@ -105,15 +98,12 @@ class Shortlist:
         self._island = read_whole("island", island, self._usual_island())
         if self._workers % self._island:
             raise refused("island", f"expected a divisor of the number of GPUs, {self._workers}; got {island}")
-        self._period = read_whole("period", period, PERIOD)
-        self._sparse_period = read_whole("period", period, SPARSE_PERIOD)
-        self._fragments = _fragments(self._period)
-        self._delay = min(DELAY, longest_delay(self._period, self._fragments))
+        self._period = read_whole("period", period, 0)
         self._bucket = SIZE.format(self._bucket_size())
 
     def methods(self) -> list[Method]:
         """Return all methods, in the order of the table."""
-        methods = [*self._whole(), *self._sharded(), *self._local()]
+        methods = [self._method(name) for name in _ROWS]
         if self._workers == 1:
             methods[1:] = [each._replace(unfit="one GPU sends nothing") for each in methods[1:]]
         accumulation = self._job.accumulation
@@ -123,56 +113,48 @@ class Shortlist:
             methods.append(_of_user(OWN, self._job.keys))
         return methods
 
-    def _whole(self) -> Iterator[Method]:
-        at_once = self._all_reduce(**self._sum(1))
-        in_buckets = at_once | {"bucket_size": self._bucket}
-        has_16_bits = self._job.keys["model"].get("dtype", "float32") != "float32"
-        yield Method("DDP", in_buckets)
-        unfit = "the model already has 16 bits" if has_16_bits else None
-        yield Method("DDP, 16 bits", in_buckets, {"kind": "cast", "dtype": "bfloat16"}, unfit=unfit)
-        codec = {"kind": "error_feedback", "codec": {"kind": "power_sgd", "rank": RANK}}
-        yield Method("PowerSGD", at_once, codec)
+    def _method(self, name: str) -> Method:
+        """Return a method of the catalogue, set up for the job."""
+        entry, settings = _ROWS[name]
+        strategy = {"kind": entry.strategy["kind"]}
+        if settings.period:
+            period = self._period or settings.period
+            strategy |= {**settings.period_keys(period), "period": period}
+        strategy |= self._placement_keys(settings.placement)
+        round_time = self._job.keys["strategy"].get("round_time")
+        if round_time and strategy["kind"] == "all_reduce":
+            strategy["round_time"] = round_time
+        if settings.placement == "buckets":
+            strategy["bucket_size"] = self._bucket
+        for key, value in entry.strategy.items():
+            strategy.setdefault(key, value)  # an algorithm that follows the sites beats the method's own
+        codec = settings.codec or entry.codec
+        return Method(name, strategy, codec, self._unfit_reason(strategy, codec))
 
-    def _sharded(self) -> Iterator[Method]:
-        yield Method("FSDP", self._all_reduce(shard={"stage": 3}, **_NCCL))
-        hybrid = self._all_reduce(**self._between_islands())
-        yield Method("HSDP", hybrid, unfit=self._without_islands)
-        codec = {"kind": "block_quantize", "bits": 8, "block_size": 256}
-        yield Method(
-            "HSDP, 8 bits", hybrid | {"algorithm": hybrid.get("algorithm", "direct")}, codec, self._without_islands
-        )
+    def _placement_keys(self, placement: Placement) -> Keys:
+        islands = {"shard": {"stage": 3, "group": self._island}}
+        match placement:
+            case "buckets" | "one bucket":
+                return self._sum(1)
+            case "shards":
+                return {"shard": {"stage": 3}, **_NCCL}
+            case "islands":
+                return {**islands, **self._sum(self._island), **_NCCL}
+            case "islands without sum":
+                return islands
 
-    def _local(self) -> Iterator[Method]:
-        rounds = {"period": self._period, **self._between_islands()}
-        strategies = {
-            "DiLoCo": {"kind": "diloco", **rounds},
-            "streaming DiLoCo": {
-                "kind": "streaming_diloco",
-                "fragments": self._fragments,
-                "delay": self._delay,
-                **rounds,
-            },
-            "SparseLoCo": {"kind": "sparse_loco", "period": self._sparse_period, "shard": rounds["shard"]},
-        }
-        for name, strategy in strategies.items():
-            yield Method(name, strategy, unfit=self._without_islands)
-
-    def _all_reduce(self, **keys: Any) -> dict[str, Any]:
-        own = self._job.keys["strategy"]
-        return {"kind": "all_reduce", **keys} | ({"round_time": own["round_time"]} if own.get("round_time") else {})
-
-    def _between_islands(self) -> dict[str, Any]:
-        return {"shard": {"stage": 3, "group": self._island}, **self._sum(self._island), **_NCCL}
+    def _unfit_reason(self, strategy: Keys, codec: Keys | None) -> str | None:
+        if strategy.get("shard", {}).get("group") == self._workers:
+            return f"all GPUs form one island ({option('island')})"
+        if codec and codec["kind"] == "cast" and self._job.keys["model"].get("dtype", "float32") != "float32":
+            return "the model already has 16 bits"
+        return None
 
     def _sum(self, group: int) -> dict[str, Any]:
         """Return the keys of a sum among groups of this size: within the sites first, or else NCCL's ring."""
         if group < self._site < self._workers and self._site % group == 0:
             return {"algorithm": "hierarchical", "group_size": self._site // group}
         return {} if self._experiment.scenario.network.has_queues else dict(_NCCL)
-
-    @property
-    def _without_islands(self) -> str | None:
-        return f"all GPUs form one island ({option('island')})" if self._island == self._workers else None
 
     def _usual_island(self) -> int:
         """Return a site; in a single site, the fewest machines with room for the model, or GPUs in a single machine."""
@@ -200,28 +182,30 @@ class Shortlist:
 
     def assumptions(self, names: Collection[str]) -> dict[str, str]:
         """Return the settings in words, as far as they concern the methods with these names."""
-        users = {"DDP": [*self._whole()], "shards": [*self._sharded(), *self._local()], "rounds": [*self._local()]}
-        return {key: text for key, text in self._settings().items() if any(each.name in names for each in users[key])}
+        strategies = [self._method(name).strategy for name in names if name in _ROWS]
+        is_used = {
+            "DDP": any("shard" not in strategy for strategy in strategies),
+            "shards": any("shard" in strategy for strategy in strategies),
+            "rounds": any("period" in strategy for strategy in strategies),
+        }
+        return {topic: text for topic, text in self._settings().items() if is_used[topic]}
 
     def _settings(self) -> dict[str, str]:
         dtype = self._job.keys["model"].get("dtype")
         how = "within each site first" if "algorithm" in self._sum(1) else "in a ring"
+        diloco, streaming, sparse = (
+            self._method(name).strategy for name in ("DiLoCo", "streaming DiLoCo", "SparseLoCo")
+        )
         return {
-            "DDP": f"Sums {dtype or 'float32'} {how}, in buckets of {self._bucket}. PowerSGD has rank {RANK}, and "
-            "one bucket.",
+            "DDP": f"Sums {dtype or 'float32'} {how}, in buckets of {self._bucket}. PowerSGD has rank "
+            f"{POWER_SGD_RANK}, and one bucket.",
             "shards": f"Sharded methods send {dtype or 'bfloat16'}, unless they compress it. FSDP divides the model "
             f"among all GPUs, and the rest within islands of {self._island:,} ({option('island')}). Between islands, "
             "sums use rings; 8 bits and SparseLoCo go all-to-all, which suffers less from latency.",
-            "rounds": f"DiLoCo has {self._period} local steps, and SparseLoCo {self._sparse_period} "
-            f"({option('period')}), of which it sends 3.1 % in 2 bits. Streaming overlaps each of {self._fragments} "
-            f"fragments with {self._delay} steps.",
+            "rounds": f"DiLoCo has {diloco['period']} local steps, and SparseLoCo {sparse['period']} "
+            f"({option('period')}), of which it sends 3.1 % in 2 bits. Streaming overlaps each of "
+            f"{streaming['fragments']} fragments with {streaming['delay']} steps.",
         }
-
-
-def _fragments(period: int) -> int:
-    """Return the divisor of a period that is closest to `FRAGMENTS`, because torchft needs one."""
-    divisors = (num for num in range(2 * FRAGMENTS, 0, -1) if period % num == 0)
-    return min(divisors, key=lambda num: abs(num - FRAGMENTS))
 
 
 def compute_seconds(experiment: Experiment) -> float:

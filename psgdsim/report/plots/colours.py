@@ -20,6 +20,7 @@ from psgdsim.runs.sweeps.table import RECORD
 from psgdsim.scenario.schema import CONDITIONS
 from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.sweep import is_label
+from psgdsim.strategies.catalogue.methods import METHODS
 
 if TYPE_CHECKING:
     from psgdsim.runs.results import RunResult
@@ -39,32 +40,7 @@ _PALETTE: Final = (
     "#1B5E20",
 )  # fmt: skip
 
-_METHODS: Final = {
-    "streaming DiLoCo": (8, "streaming"),
-    "SparseLoCo": (9, "sparse ?loco"),
-    "DiLoCo": (2, "diloco"),
-    "local SGD": (1, "local ?sgd"),
-    "DeMo": (12, "demo"),
-    "HSDP": (14, "hsdp"),
-    "FSDP": (15, "fsdp"),
-    "CCDC": (16, "ccdc"),
-    "linear code": (14, "linear code"),  # the codes share colours with methods for far larger models
-    "gradient code": (8, "gradient cod(e|ing)"),
-    "gossip": (7, "gossip|sgp|a?d ?psgd"),
-    "asynchronous SGD": (5, "async|asynchronous|asgd"),
-    "parameter server": (11, "server|ssgd"),
-    "PowerSGD": (4, "power ?sgd"),
-    "top-k": (3, "top ?k"),
-    "sign": (13, "sign|sign ?sgd"),
-    "QSGD": (17, "qsgd"),
-    "16 bits": (6, "(b?float|fp|bf) ?16|16 ?bits?"),
-    "quantization": (10, r"quanti[sz]\w+|int[48]|\d ?bits?"),
-    "all-reduce": (0, "all ?reduce|ddp|ring|broadcast|plain|identity|uncompressed|float32|fp32|^all$"),
-}
-"""Common methods, each with its place in the palette and its spellings. The first that matches a name is its method.
-
-So the strategy decides ("DiLoCo with 8 bits" is DiLoCo), and in an all-reduce the codec does.
-"""
+_FIXED_COLOURS: Final = {method.title: method.colour for method in METHODS if method.colour}
 
 _FOR_SETTINGS: Final = range(6)
 """The places for curves that name no method, such as learning rates: the brightest colours."""
@@ -114,7 +90,9 @@ def _styles(curves: Sequence[_Curve]) -> dict[_Curve, Style]:
     """Return the styles of curves; the first of each method is drawn like the method itself."""
     methods = {curve: _method_in(curve[0]) for curve in curves}
     is_single = len({*methods.values()}) == 1
-    if is_single and _METHODS.keys().isdisjoint(methods.values()):  # it has no fixed colour, so its variants get some
+    if is_single and _FIXED_COLOURS.keys().isdisjoint(
+        methods.values()
+    ):  # it has no fixed colour, so its variants get some
         methods = {curve: curve[1] for curve in curves} if len(curves) > 1 else methods
     places, styles, seen = _places({*methods.values()}), {}, Counter[str]()
     for curve, method in methods.items():
@@ -162,9 +140,11 @@ def _variation(style: Style, num: int) -> Style:
 def _method_in(name: str) -> str:
     """Return the common method that a name mentions outside its keys, or else its first part that is no setting."""
     words = re.sub(r"[\W_]+", " ", re.sub(r"\w+(=|: )", "", name)).lower().strip()
-    common = (method for method, (_, spellings) in _METHODS.items() if re.search(rf"\b({spellings})\b", words))
+    common = [method for method, colour in _FIXED_COLOURS.items() if re.search(rf"\b({colour.spellings})\b", words)]
+    if common:
+        return max(common, key=lambda method: _FIXED_COLOURS[method].priority)
     own = (part for part in name.split(", ") if not _is_setting(part))
-    return next(common, None) or next(own, name)
+    return next(own, name)
 
 
 def _is_setting(text: str) -> bool:
@@ -191,7 +171,7 @@ def _kinds(part: Any) -> list[str]:
 def _places(methods: Collection[str]) -> dict[str, int]:
     """Give each method the colour that its name asks for, or else the first free one."""
     owners: dict[int, str] = {}
-    for method in sorted(methods, key=lambda method: (method not in _METHODS, len(method), method)):
+    for method in sorted(methods, key=lambda method: (method not in _FIXED_COLOURS, len(method), method)):
         owners.setdefault(_wish(method), method)
     rest = sorted({*methods} - {*owners.values()})
     first = _FOR_SETTINGS if all(map(_is_setting, rest)) else _FOR_OTHERS
@@ -201,8 +181,8 @@ def _places(methods: Collection[str]) -> dict[str, int]:
 
 
 def _wish(method: str) -> int:
-    if method in _METHODS:
-        return _METHODS[method][0]
+    if method in _FIXED_COLOURS:
+        return _FIXED_COLOURS[method].place
     choices = _FOR_SETTINGS if _is_setting(method) else _FOR_OTHERS
     return choices[zlib.crc32(re.sub(r"[\W_]", "", method.lower()).encode()) % len(choices)]
 

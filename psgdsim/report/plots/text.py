@@ -8,6 +8,7 @@ from typing import Final
 
 from psgdsim.report.metrics import METRICS
 from psgdsim.report.units import rounded
+from psgdsim.strategies.catalogue.methods import METHODS
 
 _WORDS: Final = {
     **METRICS, "world_size": "number of workers", "optimizer.learning_rate": "learning rate",
@@ -15,18 +16,7 @@ _WORDS: Final = {
     "topology.bottleneck_bandwidth": "bottleneck bandwidth", "f1": "F1", "auc": "AUC",
 }  # fmt: skip
 
-_KINDS: Final = {
-    "all_reduce": "all-reduce", "local_sgd": "local SGD", "diloco": "DiLoCo", "streaming_diloco": "streaming DiLoCo",
-    "async_diloco": "asynchronous DiLoCo", "decoupled_diloco": "decoupled DiLoCo", "sparse_loco": "SparseLoCo",
-    "no_loco": "NoLoCo", "des_loc": "DES-LOC", "demo": "DeMo", "slow_mo": "SlowMo", "easgd": "EASGD", "sgp": "SGP",
-    "d_psgd": "D-PSGD", "ad_psgd": "AD-PSGD", "choco_sgd": "CHOCO-SGD", "one_bit_adam": "1-bit Adam",
-    "parameter_server": "parameter server", "ssgd": "synchronous SGD", "asgd": "asynchronous SGD",
-    "coded_shuffle": "coded shuffle", "gradient_coding": "gradient coding", "fedavg": "FedAvg", "fedbuff": "FedBuff",
-    "fedasync": "FedAsync", "identity": "uncompressed", "top_k": "top-k", "random_k": "random-k",
-    "power_sgd": "PowerSGD", "qsgd": "QSGD", "terngrad": "TernGrad", "scaled_sign": "scaled sign",
-    "block_quantize": "block quantization", "count_sketch": "count sketch", "dgc": "DGC", "ef21": "EF21",
-    "one_bit": "1-bit SGD", "error_feedback": "error feedback",
-}  # fmt: skip
+_KINDS: Final = {method.kind: method.title for method in METHODS if method.kind}
 """The names of common strategies and codecs in their papers."""
 
 _PART: Final = re.compile(r"\{kind: (\w+)(?:, ([^{}]*))?\}")

@@ -15,12 +15,12 @@ import psgdsim
 from psgdsim._version import LAST_CORRECTION, __version__
 from psgdsim.cli import main
 from psgdsim.comparisons import plot
-from psgdsim.planning.shortlist import Entry
 from psgdsim.report import plot_loss
 from psgdsim.runs import worker
 from psgdsim.runs.results import provenance
 from psgdsim.runs.sweeps.executors import Executor
 from psgdsim.runs.sweeps.workers import request
+from psgdsim.strategies.catalogue.entry import PlanCandidate
 from psgdsim.sweeps import load_sweep
 
 SCENARIO = {
@@ -145,7 +145,7 @@ def test_a_plan_warns_and_recomputes_and_continues_no_outdated_run(monkeypatch):
     def continued():
         return [file.parent for file in Path("plan").glob("*/summary.json") if "continued_from" in file.read_text()]
 
-    monkeypatch.setattr("psgdsim.planning.candidates.entries", lambda *_: [Entry("all-reduce")])
+    monkeypatch.setattr("psgdsim.planning.candidates.entries", lambda *_: [PlanCandidate("all-reduce")])
     monkeypatch.setattr("psgdsim.planning.figure.save", lambda *_: None)
     plan()
     later = continued()

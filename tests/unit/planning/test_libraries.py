@@ -29,6 +29,8 @@ POWER_SGD = "{kind: error_feedback, codec: {kind: power_sgd}}"
         ("streaming_diloco, period: 8, fragments: 4, delay: 2", "{kind: identity}", None),
         ("streaming_diloco, period: 9, fragments: 4, delay: 1", "{kind: identity}", None),
         ("sparse_loco", "{kind: identity}", None),
+        ("fedadam", "{kind: identity}", "Flower"),
+        ("fedyogi", "{kind: identity}", "Flower"),
         ("fedavg, server_optimizer: {kind: adam, learning_rate: 0.1}", "{kind: identity}", "Flower"),
         ("fedbuff, buffer_size: 1", "{kind: identity}", None),
     ],
