@@ -242,6 +242,46 @@ FlopRate = _quantity(FLOP_RATE)
 Throughput = _quantity(THROUGHPUT)
 """Bytes that a machine processes per second; written `2 GB/s` in YAML."""
 
+_SHOWN_TIME_UNITS: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6}
+
+
+def time_text(seconds: float, digits: int = 3) -> str:
+    """Format a duration for people, with some significant digits; `TIME.format` is exact.
+
+    Example:
+        >>> time_text(0.0421), time_text(90), time_text(5 * 3600), time_text(290, digits=1)
+        ('42.1 ms', '90 s', '5 h', '5 min')
+    """
+    return rounded_quantity(seconds, *time_unit(seconds), digits)
+
+
+def time_left_text(seconds: float) -> str:
+    """Format a predicted wait, which is too uncertain for a third digit or for fractions of a second.
+
+    Example:
+        >>> time_left_text(0.3), time_left_text(4.2), time_left_text(615), time_left_text(9000)
+        ('0 s', '4 s', '10 min', '2.5 h')
+    """
+    return time_text(round(seconds, 0), digits=2)
+
+
+def time_unit(seconds: float) -> tuple[str, float]:
+    """Return the unit that suits a duration, and its size [s]."""
+    units = {unit: size for unit, size in _SHOWN_TIME_UNITS.items() if size <= 1 or seconds >= 2 * size}
+    return largest_unit(seconds or 1.0, units)
+
+
+def largest_unit(value: float, units: Mapping[str, float]) -> tuple[str, float]:
+    """Return the first of some descending units in which a value rounds to at least 1, or else the last."""
+    fitting = ((unit, size) for unit, size in units.items() if float(f"{value / size:.3g}") >= 1)
+    return next(fitting, list(units.items())[-1])
+
+
+def rounded_quantity(value: float, unit: str, size: float, digits: int = 3) -> str:
+    """Format a value in a unit of the given size, with some significant digits."""
+    number = float(f"{value / size:.{digits}g}")
+    return f"{number:g} {unit}"
+
 
 def horizon(now: float) -> float:
     """Return the latest scheduled time that counts as reached at `now`, allowing for rounding in the clock [s].

@@ -57,33 +57,31 @@ def status(
 
 def _details(state: Any) -> Iterator[str]:
     """Yield the details that follow the status in a list of runs."""
+    from psgdsim.base.units import time_left_text
+
     if state.status != "completed" and state.part is not None:
         yield f"{100 * state.part:.0f} %"
     if state.accuracy is not None:
         yield f"accuracy {state.accuracy:.4f}"
     if state.left is not None:
-        yield f"{_duration(state.left)} left"
+        yield f"{time_left_text(state.left)} left"
     if state.detail:
         yield state.detail.partition("\n")[0]
 
 
 def _running_rows(summary: Mapping[str, Any], left: float | None) -> Iterator[tuple[str, str]]:
     """Yield the rows that apply only to an active run."""
+    from psgdsim.base.units import time_left_text
+
     if summary["status"] != "running":
         return
     yield "now", summary.get("stage", "starting")
     if summary.get("last_step"):
         yield "last step", f"{summary['last_step']:.0f}"
     if left is not None and not summary.get("stage", "").startswith("paused"):
-        yield "time left", _duration(left)
+        yield "time left", time_left_text(left)
     for rank, trouble in summary.get("trouble", {}).items():
         yield f"rank {rank}", f"{trouble}: {summary['machines'][int(rank)]}"
-
-
-def _duration(seconds: float) -> str:
-    from psgdsim.runs.sweeps.run import duration
-
-    return duration(seconds)
 
 
 def stop(run: Run) -> None:

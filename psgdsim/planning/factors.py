@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from statistics import fmean
 from typing import Any, Final
 
+from psgdsim.base.units import time_text
 from psgdsim.planning.large_models import scales_rank
 from psgdsim.planning.standings import Standings
-from psgdsim.report.units import bytes_text, time_text
+from psgdsim.report.units import bytes_text
 
 MAX_VALUES: Final = 5
 """The most values of the setting in the table; `plan.csv` has all."""

@@ -9,13 +9,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import np
+from psgdsim.base.units import time_text
 from psgdsim.planning.standings import Standings
 from psgdsim.report.plots.colours import Style, method_styles
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.legends import legend_below
 from psgdsim.report.plots.text import as_typed, in_words
-from psgdsim.report.units import bytes_text, time_text
+from psgdsim.report.units import bytes_text
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from psgdsim.base.log import log_progress
-from psgdsim.runs.sweeps.run import duration
+from psgdsim.base.units import time_left_text
 
 INTERVAL: Final = 10.0
 """The least time between two lines of one stage [s]."""
@@ -83,5 +83,5 @@ class Meter:
         queued = pace * sum(self._queued.values())
         expected = min(pace * self._expected, self._deadline - now)
         if expected > queued:
-            return f", about {duration(expected)} left"
-        return f", at least {duration(queued)} left" if queued else ""
+            return f", about {time_left_text(expected)} left"
+        return f", at least {time_left_text(queued)} left" if queued else ""

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 from statistics import fmean
 from typing import Final
 
+from psgdsim.base.units import time_text
 from psgdsim.planning.answer import Plan
 from psgdsim.planning.candidates import Candidates
 from psgdsim.planning.large_models import MAX_PERIOD, MIN_ROUNDS
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
 from psgdsim.planning.trials import Trial, Trials
-from psgdsim.report.units import time_text
 from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.warnings.rules import UNUSED

@@ -11,10 +11,11 @@ from typing import Any, Final
 
 from psgdsim.base.display import Block, Table, as_lines
 from psgdsim.base.text_tables import Styled
+from psgdsim.base.units import time_text
 from psgdsim.planning import factors
 from psgdsim.planning.standings import Standings
 from psgdsim.report.compare.plans import ANSWER
-from psgdsim.report.units import bytes_text, time_text
+from psgdsim.report.units import bytes_text
 
 MAX_LINES: Final = 20
 """The most entries of a printed answer: a range is one, although two tables have a row for it."""

@@ -1,29 +1,17 @@
-"""Times and sizes with three digits, in the unit that suits them."""
+"""Sizes and numbers with three digits, and the units of axes."""
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from psgdsim.base.units import BANDWIDTH, FLOP_RATE, SIZE, THROUGHPUT, TIME
+from psgdsim.base.units import BANDWIDTH, FLOP_RATE, SIZE, THROUGHPUT, TIME, largest_unit, rounded_quantity, time_unit
 
-_TIMES: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6}
 _LONG: Final = 100.0  # [s]
 _SIZES: Final = {"PB": 1e15, "TB": 1e12, "GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
 _COMPUTED: Final = re.compile(r"(?<![\w.])\d+\.\d{12,}(e[-+]\d+)?(?![\w.])")
-
-
-def time_text(seconds: float) -> str:
-    """Return a duration.
-
-    Example:
-        >>> time_text(0.0421), time_text(90), time_text(5 * 3600)
-        ('42.1 ms', '90 s', '5 h')
-    """
-    return _text(seconds, *time_unit(seconds))
 
 
 def bytes_text(nbytes: float) -> str:
@@ -33,13 +21,7 @@ def bytes_text(nbytes: float) -> str:
         >>> bytes_text(1.394e11)
         '139 GB'
     """
-    return _text(nbytes, *bytes_unit(nbytes))
-
-
-def time_unit(seconds: float) -> tuple[str, float]:
-    """Return the unit that suits a duration, and its size [s]."""
-    units = {unit: size for unit, size in _TIMES.items() if size <= 1 or seconds >= 2 * size}
-    return _unit(seconds or 1.0, units)
+    return rounded_quantity(nbytes, *bytes_unit(nbytes))
 
 
 def axis_time_unit(end: float) -> tuple[str, float]:
@@ -49,7 +31,7 @@ def axis_time_unit(end: float) -> tuple[str, float]:
 
 def bytes_unit(nbytes: float) -> tuple[str, float]:
     """Return the unit that suits a size, and its size [byte]."""
-    return _unit(nbytes, _SIZES)
+    return largest_unit(nbytes, _SIZES)
 
 
 def number_text(value: float, digits: int = 3) -> str:
@@ -78,11 +60,3 @@ def magnitude(value: str) -> float:
         with suppress(ValueError):
             return parse(value)
     return math.nan
-
-
-def _unit(value: float, units: Mapping[str, float]) -> tuple[str, float]:
-    return next((item for item in units.items() if float(f"{value / item[1]:.3g}") >= 1), list(units.items())[-1])
-
-
-def _text(value: float, unit: str, size: float) -> str:
-    return f"{float(f'{value / size:.3g}'):g} {unit}"

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from psgdsim.base.per_rank import Parted
+from psgdsim.base.units import time_text
 from psgdsim.core.fast_paths import Exchange, Pattern
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.stop_rules import Schedule
@@ -66,7 +67,7 @@ def forecast(experiment: Experiment, obstacle: str) -> str | None:
         return None
     key = obstacle or max(messages, key=messages.__getitem__, default="strategy")
     what = f"some {_rounded(num_messages):,.0f} single messages" if num_messages else "the program of every rank"
-    return f"because of {key}, this run simulates {what}; that takes about {_duration(seconds)}"
+    return f"because of {key}, this run simulates {what}; that takes about {time_text(seconds, digits=1)}"
 
 
 def _may_skip(experiment: Experiment) -> bool:
@@ -171,10 +172,3 @@ def _other_cause(experiment: Experiment, routes: Routes, exchange: Exchange) -> 
 
 def _rounded(number: float) -> float:
     return float(f"{number:.1g}")
-
-
-def _duration(seconds: float) -> str:
-    for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
-        if seconds >= 2 * length:
-            return f"{_rounded(seconds / length):,.0f} {unit}"
-    return f"{_rounded(seconds):.0f} s"

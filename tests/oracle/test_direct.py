@@ -165,7 +165,7 @@ def test_ten_billion_parameters_cross_each_link_twice_in_eight_bits():
 def test_auto_says_that_direct_is_faster_where_downlinks_bind_a_broadcast(multicast):
     scenario = from_dict(LARGE, [f"topology.multicast={multicast}"])
     assert dry_run.is_needed(scenario)
-    assert "takes about 1,040 s per exchange; direct would take about 149 s" in slow_broadcast(build(scenario))
+    assert "takes about 17.4 min per exchange; direct would take about 2.48 min" in slow_broadcast(build(scenario))
 
 
 @pytest.mark.parametrize(

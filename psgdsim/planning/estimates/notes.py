@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from psgdsim.base.system import shell
+from psgdsim.base.units import time_text
 from psgdsim.base.wording import for_caller
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.estimates import figure
@@ -14,7 +15,7 @@ from psgdsim.planning.estimates.bandwidth import slowest_links
 from psgdsim.planning.estimates.job import Job
 from psgdsim.planning.estimates.methods import compute_seconds
 from psgdsim.planning.estimates.rows import Row, baseline_of
-from psgdsim.report.units import bytes_text, time_text
+from psgdsim.report.units import bytes_text
 from psgdsim.scenario.building.flops import TOKENS_OF_BATCH
 from psgdsim.scenario.experiment import Experiment
 

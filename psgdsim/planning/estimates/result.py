@@ -11,13 +11,13 @@ from psgdsim.base.display import Block, Displayed, Table, as_text
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.terminal import FILE, Page
 from psgdsim.base.text_tables import Styled
-from psgdsim.base.units import BANDWIDTH
+from psgdsim.base.units import BANDWIDTH, time_text
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.estimates import figure
 from psgdsim.planning.estimates.arguments import count_text
 from psgdsim.planning.estimates.methods import slug_of
 from psgdsim.planning.estimates.rows import Row
-from psgdsim.report.units import bytes_text, number_text, time_text
+from psgdsim.report.units import bytes_text, number_text
 from psgdsim.runs.results.frames import data_frame
 
 if TYPE_CHECKING:

@@ -15,13 +15,14 @@ from psgdsim.base.errors import listed
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.base.terminal import FILE, Page
 from psgdsim.base.text_tables import Styled
+from psgdsim.base.units import time_unit
 from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.brief import brief_rows
 from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
 from psgdsim.report.compare.steps import STEADY_RATE, STEP, UTILISATION
 from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, RankedTable, Row
-from psgdsim.report.units import bytes_unit, number_text, rounded, time_unit
+from psgdsim.report.units import bytes_unit, number_text, rounded
 
 Format = Literal["text", "markdown", "latex", "csv"]
 Cells = list[list[str]]

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.units import time_text
 from psgdsim.report.explain.causes import (
     COMPUTE_LESS,
     RECOVER_SOONER,
@@ -22,7 +23,6 @@ from psgdsim.report.explain.causes import (
     Network,
     advice_text,
 )
-from psgdsim.report.units import time_text
 from psgdsim.scenario import Scenario, from_dict
 from psgdsim.scenario.disturbances.faults import Disconnect, Suspend
 from psgdsim.scenario.parts.families import FAMILIES

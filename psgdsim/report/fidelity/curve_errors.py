@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.display import Block, Displayed, Table
 from psgdsim.base.text_tables import Verbatim
+from psgdsim.base.units import time_text
 from psgdsim.report.compare.groups import SIZE, Group
 from psgdsim.report.compare.speedup import ADDED
 from psgdsim.report.compare.statistics import rate
 from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.prediction import plot_prediction
 from psgdsim.report.results import SweepResult
-from psgdsim.report.units import number_text, time_text
+from psgdsim.report.units import number_text
 from psgdsim.runs.results import RunResult, write_text
 from psgdsim.runs.results.summary import finite
 from psgdsim.runs.sweeps import outcome

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import listed
+from psgdsim.base.units import time_text
 from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.core.privacy import EPSILON
 from psgdsim.report.compare.formats import extent, mean_text
@@ -18,7 +19,7 @@ from psgdsim.report.compare.table import CLOSEST, RankedTable
 from psgdsim.report.large_models import whose
 from psgdsim.report.metrics import METRICS, label_of
 from psgdsim.report.personal import OF_CLIENTS
-from psgdsim.report.units import bytes_text, time_text
+from psgdsim.report.units import bytes_text
 
 _MAX_BUDGETS: Final = 8
 

@@ -14,12 +14,13 @@ from typing import Final
 from urllib.parse import quote
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.units import time_left_text, time_text
 from psgdsim.report.compare.groups import Group, groups, read
 from psgdsim.report.html import index, sections
 from psgdsim.report.html.index import State, state
 from psgdsim.report.html.page import whole
 from psgdsim.report.html.question import Question
-from psgdsim.report.units import bytes_text, time_text
+from psgdsim.report.units import bytes_text
 from psgdsim.runs.results import RunResult, load_run
 from psgdsim.runs.results.tail import LiveRuns
 
@@ -37,7 +38,6 @@ _TOOLS: Final = (
 )
 _COLUMNS: Final = ("run", "settings", "status", "test accuracy", "time", "sent", "last change")
 _ORDER: Final = {"running": 0, "failed": 1, "unreadable": 1}
-_UNITS: Final = ((3600, "h"), (60, "min"))
 
 
 class Dashboard:
@@ -174,10 +174,5 @@ def _status(now: State) -> str:
         part = f" at {100 * now.part:.0f} %" if now.status in ("stopped", "killed") and now.part is not None else ""
         return html.escape(f"{now.status}{part}{f': {now.detail}' if now.detail else ''}")
     bar = "" if now.part is None else f"<progress value='{now.part:.3f}'></progress> {100 * now.part:.0f} %"
-    left = "" if now.left is None else f"about {_rounded(now.left)} left"
+    left = "" if now.left is None else f"about {time_left_text(now.left)} left"
     return ", ".join(part for part in (bar, html.escape(now.detail), left) if part) or "running"
-
-
-def _rounded(seconds: float) -> str:
-    size, unit = next(((size, unit) for size, unit in _UNITS if seconds >= 1.5 * size), (1, "s"))
-    return f"{seconds / size:.0f} {unit}"

@@ -7,13 +7,14 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.errors import PsgdsimError
+from psgdsim.base.units import time_unit
 from psgdsim.report.metrics import Quantity, require_epsilon
 from psgdsim.report.plots.colours import Style
 from psgdsim.report.plots.curves import finish, label_logarithmic, label_metric, new_axes
 from psgdsim.report.plots.legends import legend_below
 from psgdsim.report.plots.text import as_label
 from psgdsim.report.series import AXIS_LABELS, Band, band
-from psgdsim.report.units import bytes_unit, time_unit
+from psgdsim.report.units import bytes_unit
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger
+from psgdsim.base.units import time_text
 from psgdsim.base.wording import setting_advice
 from psgdsim.report.metrics import (
     LOSSES,
@@ -28,7 +29,7 @@ from psgdsim.report.plots.legends import is_unnamed, legend_below, mark_cuts
 from psgdsim.report.plots.presence import draw_presence
 from psgdsim.report.plots.text import as_label, as_typed, in_words, with_ranges
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
-from psgdsim.report.units import axis_time_unit, time_text
+from psgdsim.report.units import axis_time_unit
 from psgdsim.runs.results.provenance import provenance_warnings
 
 if TYPE_CHECKING:

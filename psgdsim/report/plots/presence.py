@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.units import time_unit
 from psgdsim.report.plots.colours import COLOURS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-_UNITS: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0}
 _STYLES: Final = {"training": COLOURS[0], "lost at a restart": COLOURS[3]}
 
 MAX_ROWS: Final = 64
@@ -25,7 +25,7 @@ def draw_presence(axes: Axes, summary: Mapping[str, Any], until: float | None) -
     from matplotlib.patches import Patch
 
     end, size = until or summary["time_s"], summary["world_size"]
-    unit, scale = next(((name, scale) for name, scale in _UNITS.items() if end >= 3 * scale), ("s", 1.0))
+    unit, scale = time_unit(max(end, 1.0))
     training = list(_training(summary))
     lost = [
         (max(start, each["time"] - each["lost_s"]), min(stop, each["time"]), ranks)

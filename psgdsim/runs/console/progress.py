@@ -10,6 +10,7 @@ import time as clock
 from collections.abc import Mapping
 from typing import Any, Final, TextIO
 
+from psgdsim.base.units import time_left_text
 from psgdsim.runs.console.screens import Screen, open_screen
 
 REFRESH_SECONDS: Final = 0.1
@@ -146,5 +147,5 @@ def progress_line(
         parts.append(f"accuracy {accuracy:.4f}")
     parts.append(f"{nbytes / 1e6:.1f} MB sent" if nbytes < 1e12 else f"{nbytes / 1e12:,.1f} TB sent")
     if math.isfinite(left):
-        parts.append(f"{left:.0f} s left")
+        parts.append(f"{time_left_text(left)} left")
     return "  ".join(parts)

@@ -22,6 +22,7 @@ from psgdsim.base.log import log_progress, logger
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import this_process
 from psgdsim.base.system.signals import signals_to
+from psgdsim.base.units import time_left_text
 from psgdsim.base.wording import for_caller, for_real_mode
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
@@ -326,7 +327,7 @@ def _run_missing(
         on_done(job.key)
         num = next(num_done)
         latest.append(seconds)
-        left = duration(fmean(latest) * (len(missing) - num) / at_once)
+        left = time_left_text(fmean(latest) * (len(missing) - num) / at_once)
         verdict = f"failed: {error.partition(chr(10))[0]}" if error else "completed"
         where = "" if job.hosts is None else f" on {','.join(host.name for host in job.hosts.hosts)}"
         show(f"{num}/{len(missing)}  {job.name}{where}  {verdict}  {left} left")
@@ -342,15 +343,3 @@ def _run_missing(
         table.write()
         shutil.rmtree(folder / RUNNING, ignore_errors=True)
     return jobs
-
-
-def duration(seconds: float) -> str:
-    """Format a duration for display.
-
-    Example:
-        >>> duration(42), duration(600), duration(9000)
-        ('42 s', '10 min', '2.5 h')
-    """
-    if seconds < 100:
-        return f"{seconds:.0f} s"
-    return f"{seconds / 60:.0f} min" if seconds < 6000 else f"{seconds / 3600:.1f} h"

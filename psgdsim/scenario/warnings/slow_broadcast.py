@@ -9,6 +9,7 @@ from typing import Final
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax
+from psgdsim.base.units import time_text
 from psgdsim.codecs.oriented import for_layout
 from psgdsim.codecs.parts import parts_of
 from psgdsim.codecs.shapes import payload_shapes
@@ -50,13 +51,10 @@ def slow_broadcast(experiment: Experiment) -> str | None:
     if broadcast <= FASTER * direct or broadcast - direct < SHARE * (broadcast + computing):
         return None
     return (
-        f"strategy.algorithm: auto chose broadcast for this codec, which takes about {_shown(broadcast)} per exchange; "
-        f"direct would take about {_shown(direct)}, but encodes each mean a second time: set direct or broadcast"
+        f"strategy.algorithm: auto chose broadcast for this codec, which takes about {time_text(broadcast)} "
+        f"per exchange; direct would take about {time_text(direct)}, but encodes each mean a second time: "
+        "set direct or broadcast"
     )
-
-
-def _shown(seconds: float) -> str:
-    return f"{float(f'{seconds:.3g}'):,g} s"
 
 
 def _seconds(experiment: Experiment) -> tuple[float, float]:

@@ -11,6 +11,7 @@ from psgdsim.base.errors import Interrupted, RankFailed
 from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
 from psgdsim.base.system.signals import signals_to
+from psgdsim.base.units import time_left_text
 from psgdsim.core.trace import Journal, Outcome, Progress
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways
@@ -182,11 +183,11 @@ class ArrayRun:
         schedule = self._experiment.task.schedule
         by_steps = self._cluster.books.last_step / schedule.last_step
         done = max(by_steps, self._cluster.env.now / (schedule.max_time or math.inf))
-        minutes = (monotonic() - self._began) / done / 60 if done else 0.0
+        seconds = (monotonic() - self._began) / done if done else 0.0
         self._began = math.inf
-        if minutes >= LONG_MINUTES:
+        if seconds >= 60 * LONG_MINUTES:
             why = "" if self._experiment.compute.is_steady else "because of compute, no step repeats another; "
-            logger.info(f"{why}this run takes about {minutes:,.0f} minutes")
+            logger.info(f"{why}this run takes about {time_left_text(seconds)}")
 
     def state(self) -> dict[str, Any]:
         """Return the run's progress."""

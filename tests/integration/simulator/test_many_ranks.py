@@ -155,7 +155,7 @@ def test_a_run_of_single_messages_names_their_key_and_number(changes, key):
     experiment = build(from_dict(JOB | {"world_size": 128, "max_steps": 100} | changes))
     line = forecast(experiment, ways.GROUP_CLOCK.obstacle(experiment))
     assert line.startswith(f"because of {key}, this run simulates some 3,000,000 single messages")  # 100 x 128 x 254
-    assert line.endswith(" minutes")
+    assert line.endswith(" min")
 
 
 def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypatch):

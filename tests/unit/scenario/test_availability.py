@@ -131,7 +131,7 @@ def test_a_bad_file_is_refused_with_place_and_value(read, text, message):
 
 
 def test_the_offset_is_within_the_trace(read):
-    with pytest.raises(ValueError, match="offset: expected less than the trace's length, 60 s; got 2 d"):
+    with pytest.raises(ValueError, match="offset: expected less than the trace's length, 60 s; got 2 days"):
         read(TICKS, offset=2 * DAY)
 
 

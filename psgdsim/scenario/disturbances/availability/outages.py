@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from psgdsim.base.units import TIME, since
+from psgdsim.base.units import TIME, since, time_text
 from psgdsim.scenario.disturbances.availability import slots
 from psgdsim.scenario.disturbances.availability.formats import read_trace
 from psgdsim.scenario.disturbances.availability.rows import Row
@@ -62,13 +62,13 @@ def read_outages(reading: Reading, world_size: int) -> tuple[Outages, list[str]]
         raise ValueError(f"path: {error}") from None
     first, end = (rows[0].time, rows[-1].time + trace.last_for) if rows else (0.0, 0.0)
     if offset and offset >= end:
-        raise ValueError(f"offset: expected less than the trace's length, {_span(end)}; got {_span(offset)}")
+        raise ValueError(f"offset: expected less than the trace's length, {time_text(end)}; got {time_text(offset)}")
     shifted = [[(since(offset, max(offset, a)), _since(offset, b)) for a, b in own if b > offset] for own in down]
     spans = [shifted[rank // reading.workers_per_machine] for rank in range(world_size)]
     lines = [
-        f"{trace.form}; {_span(end)} long"
-        + (f"; the first row is at {_span(first)} (see from_first_row)" if first else "")
-        + (f"; the run starts at {_span(offset)}" if offset else ""),
+        f"{trace.form}; {time_text(end)} long"
+        + (f"; the first row is at {time_text(first)} (see from_first_row)" if first else "")
+        + (f"; the run starts at {time_text(offset)}" if offset else ""),
         *trace.notes,
         rule + (f"; {reading.workers_per_machine} workers on each machine" if reading.workers_per_machine > 1 else ""),
         *_statistics(spans, since(offset, end)),
@@ -123,7 +123,7 @@ def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -
         up += steps[time]
         work += up * (until - time)
         gaps += [until - time] * (up == 0)
-    empty = f"periods with none up: {len(gaps)}" + (f", {_span(sum(gaps))} in all" if gaps else "")
+    empty = f"periods with none up: {len(gaps)}" + (f", {time_text(sum(gaps))} in all" if gaps else "")
     mean = work / length if length else up
     lines = [f"{mean:.4g} of {len(spans)} workers are up on average; {empty}; up for good after the trace's end: {up}"]
     if absent := sum(own[:1] == [(0.0, math.inf)] for own in spans):
@@ -133,8 +133,3 @@ def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -
 
 def _since(begin: float, time: float) -> float:
     return time if time == math.inf else since(begin, time)
-
-
-def _span(seconds: float) -> str:
-    unit, size = next((each for each in (("d", 86400), ("h", 3600), ("min", 60)) if seconds >= 2 * each[1]), ("s", 1))
-    return f"{seconds / size:.5g} {unit}" if seconds >= 1000 * size else f"{seconds / size:.3g} {unit}"
