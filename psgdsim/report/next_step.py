@@ -10,6 +10,7 @@ from typing import Any, Final
 from psgdsim.base.system import shell
 from psgdsim.base.wording import for_caller
 from psgdsim.core.run_checkpoints import saved_steps
+from psgdsim.scenario.stored import resume_obstacle
 
 _BATCH_TIME: Final = "20 ms"
 
@@ -22,16 +23,16 @@ _HEAD_NBYTES: Final = 2**20
 
 def next_step(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: bool) -> str | None:
     """Return a line with the command that suits a run; None if it has only an error to show."""
-    status, is_script = summary.get("status"), "script" in summary
+    status = summary.get("status")
     if status == "running":
         return _line("watch it", _call("dashboard", folder, function="load_run"))
-    if status != "completed" and not is_script and saved_steps(folder):
+    if status != "completed" and saved_steps(folder):
         return _line("continue it", _call("resume", folder))
-    if status == "killed" and not is_script:
+    if status == "killed" and not resume_obstacle(folder):
         return _line("start it again", _call("resume", folder))
     if status in ("failed", "killed") or not summary.get("steps"):
         return None
-    return _about_results(folder, is_script=is_script, has_free_gradients=has_free_gradients)
+    return _about_results(folder, is_script="script" in summary, has_free_gradients=has_free_gradients)
 
 
 def _about_results(folder: Path, *, is_script: bool, has_free_gradients: bool) -> str:

@@ -115,7 +115,7 @@ def _mode(summary: Mapping[str, Any], *, is_emulated: bool) -> str | None:
 
 
 def _method(scenario: Mapping[str, Any]) -> str | None:
-    if scenario.get("script") or not scenario.get("strategy"):
+    if not scenario.get("strategy"):
         return None
     return method_name(scenario["strategy"], scenario.get("codec") or {"kind": "identity"})
 

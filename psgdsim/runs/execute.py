@@ -145,7 +145,8 @@ def _conclude(prepared: PreparedRun, run: ActiveRun, outcome: Outcome) -> dict[s
     if start.move:
         outcome.warnings.append(start.move)
     wall = start.totals.wall + time.perf_counter() - prepared.started
-    summary = prepared.workload.conclude(run, outcome, wall) | _origin(start, outcome)
+    summary = prepared.workload.conclude(run, outcome, wall)
+    summary |= _origin(start, outcome)
     if start.move or is_before(prepared.identity.version, COUNTS_LINKS_SINCE):
         summary["bytes"].pop("link_total", None)
     return summary

@@ -20,7 +20,7 @@ from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.cluster import placement
 from psgdsim.scenario.cluster.hosts import Hosts
 from psgdsim.scenario.experiment import Experiment, limit_key
-from psgdsim.scenario.stored import has_script
+from psgdsim.scenario.stored import resume_obstacle
 
 
 def workload_of(resolved: Scenario, mode: Mode) -> Workload:
@@ -98,7 +98,7 @@ def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> 
 
 def _about_content(folder: Path) -> str:
     """Return what else can be done with the run in a folder, if it has one."""
-    if has_script(folder):  # it cannot be resumed
+    if resume_obstacle(folder):
         return ""
     if (folder / "live").exists():
         return f"; {for_caller('`psgdsim resume`', for_resuming(folder))} completes its run if that was killed"

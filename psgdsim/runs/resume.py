@@ -60,7 +60,7 @@ from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.reading.objects import Data, Objects, WithObjects, is_of_object, objects_of
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
-from psgdsim.scenario.stored import has_script, old_meanings, scenario_data
+from psgdsim.scenario.stored import old_meanings, resume_obstacle, scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
 
@@ -123,11 +123,8 @@ def _resume(
     *,
     reuse: bool,
 ) -> RunResult:
-    if has_script(path):
-        raise PsgdsimError(
-            f"{path}: the run of a script cannot be resumed, because only the script knows its state; start a new "
-            "run, with the script's own argument for resuming if it has one"
-        )
+    if obstacle := resume_obstacle(path):
+        raise PsgdsimError(f"{path}: {obstacle}")
     before = recovery.reopen(path)
     state, reached, damaged = _last_state(before)
     stored, resolved, start = _continuation(before, state, objects, overrides)

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
@@ -136,6 +137,13 @@ class StrategyWorkload(Workload):
             compiling = run.start.totals.compiling + compile_clock().seconds - self._compiled_before
         summary = summarize(run.experiment, self.mode, outcome, wall, compiling)
         return summary | run.live.best.summary() | self._attempts.summary()
+
+    def retime(self, _folder: Path, /) -> tuple[Experiment, Outcome]:
+        """Run the strategy again, without values if possible."""
+        from psgdsim.sim.run import run_clock
+
+        experiment = build(self.scenario, clock=time.perf_counter)
+        return experiment, run_clock(experiment)
 
     def can_share_values(self) -> bool:
         """Return whether the model has values that no timing can change."""

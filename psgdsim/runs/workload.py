@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Literal
 
 from psgdsim.core.trace import Outcome, Progress
@@ -82,6 +83,10 @@ class Workload(ABC):
     @abstractmethod
     def conclude(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
         """Make the last checks of the outcome of `train`, and return the summary; `wall` is the wall time [s]."""
+
+    @abstractmethod
+    def retime(self, folder: Path, /) -> tuple[Experiment, Outcome]:
+        """Simulate the time of the finished run in a folder with this scenario's settings; write nothing."""
 
     @abstractmethod
     def can_share_values(self) -> bool:

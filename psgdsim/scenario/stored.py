@@ -20,11 +20,15 @@ def scenario_data(folder: Path) -> Mapping[str, Any]:
     return _parsed((folder / "scenario.yaml").read_text(encoding="utf-8"))
 
 
-def has_script(folder: Path) -> bool:
-    """Return whether a folder is that of a script's run."""
+def resume_obstacle(folder: Path) -> str | None:
+    """Return why the kind of run in a folder can never be resumed; None if it can."""
     with suppress(OSError, UnicodeError, PsgdsimError):
-        return bool(scenario_data(folder).get("script"))
-    return False
+        if scenario_data(folder).get("script"):
+            return (
+                "the run of a script cannot be resumed, because only the script knows its state; start a new run, "
+                "with the script's own argument for resuming if it has one"
+            )
+    return None
 
 
 def has_personal_models(folder: Path) -> bool:

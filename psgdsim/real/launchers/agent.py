@@ -32,6 +32,12 @@ from psgdsim.real.net.tcp import wait_for
 
 MAX_LINE_NBYTES: Final = 2**20
 
+DRAIN_TIME: Final = 0.1
+"""How long to read the pipes of an exited process, which its children may hold open [s].
+
+A longer wait would let the errors of a crashed rank's peers pass for the cause.
+"""
+
 
 class Start(msgspec.Struct, tag=True):
     """Asks for the ranks of this machine.
@@ -143,8 +149,7 @@ class _ForwardedProcess(asyncio.SubprocessProtocol):
         self._report(StreamData(self._number, fd, data))
 
     def process_exited(self) -> None:
-        # A child of the process may hold the pipes open.
-        asyncio.get_running_loop().call_later(launch.OUTPUT_TIMEOUT, self.connection_lost, None)
+        asyncio.get_running_loop().call_later(DRAIN_TIME, self.connection_lost, None)
 
     def connection_lost(self, _error: Exception | None) -> None:
         if not self._has_ended.is_set():

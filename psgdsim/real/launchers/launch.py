@@ -46,10 +46,8 @@ CUT_OFF: Final = 75
 STOP_TIMEOUT: Final = 3.0
 """How long a process may take to end once it is asked to [s]."""
 
-OUTPUT_TIMEOUT: Final = 1.0
-"""How long to wait for the last output of a process that has exited [s]."""
-
 _MAX_LINE = 4096
+_OUTPUT_TIMEOUT = 1.0
 
 
 class Child:
@@ -92,7 +90,7 @@ class Child:
     async def _run(self, on_exit: OnExit) -> None:
         output = asyncio.create_task(self._read_output())
         await self._process.wait()
-        await asyncio.wait({output}, timeout=OUTPUT_TIMEOUT)
+        await asyncio.wait({output}, timeout=_OUTPUT_TIMEOUT)
         on_exit(self)
         await output
 

@@ -30,7 +30,7 @@ def is_untrained(run: RunResult) -> bool:
     """Whether a run has only times and bytes."""
     if "step_s" in run.summary:
         return True
-    if "script" in run.summary or run.summary.get("params_sha256") or not run.summary.get("time_s"):
+    if run.summary.get("params_sha256") or not run.summary.get("time_s"):
         return False
     return bool(scenario_data(run.folder).get("model", {}).get("kind") == "sized")
 

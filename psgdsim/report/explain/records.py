@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -13,17 +12,16 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.compat.summaries import engine_of
-from psgdsim.core.trace import Outcome
 from psgdsim.report.explain.causes import Network
 from psgdsim.report.explain.explanation import Record, Step
 from psgdsim.report.explain.remedies import Advisor
 from psgdsim.report.explain.timeline import read_timeline
-from psgdsim.runs.of_scripts.again import timed_again
+from psgdsim.runs.preflight import workload_of
 from psgdsim.runs.results import RunResult
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
 from psgdsim.runs.results.summary import redundancy_of
-from psgdsim.scenario.experiment import MAX_FULL, Experiment, build, network
+from psgdsim.scenario.experiment import MAX_FULL, network
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.objects import Objects, WithObjects
@@ -145,7 +143,7 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     """
     source = WithObjects(_as_written(run, changes), objects)
     changed = scenario.read(source, [*old_overrides(run.folder), *changes])
-    experiment, outcome = _clock_of(changed, run)
+    experiment, outcome = workload_of(changed, "sim").retime(run.folder)
     if outcome.error is not None:
         raise outcome.error
     if changes and (warning := paused_past_the_end(experiment, outcome)):
@@ -176,15 +174,6 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
         redundancy,
     )
     return Clock(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
-
-
-def _clock_of(changed: scenario.Scenario, run: RunResult) -> tuple[Experiment, Outcome]:
-    from psgdsim.sim.run import run_clock
-
-    if changed.script is not None:
-        return timed_again(changed, run.folder)
-    experiment = build(changed, clock=time.perf_counter)
-    return experiment, run_clock(experiment)
 
 
 def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:

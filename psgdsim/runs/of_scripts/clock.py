@@ -37,7 +37,7 @@ def without_steps(scenario: Scenario) -> Experiment:
 
 def _built(scenario: Scenario, *, is_timed: bool = True) -> Experiment:
     experiment = build(scenario.model_copy(update={"script": None}), is_timed=is_timed)
-    return replace(experiment, scenario=scenario)
+    return replace(experiment, scenario=scenario, assumptions=())  # the assumptions are about the stand-in model
 
 
 def _for_clock(scenario: Scenario, num_steps: int | None) -> Scenario:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.base.errors import PsgdsimError, ScenarioError, listed
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.wording import for_caller, for_simulation, setting_advice
 from psgdsim.core.trace import Outcome
@@ -31,6 +31,7 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import RealMode
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.script import of_execution, script_of
+from psgdsim.scenario.stored import scenario_data
 from psgdsim.scripts import record as records
 from psgdsim.scripts import tables
 from psgdsim.scripts.messages import Engine, Job
@@ -132,6 +133,20 @@ class ScriptWorkload(Workload):
         del summary["data"]
         return summary | self._summary_entries
 
+    def retime(self, folder: Path, /) -> tuple[Experiment, Outcome]:
+        """Time the run's record; raise `ScenarioError` if the script would now compute other or further steps."""
+        record = records.read(folder)
+        stored = scenario_data(folder)
+        before, after = _of_execution(stored), _of_execution(self.scenario.model_dump(mode="json"))
+        keys = [key for key in before if before[key] != after[key]]
+        if (self.scenario.max_steps or 0) > record.num_steps and self.scenario.max_steps != stored["max_steps"]:
+            keys.append("max_steps")
+        if keys:
+            reason = "this change needs a new run, because the script must be executed again"
+            raise ScenarioError(f"{listed(keys)}: {reason}")
+        timed, _ = timed_outcome(self.scenario, record, "sim", None)
+        return timed.experiment, timed.outcome
+
     def can_share_values(self) -> bool:
         """Return whether the script is executed, for a number of steps that no timing can change."""
         return self.scenario.max_time is None and self._script.record is None
@@ -140,6 +155,12 @@ class ScriptWorkload(Workload):
         """Return the settings of the script's execution, and the stop rules."""
         settings = settings_of(self.scenario)
         return of_execution(self.scenario.model_dump(mode="json")) | {name: settings.get(name) for name in _STOP_RULES}
+
+
+def _of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out folders, which may be written in several ways, and the seed, which also draws the clock's times."""
+    path = Path(data["script"]["path"] or "").name
+    return of_execution(data) | {"script.path": path, "script.record": None, "seed": None}
 
 
 def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:

@@ -11,6 +11,7 @@ from script_records import MB, alike, call, run_record, scenario_of, work
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError, ScenarioError
+from psgdsim.report.next_step import next_step
 from psgdsim.scripts import record as records
 from psgdsim.scripts.record import Logged, Wait
 
@@ -170,3 +171,14 @@ def test_a_record_has_the_ranks_of_its_scenario_and_is_in_the_fingerprint(record
     assert not (tmp_path / "run").exists()
     psgdsim.run(scenario, out=tmp_path / "run", quiet=True)
     assert list(json.loads((tmp_path / "run/fingerprint.json").read_bytes())["inputs"]) == ["script record"]
+
+
+def test_a_script_gets_the_common_warnings_but_none_about_its_stand_in_model(record, tmp_path):
+    remarks = run_record(record, tmp_path / "run", hosts={"loopback": {"latency": "1 s"}}).summary["remarks"]
+    assert any(remark.startswith("hosts.loopback has no effect") for remark in remarks)
+    assert not any("parameters" in remark for remark in remarks)
+
+
+def test_a_killed_script_is_not_advised_to_resume(record, tmp_path):
+    folder = run_record(record, tmp_path / "run").folder
+    assert next_step({"status": "killed"}, folder, has_free_gradients=False) is None
