@@ -1,13 +1,21 @@
-"""Tables of text that fit a width: first their heads wrap, then their long cells, and then they are split."""
+"""Tables of text that fit a width: first their heads wrap, then their long cells, and then they are split.
+
+This module chooses the widths and the line breaks, because rich would break a quantity, crop a path and never split a
+table. rich draws the result; it is imported on first use, so that `--help` stays quick.
+"""
 
 from __future__ import annotations
 
+import io
 import itertools
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Self
 
 from psgdsim.base.terminal import FILE, Page, Style
 from psgdsim.base.wrapping import narrowest, wrap
+
+if TYPE_CHECKING:
+    from rich.text import Text
 
 GAP: Final = 2
 """The spaces between two columns."""
@@ -88,12 +96,14 @@ def _columns(table: Table) -> list[_Column]:
 
 
 def _column(place: int, head: str, cells: Sequence[str]) -> _Column:
-    longest = max(map(len, cells))
+    from rich.cells import cell_len
+
+    longest = max(map(cell_len, cells))
     of_head = min(narrowest(head), READABLE) if len(head) > 2 * READABLE else _in_two_lines(head)
     of_cells = max(longest, of_head)
     # One long word, such as a path, must not force all rows apart: it sticks out of its column instead.
     words = [length for cell in cells if (length := narrowest(cell)) <= 2 * READABLE]
-    return _Column(place, max(longest, len(head)), of_cells, min(of_cells, max(READABLE, of_head, *words)))
+    return _Column(place, max(longest, cell_len(head)), of_cells, min(of_cells, max(READABLE, of_head, *words)))
 
 
 def _in_two_lines(head: str) -> int:
@@ -154,40 +164,52 @@ def _widths(columns: Sequence[_Column], width: int) -> list[int]:
 
 
 def _lines(table: Table, columns: Sequence[_Column], page: Page) -> Iterator[str]:
-    widths = _widths(columns, page.width)
-    are_right = [column.place in table.right for column in columns]
+    from rich.console import Console
+    from rich.table import Table as RichTable
 
-    def lines_of(row: Sequence[str], *, is_head: bool = False) -> Iterator[str]:
-        cells = [_wrapped(row[column.place], width) for column, width in zip(columns, widths, strict=True)]
-        height = max(map(len, cells))
-        cells = [[""] * (height - len(cell)) * is_head + cell for cell in cells]  # a head stands on its column
-        for line in itertools.zip_longest(*cells, fillvalue=""):
-            yield from _aligned(line, widths, are_right, page)
+    console = Console(file=io.StringIO(), force_jupyter=False)
+    widths = _widths(columns, page.width)
+
+    def draw_row(row: Sequence[str], vertical: Literal["top", "bottom"]) -> Iterator[str]:
+        cells = [_wrapped(row[column.place], width, page) for column, width in zip(columns, widths, strict=True)]
+        for part, part_widths in _split_at_overflow(cells, widths):
+            grid = RichTable.grid(padding=(0, GAP, 0, 0), pad_edge=True)  # else rich 13 widens the last column
+            for column, width in zip(columns, part_widths, strict=False):
+                grid.add_column(
+                    width=width, justify="right" if column.place in table.right else "left", vertical=vertical
+                )
+            grid.add_row(*part)
+            options = console.options.update_width(_length(part_widths) + GAP)
+            for line in console.render_lines(grid, options, pad=False):
+                yield "".join(style.render(text) if style else text for text, style, _ in line).rstrip()
 
     if table.head:
-        yield from lines_of([Styled(name, "head") for name in table.head], is_head=True)
+        yield from draw_row([Styled(name, "head") for name in table.head], "bottom")
     for index, row in enumerate(table.rows):
-        yield from [""] * (index in table.breaks)
-        yield from lines_of(row)
+        if index in table.breaks:
+            yield ""
+        yield from draw_row(row, "top")
 
 
-def _wrapped(cell: str, width: int) -> list[str]:
-    if isinstance(cell, Verbatim):
-        return [cell]
-    return [Styled(line, style_of(cell)) for part in cell.split("\n") for line in wrap(part, width)]
+def _wrapped(cell: str, width: int, page: Page) -> Text:
+    """Return a cell with its line breaks and its colour; brackets in it are not markup."""
+    from rich.text import Text
+
+    lines = cell.expandtabs().splitlines()
+    if not isinstance(cell, Verbatim):
+        lines = [piece for line in lines for piece in wrap(line, width)]
+    return Text.from_ansi(page.painted("\n".join(lines), style_of(cell)), no_wrap=True)
 
 
-def _aligned(cells: Sequence[str], widths: Sequence[int], are_right: Sequence[bool], page: Page) -> Iterator[str]:
-    """Yield one line of cells; after a cell that sticks out of its column, the others start a new line."""
-    line, length, start = "", 0, 0
-    for cell, width, is_right in zip(cells, widths, are_right, strict=True):
-        place = start + max(0, width - len(cell)) * is_right
-        start += width + GAP
-        if not cell:
-            continue
-        if length and length + GAP > place:
-            yield line
-            line, length = "", 0
-        line += " " * (place - length) + page.painted(cell, style_of(cell))
-        length = place + len(cell)
-    yield line
+def _split_at_overflow(cells: Sequence[Text], widths: Sequence[int]) -> Iterator[tuple[list[Text | None], list[int]]]:
+    """Yield the parts of a row with their widths; after a cell that sticks out, the other cells start a new line."""
+    part: list[Text | None] = []
+    for index, cell in enumerate(cells):
+        part.append(cell)
+        needed = max(line.cell_len for line in cell.split())
+        is_last = not any(cells[index + 1 :])
+        if is_last or needed > widths[index]:
+            yield part, [*widths[:index], max(needed, widths[index])]
+            part = [None] * len(part)
+        if is_last:
+            return

@@ -68,3 +68,13 @@ def test_a_path_sticks_out_instead_of_breaking():
 def test_colour_does_not_move_the_columns():
     table = Table(["a", "b"], [[Styled("ok", "good"), "1"]])
     assert table.lines(Page(has_colour=True)) == ["\x1b[1ma\x1b[0m   \x1b[1mb\x1b[0m", "\x1b[32mok\x1b[0m  1"]
+
+
+def test_wide_characters_do_not_move_the_columns():
+    assert Table(["site", "time"], [["東京都", "1 s"]]).lines() == ["site    time", "東京都  1 s"]
+
+
+@pytest.mark.parametrize("variable", ["COLUMNS=5", "TERM=dumb", "FORCE_COLOR=1"])
+def test_cells_are_literal_in_any_environment(variable, monkeypatch):
+    monkeypatch.setenv(*variable.split("="))
+    assert Table((), [["time [s]", "[/bold] :smile:"]]).lines() == ["time [s]  [/bold] :smile:"]
