@@ -22,7 +22,7 @@ from psgdsim.base.text_tables import Styled
 from psgdsim.core.run_checkpoints import saved_steps
 
 if TYPE_CHECKING:
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
 
 
 def complete_streams() -> None:
@@ -74,7 +74,7 @@ class GrowingTable:
         show(self._layout._replace(rows=[cells]), err=self._err)
 
 
-def finish(result: RunResult, *, is_json: bool, is_named: bool = True) -> None:
+def finish(result: StoredRun, *, is_json: bool, is_named: bool = True) -> None:
     """Print the summary of a run, and raise its error if it failed; `is_named` if the user knows its folder."""
     if is_json:
         print_json(result.summary if is_named else {**result.summary, "folder": str(result.folder)})

@@ -8,7 +8,7 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.planning.methods import Variant
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.codec_facts import has_rank
 from psgdsim.scenario.script import refuse_script
@@ -52,7 +52,7 @@ def scales_rank(setting: Mapping[str, str]) -> bool:
     return _SCALE_RANK in setting
 
 
-def compression_of(run: RunResult | None) -> tuple[float, ...]:
+def compression_of(run: StoredRun | None) -> tuple[float, ...]:
     """Return how many times a run's codec compresses the small model and the large one; empty unless it has both."""
     if run is None:
         return ()

@@ -22,7 +22,7 @@ from psgdsim.planning.step_times import StepTimes
 from psgdsim.report.compare.ranking import RATE
 from psgdsim.report.metrics import metric_over
 from psgdsim.runs.head_start import HeadStart
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.retiming import is_time_free
 from psgdsim.runs.sweeps.plan import Job, Source, as_assignments, job_of, named
 from psgdsim.runs.sweeps.table import read_records
@@ -101,7 +101,7 @@ class Progress:
     is_reached: bool = False
     merit: float = -math.inf
     cost: Cost = Cost()  # noqa: RUF009 - a named tuple is immutable
-    run: RunResult | None = None
+    run: StoredRun | None = None
     length: int = 0
     gain: float = 0.0
 
@@ -294,7 +294,7 @@ class Trials:
         gain = merit - self.merit(run, steps / 2)
         return Progress(steps, summary["ended_by"] == "target", merit, cost, run, length, gain)
 
-    def merit(self, run: RunResult, until: float = math.inf) -> float:
+    def merit(self, run: StoredRun, until: float = math.inf) -> float:
         """Return the best merit of a run's evaluations up to a step."""
         steps, values = metric_over(run, self.criterion.metric, "step")
         return max(map(self.criterion.merit, values[steps <= until].tolist()), default=-math.inf)

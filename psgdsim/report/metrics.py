@@ -13,7 +13,7 @@ from psgdsim.compat.summaries import former_worker_seconds, is_of_early_release
 from psgdsim.core.privacy import EPSILON
 from psgdsim.report.large_models import whose
 from psgdsim.report.personal import column_of
-from psgdsim.runs.results import RunResult, progress
+from psgdsim.runs.results import StoredRun, progress
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.stored import scenario_data
 
@@ -25,7 +25,7 @@ METRICS = {"test_accuracy": "test accuracy", "test_loss": "test loss", "train_lo
 LOSSES = ("test_loss", "train_loss")
 
 
-def worker_seconds(result: RunResult) -> dict[str, float]:
+def worker_seconds(result: StoredRun) -> dict[str, float]:
     """Return the mean time that a worker has spent on each activity [s]; servers do not count."""
     summary = result.summary
     if "num_servers" not in summary:
@@ -33,7 +33,7 @@ def worker_seconds(result: RunResult) -> dict[str, float]:
     return summary.get("worker_seconds") or former_worker_seconds(summary, result.steps)
 
 
-def rows_per_second(result: RunResult, *, all_models: bool = True) -> float:
+def rows_per_second(result: StoredRun, *, all_models: bool = True) -> float:
     """Return a run's throughput in training samples per second (virtual time in `sim`, wall time in `real`).
 
     A sample counts once per step, however many ranks computed it.
@@ -56,7 +56,7 @@ def rows_per_second(result: RunResult, *, all_models: bool = True) -> float:
 
 
 def speedups(
-    runs: Sequence[RunResult], baseline: RunResult | None = None, *, all_models: bool = False
+    runs: Sequence[StoredRun], baseline: StoredRun | None = None, *, all_models: bool = False
 ) -> dict[int, float]:
     """Return the speed-up of each run: its throughput relative to that of one rank.
 
@@ -71,7 +71,7 @@ def speedups(
     Raises:
         PsgdsimError: there is no run of one rank to compare with, or two runs have the same world size.
     """
-    by_size: dict[int, RunResult] = {}
+    by_size: dict[int, StoredRun] = {}
     for result in sorted(runs, key=lambda result: int(result.summary["world_size"])):
         size = result.summary["world_size"]
         if size in by_size:
@@ -86,33 +86,33 @@ def speedups(
     return {size: rows_per_second(result, all_models=all_models) / unit for size, result in by_size.items()}
 
 
-def label_of(metric: str, results: Iterable[RunResult] = ()) -> str:
+def label_of(metric: str, results: Iterable[StoredRun] = ()) -> str:
     """Return the label of a metric of some runs in plots and tables."""
     return METRICS.get(metric, metric) + whose(result.summary for result in results)
 
 
-def added_metrics(results: Iterable[RunResult]) -> list[str]:
+def added_metrics(results: Iterable[StoredRun]) -> list[str]:
     """Return the columns of `evals.csv` that the runs' scenarios have added."""
     return list(dict.fromkeys(name for result in results for name in result.summary.get("metrics", ())))
 
 
-def recorded_metrics(results: Iterable[RunResult]) -> list[str]:
+def recorded_metrics(results: Iterable[StoredRun]) -> list[str]:
     """Return the columns of `steps.csv` that can be used like a metric."""
     return list(dict.fromkeys(name for result in results for name in progress.step_metrics(result)))
 
 
-def is_evaluated(results: Iterable[RunResult], metric: str) -> bool:
+def is_evaluated(results: Iterable[StoredRun], metric: str) -> bool:
     """Whether a metric is a column of `evals.csv` in any of the runs, rather than of `steps.csv`."""
     return metric in METRICS or metric in added_metrics(results)
 
 
-def is_minimised(results: Iterable[RunResult], metric: str) -> bool:
+def is_minimised(results: Iterable[StoredRun], metric: str) -> bool:
     """Whether smaller values of a metric are better, as is assumed for the values that strategies record."""
     goals = (result.summary.get("metrics", {}).get(metric) for result in results)
     return metric not in ("test_accuracy", "test_accuracy_mean") and "max" not in goals
 
 
-def value_of(result: RunResult, metric: str) -> float:
+def value_of(result: StoredRun, metric: str) -> float:
     """Return the final value of a metric, or the mean over the steps of a recorded value; NaN if there is none."""
     metric = column_of(result, metric)
     if is_evaluated([result], metric):
@@ -122,13 +122,13 @@ def value_of(result: RunResult, metric: str) -> float:
     return float(values.mean()) if len(values) else math.nan
 
 
-def best_value(result: RunResult, metric: str) -> float:
+def best_value(result: StoredRun, metric: str) -> float:
     """Return the best value that a metric had during a run; NaN if there is none."""
     best = np.fmin if is_minimised([result], metric) else np.fmax
     return float(best.reduce(metric_over(result, metric, "step")[1], initial=math.nan))
 
 
-def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
+def own_target(results: Iterable[StoredRun]) -> tuple[str, float] | None:
     """Return the metric and the value at which the scenarios of all runs stop; None if they differ or have none."""
     found = set()
     for data in (scenario_data(result.folder) for result in results):
@@ -138,10 +138,10 @@ def own_target(results: Iterable[RunResult]) -> tuple[str, float] | None:
     return found.pop() if len(found) == 1 else None
 
 
-def first_metric(results: Collection[RunResult], among: Iterable[str] = METRICS) -> str | None:
+def first_metric(results: Collection[StoredRun], among: Iterable[str] = METRICS) -> str | None:
     """Return the first of some metrics for which any of the runs has a number."""
 
-    def has(result: RunResult, metric: str) -> bool:
+    def has(result: StoredRun, metric: str) -> bool:
         if not is_evaluated([result], metric):
             return metric in recorded_metrics([result]) and bool(np.isfinite(result.steps[metric]).any())
         return result.summary["final"].get(metric) is not None or any(map(math.isfinite, result.evals.get(metric, ())))
@@ -159,7 +159,7 @@ def check_target(target: object, metric: str | None) -> None:
         logger.warning(f"target: no run reaches {float(target):g}, because a test accuracy is from 0 to 1")
 
 
-def require_metric(results: Collection[RunResult], metric: str, instead: str) -> None:
+def require_metric(results: Collection[StoredRun], metric: str, instead: str) -> None:
     """Raise `PsgdsimError` if no run has the metric; the message suggests `instead` if the runs have a loss."""
     if not results or first_metric(results, [metric]) is not None:
         return
@@ -171,17 +171,17 @@ def require_metric(results: Collection[RunResult], metric: str, instead: str) ->
     raise PsgdsimError(f"expected runs with the metric {metric!r} in evals.csv or steps.csv; {why}")
 
 
-def middle_run(results: Sequence[RunResult], metric: str) -> RunResult:
+def middle_run(results: Sequence[StoredRun], metric: str) -> StoredRun:
     """Return the run with the median final value of a metric, so that the plotted curve is an actual run."""
 
-    def merit(result: RunResult) -> float:
+    def merit(result: StoredRun) -> float:
         value = value_of(result, metric)
         return -math.inf if math.isnan(value) else -value if is_minimised(results, metric) else value
 
     return sorted(results, key=merit)[len(results) // 2]
 
 
-def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray, np.ndarray]:
+def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray, np.ndarray]:
     """Return the quantity and the best model's metric at each evaluation, or a recorded value's mean in each step."""
     metric = column_of(result, metric)
     steps, times, values = (_evaluated if is_evaluated([result], metric) else _recorded)(result, metric)
@@ -200,7 +200,7 @@ def metric_over(result: RunResult, metric: str, x: Quantity) -> tuple[np.ndarray
     return progress.sent_until(result, steps, times) / 1e6, values
 
 
-def _over_epsilon(result: RunResult, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _over_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the epsilons and the values of those steps that were evaluated with a finite epsilon."""
     evaluated, _, epsilons = _evaluated(result, EPSILON)
     has_number = np.isfinite(epsilons)
@@ -208,7 +208,7 @@ def _over_epsilon(result: RunResult, steps: np.ndarray, values: np.ndarray) -> t
     return epsilons[has_number][others], values[own]
 
 
-def require_epsilon(results: Mapping[str, Sequence[RunResult]]) -> None:
+def require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:
     """Raise `PsgdsimError` if no setting can be drawn over epsilon, and name those that are left out."""
     lacking = [name for name, runs in results.items() if not runs[0].summary.get("privacy", {}).get("noise")]
     if len(lacking) == len(results):
@@ -217,7 +217,7 @@ def require_epsilon(results: Mapping[str, Sequence[RunResult]]) -> None:
         logger.info(f"without noise there is no epsilon, so this is not drawn: {'; '.join(lacking)}")
 
 
-def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+def _samples_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Return the training samples up to some steps, of one model and without redundant or dropped ones."""
     total, rows = progress.samples_of(result), result.steps
     if total is None:
@@ -231,7 +231,7 @@ def _samples_until(result: RunResult, steps: np.ndarray, times: np.ndarray) -> n
     return np.asarray(total / progress.num_models(result) * share)
 
 
-def _evaluated(result: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _evaluated(result: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the steps, the times [s] and the best model's values of the evaluations."""
     evals = result.evals
     order = np.argsort(evals["step"], kind="stable")
@@ -241,7 +241,7 @@ def _evaluated(result: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, 
     return steps, np.maximum.reduceat(evals["time"][order], starts), best.reduceat(column[order], starts)
 
 
-def _recorded(result: RunResult, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _recorded(result: StoredRun, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the steps, the times [s] and the means over ranks of the steps that have a recorded value."""
     if name not in recorded_metrics([result]) or not len(result.steps[name]):
         return np.zeros(0, int), np.zeros(0), np.zeros(0)

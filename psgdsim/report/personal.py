@@ -6,34 +6,34 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.stored import has_personal_models
 
 OF_CLIENTS: Final = {name: name + SUFFIXES[0] for name in ("test_accuracy", "test_loss")}
 """The columns of the server's model, and those with the means over the clients."""
 
 
-def is_personal(result: RunResult) -> bool:
+def is_personal(result: StoredRun) -> bool:
     """Whether a run's clients have models of their own."""
     return has_personal_models(result.folder)
 
 
-def _has_scores(result: RunResult) -> bool:
+def _has_scores(result: StoredRun) -> bool:
     return not {*OF_CLIENTS.values()}.isdisjoint(result.summary.get("metrics", ()))
 
 
-def judging(results: Collection[RunResult], metric: str) -> str:
+def judging(results: Collection[StoredRun], metric: str) -> str:
     """Return the metric that judges some runs where the user has named none, given the usual one."""
     return OF_CLIENTS.get(metric, metric) if any(_has_scores(x) and is_personal(x) for x in results) else metric
 
 
-def column_of(result: RunResult, metric: str) -> str:
+def column_of(result: StoredRun, metric: str) -> str:
     """Return a run's column for a metric; if all clients have one model, its score stands in for their mean."""
     plain = metric.removesuffix(SUFFIXES[0])
     return plain if metric in OF_CLIENTS.values() and not _has_scores(result) and not is_personal(result) else metric
 
 
-def personal_warnings(results: Collection[RunResult], metric: str | None) -> Iterator[str]:
+def personal_warnings(results: Collection[StoredRun], metric: str | None) -> Iterator[str]:
     """Yield what a reader must know about the scores of runs with personal models."""
     own = [each for each in results if is_personal(each)]
     if not all(map(_has_scores, own)):

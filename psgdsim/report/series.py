@@ -14,7 +14,7 @@ from psgdsim.core.metrics.workers import SUFFIXES
 from psgdsim.report.compare.groups import Run
 from psgdsim.report.compare.speedup import Curve, baselines, curves_of, speedup
 from psgdsim.report.metrics import Quantity, metric_over, worker_seconds
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
 
 AXIS_LABELS: Final[dict[Quantity, str]] = {
@@ -39,7 +39,7 @@ class Band(NamedTuple):
     num: np.ndarray
 
 
-def band(runs: Sequence[RunResult], metric: str, x: Quantity) -> Band:
+def band(runs: Sequence[StoredRun], metric: str, x: Quantity) -> Band:
     """Return a metric of several seeds at the evaluations of the longest run; the others are interpolated.
 
     A run that has ended keeps its last value, and one that diverges ends the band. Dropping such runs would make the
@@ -66,7 +66,7 @@ def band(runs: Sequence[RunResult], metric: str, x: Quantity) -> Band:
     return Band(points, each.mean(0), each.min(0), each.max(0), num)
 
 
-def losses(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
+def losses(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:
     """Return times [s] and training losses: means over the steps of all ranks that ended around the same time."""
     rows = run.steps
     if not len(rows["time"]):
@@ -84,7 +84,7 @@ def losses(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
     return np.add.reduceat(times, starts) / sizes, np.add.reduceat(values, starts) / sizes
 
 
-def worker_curves(run: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, dict[str, np.ndarray]]:
+def worker_curves(run: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, dict[str, np.ndarray]]:
     """Return the times [s], a metric of the first model (evaluations x workers), and its statistics by their labels.
 
     Raises:
@@ -104,7 +104,7 @@ def worker_curves(run: RunResult, metric: str) -> tuple[np.ndarray, np.ndarray, 
     return evals["time"][is_first], each, statistics
 
 
-def shares(run: RunResult) -> tuple[list[int], dict[Activity, np.ndarray]]:
+def shares(run: StoredRun) -> tuple[list[int], dict[Activity, np.ndarray]]:
     """Return the ranks and each one's share of time [%] per activity; no ranks if steps are missing."""
     rows = run.steps
     ranks = np.unique(rows["rank"])
@@ -116,17 +116,17 @@ def shares(run: RunResult) -> tuple[list[int], dict[Activity, np.ndarray]]:
     return ranks.tolist(), {name: 100 * seconds / total for name, seconds in sums.items()}
 
 
-def breakdown(settings: Collection[Sequence[RunResult]]) -> dict[Activity, list[float]]:
+def breakdown(settings: Collection[Sequence[StoredRun]]) -> dict[Activity, list[float]]:
     """Return, for each activity, its share of a worker's time [%] in each setting: the mean over the setting's runs."""
 
-    def share(run: RunResult, activity: Activity) -> float:
+    def share(run: StoredRun, activity: Activity) -> float:
         seconds = worker_seconds(run)
         return float(seconds[activity]) / (sum(seconds.values()) or 1.0)
 
     return {name: [100 * sum(share(run, name) for run in runs) / len(runs) for runs in settings] for name in ACTIVITIES}
 
 
-def staleness(runs: Sequence[RunResult]) -> dict[int, float]:
+def staleness(runs: Sequence[StoredRun]) -> dict[int, float]:
     """Return the share of the runs' gradients [%] with each age [updates]; empty for synchronous runs."""
     counts = Counter[int]()
     for run in runs:
@@ -136,7 +136,7 @@ def staleness(runs: Sequence[RunResult]) -> dict[int, float]:
     return {age: 100 * count / total for age, count in sorted(counts.items())}
 
 
-def link_utilisation(run: RunResult) -> tuple[np.ndarray, list[str], np.ndarray]:
+def link_utilisation(run: StoredRun) -> tuple[np.ndarray, list[str], np.ndarray]:
     """Return the edges of the time bins [s], the links of a simulated run, and their utilisation (bins x links)."""
     table = run.link_series
     names = list(dict.fromkeys(table["name"].tolist()))
@@ -144,7 +144,7 @@ def link_utilisation(run: RunResult) -> tuple[np.ndarray, list[str], np.ndarray]
     return np.array([*starts, ends[-1]]), names, table["utilisation"].reshape(-1, len(names))
 
 
-def busiest_links(run: RunResult, num: int) -> tuple[np.ndarray, dict[str, np.ndarray]]:
+def busiest_links(run: StoredRun, num: int) -> tuple[np.ndarray, dict[str, np.ndarray]]:
     """Return the midpoints of at most `MAX_SPANS` time bins [s], and the utilisation [%] of the busiest links."""
     edges, names, used = link_utilisation(run)
     firsts = np.arange(0, len(used), -(-len(used) // MAX_SPANS))

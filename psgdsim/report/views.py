@@ -16,7 +16,7 @@ from psgdsim.report.compare.steps import STEP, STEP_MEASURES, UTILISATION
 from psgdsim.report.metrics import value_of
 from psgdsim.report.summary import summary_blocks
 from psgdsim.report.units import rounded
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.progress import num_models
 from psgdsim.runs.sweeps import StoredSweep, outcome
 from psgdsim.runs.sweeps.result import resumed_runs
@@ -37,7 +37,7 @@ _HEADERS: Final = {
 }
 
 
-def of_run(run: RunResult) -> Iterator[Block]:
+def of_run(run: StoredRun) -> Iterator[Block]:
     """Yield the summary that `psgdsim run` prints, and the run's error."""
     name = run.summary.get("scenario")
     yield from summary_blocks(run.summary, run.folder, above=[("scenario", name)] if name else [])
@@ -84,16 +84,16 @@ def _counts(sweep: StoredSweep) -> str:
     return ", ".join([f"{num} run" if num == 1 else f"{num} runs", *counts])
 
 
-def _completed(sweep: StoredSweep, name: str, status: str) -> RunResult | None:
+def _completed(sweep: StoredSweep, name: str, status: str) -> StoredRun | None:
     try:
         return load_run(sweep.folder / name) if status == "completed" else None
     except PsgdsimError:  # it has been removed since
         return None
 
 
-def _result_columns(runs: Sequence[RunResult | None]) -> list[list[str]]:
+def _result_columns(runs: Sequence[StoredRun | None]) -> list[list[str]]:
     """Return the columns that have a number for some run, each with its header."""
-    cells: dict[str, Callable[[RunResult], str]] = {}
+    cells: dict[str, Callable[[StoredRun], str]] = {}
     if any(run and num_models(run) > 1 for run in runs):
         cells["models"] = lambda run: str(num_models(run))
     cells |= {header: _measure(name, (MEASURES | STEP_MEASURES)[name]) for name, header in _HEADERS.items()}
@@ -108,12 +108,12 @@ def _own_metrics(summary: Mapping[str, Any]) -> list[str]:
     return ["train_loss", *names] if summary["final"]["test_loss"] is None else names
 
 
-def _final(metric: str) -> Callable[[RunResult], float]:
+def _final(metric: str) -> Callable[[StoredRun], float]:
     return lambda run: value_of(run, metric)
 
 
-def _measure(name: str, measure: Callable[[RunResult], float]) -> Callable[[RunResult], str]:
-    def cell(run: RunResult) -> str:
+def _measure(name: str, measure: Callable[[StoredRun], float]) -> Callable[[StoredRun], str]:
+    def cell(run: StoredRun) -> str:
         value = interval([measure(run)])
         return mean_text(name, value) if value.num else ""
 

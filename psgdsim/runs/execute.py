@@ -16,7 +16,7 @@ from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, Progress, Watcher
 from psgdsim.runs.folder import Start, create, discard, record_device, write_results
 from psgdsim.runs.preflight import refuse_if_ended, workload_of
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import Identity, identify, settings_of
 from psgdsim.runs.results.provenance import is_before
 from psgdsim.runs.results.traffic import COUNTS_LINKS_SINCE
@@ -71,7 +71,7 @@ def prepare(
 
 def execute(
     prepared: PreparedRun, folder: Path, start: Start, progress: Progress | None = None, *, is_named: bool = True
-) -> RunResult:
+) -> StoredRun:
     """Create the run folder, train from `start`, and write the results; `log.txt` gets all messages meanwhile.
 
     The folder is announced unless the user has named it.
@@ -90,7 +90,7 @@ def execute(
         write_results(run.live, summary, outcome)
         if outcome.error is None and (checkpoint := run.experiment.scenario.checkpoint) is not None:
             run_checkpoints.prune_whole(folder, summary["steps"], checkpoint.keep, run.live.spared)
-    return RunResult(folder, summary, outcome.error)
+    return StoredRun(folder, summary, outcome.error)
 
 
 @contextmanager
@@ -152,7 +152,7 @@ def _conclude(prepared: PreparedRun, run: ActiveRun, outcome: Outcome) -> dict[s
     return summary
 
 
-def continued(resolved: Scenario, folder: Path, start: Start) -> RunResult | None:
+def continued(resolved: Scenario, folder: Path, start: Start) -> StoredRun | None:
     """Simulate a scenario from the last checkpoint of its head start, a shorter run of it; None if that fails."""
     source = start.head_start.source
     assert source is not None

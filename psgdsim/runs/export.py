@@ -18,7 +18,7 @@ from psgdsim.base.wording import for_caller
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import Model
-from psgdsim.runs.results import RunResult, load_run, personal
+from psgdsim.runs.results import StoredRun, load_run, personal
 from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.results.trained import scaled_outputs, task_of, with_state
 from psgdsim.runs.sweeps import load_sweep
@@ -134,7 +134,7 @@ def save_model(
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
 
 
-def _personal_params(run: RunResult, task: Task, client: str) -> Params:
+def _personal_params(run: StoredRun, task: Task, client: str) -> Params:
     """Return the parameters of a client, given its name or its rank, and say who that is."""
     world_size = run.summary["world_size"]
     named = run.clients or meaning_of(task, world_size).ranks  # runs of 0.13 and earlier have kept no names
@@ -149,7 +149,7 @@ def _personal_params(run: RunResult, task: Task, client: str) -> Params:
     return run.client_params(client if client in run.clients else known[client])
 
 
-def _meaning(run: RunResult, task: Task, to: str, client: int | str | None) -> Meaning:
+def _meaning(run: StoredRun, task: Task, to: str, client: int | str | None) -> Meaning:
     """Return the meaning of an export; the clients' names stay with the run."""
     prepared = task.model.setup.prepared
     found = replace(
@@ -174,7 +174,7 @@ def _keep_meaning(path: Path, kept: Meaning) -> None:
         logger.warning(scaled_outputs(kept.target))
 
 
-def _shared_params(run: RunResult, *, best: bool) -> Params:
+def _shared_params(run: StoredRun, *, best: bool) -> Params:
     """Return the last or the best parameters."""
     if (file := run.folder / personal.FILE).exists() and personal.parameters_of(personal.read(file)):
         client_flag = for_caller("--client", "client=")

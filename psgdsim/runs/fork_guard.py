@@ -17,7 +17,7 @@ from psgdsim.base.system.processes import after_fork, start_module
 from psgdsim.base.xla.internals import has_started_backend
 from psgdsim.core.trace import Progress
 from psgdsim.runs.folder import Start
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.worker import FOLLOW, MODULE, Reply, Request
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.reading.own_parts import unlisted_modules
@@ -40,7 +40,7 @@ def simulate(
     folder: Path,
     progress: Progress | None,
     stage: Callable[[str], None] | None,
-) -> RunResult:
+) -> StoredRun:
     """Simulate a scenario in a new process, which ends with this one; see `psgdsim.run` for the arguments.
 
     Raises:
@@ -68,4 +68,4 @@ def simulate(
     kind = ScenarioError if reply.kind == ScenarioError.__name__ else PsgdsimError
     if not reply.has_results:
         raise kind(reply.error)
-    return RunResult(folder, load_run(folder).summary, None if reply.error is None else kind(reply.error))
+    return StoredRun(folder, load_run(folder).summary, None if reply.error is None else kind(reply.error))

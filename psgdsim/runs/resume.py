@@ -35,7 +35,7 @@ from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.preflight import read_hosts, refuse_if_ended
 from psgdsim.runs.restarts import describe_loss, earlier_losses, is_final, last_checkpoint, note_losses
-from psgdsim.runs.results import RunResult, backup, recovery
+from psgdsim.runs.results import StoredRun, backup, recovery
 from psgdsim.runs.results.identity import (
     AS_WRITTEN,
     CODE,
@@ -79,7 +79,7 @@ def resume(
     stage: Callable[[str], None] | None = None,
     check: bool = True,
     reuse: bool = True,
-) -> RunResult:
+) -> StoredRun:
     """Resume a run from its last checkpoint, in the same folder; the scenario's `checkpoint` sets when it is saved.
 
     A run whose ranks are in lock step gives the same result as an uninterrupted run, bit for bit. An extended
@@ -122,7 +122,7 @@ def _resume(
     until_done: ExitStack,
     *,
     reuse: bool,
-) -> RunResult:
+) -> StoredRun:
     if obstacle := resume_obstacle(path):
         raise PsgdsimError(f"{path}: {obstacle}")
     before = recovery.reopen(path)
@@ -157,14 +157,14 @@ def _resume(
             start = start._replace(move=move)
         _index_former_workers(before, state)
 
-    def attempt(first: RunState | None) -> RunResult:
+    def attempt(first: RunState | None) -> StoredRun:
         begin = start._replace(state=first, spared=spared)
         return replace(_attempt(prepared, path, begin, shown.progress), _objects=objects_of(resolved))
 
     return _under_corrections(attempt, state, before)
 
 
-def _move(run: RunResult, resolved: Scenario) -> str:
+def _move(run: StoredRun, resolved: Scenario) -> str:
     """Return a warning if a run from several machines continues with processes on this one; otherwise nothing."""
     names = dict.fromkeys(re.findall(r"\((\S+), process", " ".join(run.summary.get("machines", ()))))
     if len(names) < 2 or resolved.real.processes != "local":
@@ -176,8 +176,8 @@ def _move(run: RunResult, resolved: Scenario) -> str:
 
 
 def _under_corrections(
-    attempt: Callable[[RunState | None], RunResult], state: RunState | None, run: RunResult
-) -> RunResult:
+    attempt: Callable[[RunState | None], StoredRun], state: RunState | None, run: StoredRun
+) -> StoredRun:
     """Continue from a state; from the beginning if a correction of results has changed the steps that led to it."""
     try:
         return attempt(state)
@@ -188,7 +188,7 @@ def _under_corrections(
     return attempt(None)
 
 
-def _is_completed_as(run: RunResult, wanted: Identity | None) -> bool:
+def _is_completed_as(run: StoredRun, wanted: Identity | None) -> bool:
     """Whether a run has completed, and with the inputs and the code that it would continue with."""
     stored = read_identity(run.folder)
     if stored is None or wanted is None:
@@ -196,7 +196,7 @@ def _is_completed_as(run: RunResult, wanted: Identity | None) -> bool:
     return run.summary["status"] == "completed" and stored.key == wanted.key
 
 
-def _attempt(prepared: PreparedRun, path: Path, start: Start, progress: Progress | None) -> RunResult:
+def _attempt(prepared: PreparedRun, path: Path, start: Start, progress: Progress | None) -> StoredRun:
     """Execute a run while its earlier results are set aside."""
     backup.set_aside(path)
     run_checkpoints.remove_after(path, _step(start.state), start.spared)  # this attempt may end after another step
@@ -213,7 +213,7 @@ def _attempt(prepared: PreparedRun, path: Path, start: Start, progress: Progress
     return result
 
 
-def _last_state(run: RunResult) -> tuple[RunState | None, int, frozenset[int]]:
+def _last_state(run: StoredRun) -> tuple[RunState | None, int, frozenset[int]]:
     """Return the latest state, if any, the last step known to have finished, and the steps of damaged checkpoints."""
     state, reached = last_checkpoint(run.folder), 0
     damaged = frozenset(step for step in run_checkpoints.saved_steps(run.folder) if step > _step(state))
@@ -237,7 +237,7 @@ def _step(state: RunState | None) -> int:
 
 
 def _starting_state(
-    run: RunResult, last: RunState | None, prepared: PreparedRun, *, has_new_rules: bool
+    run: StoredRun, last: RunState | None, prepared: PreparedRun, *, has_new_rules: bool
 ) -> RunState | None:
     """Return the state from which a run reaches its end and gets its results; None for the beginning.
 
@@ -274,7 +274,7 @@ def _is_past_end(state: RunState, schedule: Schedule) -> bool:
     return state.step > schedule.last_step or schedule.is_target_met(earlier()) or schedule.is_stalled(earlier())
 
 
-def _earlier_totals(run: RunResult, step: int) -> Totals:
+def _earlier_totals(run: StoredRun, step: int) -> Totals:
     """Return the totals of a run up to a step, which may be that of an extension that has failed."""
     failed = backup.read_summary(run.folder / backup.FAILED)
     is_extension = run.summary["steps"] < step and failed.get("wall_s", 0.0) > run.summary.get("wall_s", 0.0)
@@ -283,7 +283,7 @@ def _earlier_totals(run: RunResult, step: int) -> Totals:
     return totals if run.summary["mode"] == "real" else Totals(totals.wall, totals.compiling)
 
 
-def _index_former_workers(run: RunResult, state: RunState | None) -> None:
+def _index_former_workers(run: StoredRun, state: RunState | None) -> None:
     """Take the rows of an elastic run's former workers from `steps.csv`, if its release wrote no index of them."""
     from psgdsim.real.row_index import create_index
 
@@ -297,7 +297,7 @@ def _index_former_workers(run: RunResult, state: RunState | None) -> None:
 
 
 def _continuation(
-    run: RunResult, state: RunState | None, objects: Objects, overrides: Sequence[str]
+    run: StoredRun, state: RunState | None, objects: Objects, overrides: Sequence[str]
 ) -> tuple[Scenario, Scenario, Start]:
     """Return the stored scenario, that with the new stop rules, and the starting point.
 
@@ -377,7 +377,7 @@ def _continued(began: Identity, now: Identity) -> Identity:
     return replace(began, settings=settings, inputs=inputs, plugin_folders=now.plugin_folders, job=now.job)
 
 
-def _corrections(run: RunResult) -> Iterator[str]:
+def _corrections(run: StoredRun) -> Iterator[str]:
     """Say that a run from before the last correction of results does not continue quite as it began."""
     if is_outdated(run):
         yield (
@@ -386,7 +386,7 @@ def _corrections(run: RunResult) -> Iterator[str]:
         )
 
 
-def _refuse_if_late(run: RunResult, state: RunState, resolved: Scenario) -> None:
+def _refuse_if_late(run: StoredRun, state: RunState, resolved: Scenario) -> None:
     if resolved.max_time is None:
         return
     time = run.summary["time_s"] if run.summary["steps"] <= state.step else 0.0

@@ -15,7 +15,7 @@ from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.metrics.base import WORKERS, Best
 from psgdsim.core.stop_rules import Score
 from psgdsim.core.trace import Journal, Outcome
-from psgdsim.runs.results import RunResult, best, load_run, named_params, personal
+from psgdsim.runs.results import StoredRun, best, load_run, named_params, personal
 from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment
@@ -78,7 +78,7 @@ def retime(
     return outcome
 
 
-def _fill(outcome: Outcome, experiment: Experiment, run: RunResult, journal: Journal) -> None:
+def _fill(outcome: Outcome, experiment: Experiment, run: StoredRun, journal: Journal) -> None:
     """Put a run's recorded values and parameters in the place of an outcome's blank ones."""
     recorded = {(row["rank"], row["step"]): row for row in _rows(run.folder / "steps.csv")}
     for row in outcome.rows:
@@ -95,7 +95,7 @@ def _fill(outcome: Outcome, experiment: Experiment, run: RunResult, journal: Jou
         journal.keep_best(Best(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)
 
 
-def _evals(run: RunResult) -> dict[int, list[dict[str, Any]]]:
+def _evals(run: StoredRun) -> dict[int, list[dict[str, Any]]]:
     """Return the rows of a run's evaluations by step, as in `Outcome.evals`."""
     evals: dict[int, list[dict[str, Any]]] = {}
     for row in _rows(run.folder / "evals.csv"):

@@ -7,14 +7,14 @@ from pathlib import Path
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, listed
 from psgdsim.base.log import logger
-from psgdsim.runs.results import RunResult, backup, load_run
+from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.identity import Identity, identify, read_identity
 from psgdsim.runs.results.provenance import is_outdated, versions_of
 from psgdsim.runs.sweeps.reuse import is_of_this_device
 from psgdsim.scenario import Scenario
 
 
-def finished_run(resolved: Scenario, folder: Path) -> RunResult | None:
+def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     """Return the completed simulation of a scenario in a folder; None if the folder has no completed simulation.
 
     Raises:
@@ -42,7 +42,7 @@ def finished_run(resolved: Scenario, folder: Path) -> RunResult | None:
     return run
 
 
-def _differences(run: RunResult, stored: Identity, wanted: Identity) -> list[str]:
+def _differences(run: StoredRun, stored: Identity, wanted: Identity) -> list[str]:
     """Return the keys of the scenario and the names of the inputs that differ."""
     if stored.key == wanted.key:
         return [] if is_of_this_device(run.folder, stored) else ["its device"]

@@ -19,7 +19,7 @@ from psgdsim.runs.console import console
 from psgdsim.runs.execute import execute, prepare
 from psgdsim.runs.folder import Start
 from psgdsim.runs.importing import require_importable
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.reuse import finished_run
 from psgdsim.runs.tracking.beside import tracked
 from psgdsim.runs.tracking.trackers import check as check_trackers
@@ -49,7 +49,7 @@ def run(
     hosts: str | os.PathLike[str] | Hosts | None = None,
     check: bool = True,
     reuse: bool = True,
-) -> RunResult:
+) -> StoredRun:
     """Run a scenario and write its run folder.
 
     Args:
@@ -122,7 +122,7 @@ def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
         require_importable(objects_of(resolved), [resolved], "a run in a fork that has used jax")
 
 
-def checked(result: RunResult, *, check: bool) -> RunResult:
+def checked(result: StoredRun, *, check: bool) -> StoredRun:
     """Return a result, or raise its error if it failed and `check` is set."""
     if check and result.error is not None:
         result.error.add_note(f"partial results are in {result.folder}")

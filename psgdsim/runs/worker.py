@@ -29,7 +29,7 @@ from psgdsim.base.system.streams import reserve_stdin, reserve_stdout
 
 if TYPE_CHECKING:
     from psgdsim.runs.head_start import TaskCache
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
     from psgdsim.scenario import Scenario
 
 MODULE: Final = "psgdsim.runs.worker"
@@ -150,7 +150,7 @@ def carry_out(
     progress: Callable[..., None] | None = None,
     stage: Callable[..., None] | None = None,
     cache: TaskCache | None = None,
-) -> RunResult:
+) -> StoredRun:
     """Run the scenario of a request in this process."""
     from psgdsim.runs import preflight
     from psgdsim.runs.execute import continued, execute, prepare

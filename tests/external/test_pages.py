@@ -17,7 +17,7 @@ from psgdsim.report.compare.groups import Group
 from psgdsim.report.explain.advice import findings
 from psgdsim.report.html import report
 from psgdsim.report.units import bytes_text
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 NAME = "<b>$x$</b>"
 
@@ -111,7 +111,7 @@ def test_what_limits_a_run_without_a_timeline_is_estimated():
     def run(name, accuracies, load=0.1, **seconds):
         times = {"compute": 0.0, "encode": 0.0, "transfer": 0.0, "wait": 0.0, **seconds}
         links = {"host8.down": {"nbytes": 1, "utilisation": load}}
-        result = RunResult(Path(name), {"seconds": times, "links": links, "world_size": 8, "mode": "sim"})
+        result = StoredRun(Path(name), {"seconds": times, "links": links, "world_size": 8, "mode": "sim"})
         losses = [2.0, 1.0] if accuracies[-1] > 0.1 else [2.0, 1e31]
         vars(result)["evals"] = {
             "test_accuracy": np.array(accuracies),

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import Identity, read_identity
 from psgdsim.runs.sweeps.table import RECORD, unquoted
 from psgdsim.scenario.declarations import declarations_of
@@ -38,7 +38,7 @@ Settings = dict[str, str]
 """Keys of a scenario and their values, as YAML."""
 
 
-def differences(results: Sequence[RunResult], listed: Mapping[Path, Mapping[str, str]] | None = None) -> list[Settings]:
+def differences(results: Sequence[StoredRun], listed: Mapping[Path, Mapping[str, str]] | None = None) -> list[Settings]:
     """Return for each run the settings in which it differs from some of the others.
 
     `listed` has the settings that sweeps gave to some run folders, in place of those that the folders record.
@@ -189,7 +189,7 @@ def _values(data: Mapping[str, Any], keys: Iterable[str]) -> Settings:
     return {key: value for key in keys if (value := _at(data, key)) is not None}
 
 
-def _documents(results: Sequence[RunResult], identities: Sequence[Identity | None]) -> list[dict[str, Any]]:
+def _documents(results: Sequence[StoredRun], identities: Sequence[Identity | None]) -> list[dict[str, Any]]:
     """Return the scenarios as requested, without defaults that only some versions of psgdsim have."""
     documents, given = [], []
     for result, identity in zip(results, identities, strict=True):
@@ -251,7 +251,7 @@ def _without_new_defaults(values: Sequence[Any], given: Sequence[Any]) -> list[A
     return found
 
 
-def _circumstances(results: Sequence[RunResult], identities: Sequence[Identity | None]) -> list[Settings]:
+def _circumstances(results: Sequence[StoredRun], identities: Sequence[Identity | None]) -> list[Settings]:
     """Return the mode, the device and the versions of inputs, as far as they are known to differ."""
     known = [identity for identity in identities if identity is not None]
     versions: dict[str, set[str]] = {}

@@ -13,7 +13,7 @@ from psgdsim.base.errors import PsgdsimError, shown
 from psgdsim.base.log import logger
 from psgdsim.report.compare.differences import SEED, as_resumed, differences
 from psgdsim.report.compare.plans import STAGE_KEYS, Listing, counted_runs, is_plan, plan_among, plan_warnings
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, provenance_warnings
 from psgdsim.runs.sweeps import StoredSweep, load_sweep, outcome
 from psgdsim.runs.sweeps.result import resumed_runs
@@ -36,7 +36,7 @@ Source: TypeAlias = "Folder | HasSources | Iterable[Source]"
 class Run(NamedTuple):
     """A run and the settings that distinguish it from the others: scenario keys and their values, as YAML."""
 
-    result: RunResult
+    result: StoredRun
     settings: Mapping[str, str]
 
 
@@ -44,7 +44,7 @@ class Group(NamedTuple):
     """Runs of the same settings with different seeds."""
 
     settings: Mapping[str, str]
-    runs: tuple[RunResult, ...]
+    runs: tuple[StoredRun, ...]
 
     @property
     def name(self) -> str:
@@ -159,7 +159,7 @@ def read(folders: Iterable[Source]) -> Reading:
     Raises:
         PsgdsimError: a folder is neither a run nor a sweep, or no run completed.
     """
-    found: dict[Path, tuple[RunResult, str]] = {}
+    found: dict[Path, tuple[StoredRun, str]] = {}
     swept: dict[Path, Mapping[str, str]] = {}
     warnings, named, given = list[str](), set[Path](), folders_in(folders)
     places = list(map(Path, given))
@@ -192,7 +192,7 @@ def read(folders: Iterable[Source]) -> Reading:
 
 
 def _settings(
-    results: Sequence[RunResult], places: Sequence[Path], plan: Listing | None, swept: Mapping[Path, Mapping[str, str]]
+    results: Sequence[StoredRun], places: Sequence[Path], plan: Listing | None, swept: Mapping[Path, Mapping[str, str]]
 ) -> list[dict[str, str]]:
     if plan is not None:
         return [{**plan.runs[each.folder.name], SEED: str(each.summary[SEED])} for each in results]
@@ -208,7 +208,7 @@ def read_named(folders: Iterable[Source]) -> Reading:
     return found._replace(runs=runs, unfinished=[run for run in found.unfinished if run.result.folder not in places])
 
 
-def _of_sweep(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[RunResult, str]]:
+def _of_sweep(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[StoredRun, str]]:
     """Yield each run in a sweep's table with its error; add a warning for runs without results, or with newer ones."""
     folder, table = sweep.folder, sweep.table
     counts = Counter[str]()
@@ -234,7 +234,7 @@ def _of_sweep(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[RunResu
         warnings.append(f"{folder}: the sweep {outcome.left_out(names)}")
 
 
-def _why_unfinished(result: RunResult) -> str:
+def _why_unfinished(result: StoredRun) -> str:
     status = result.summary["status"]
     if status == "failed":
         return f"failed: {result.summary.get('error', {}).get('message', 'no summary')}".partition("\n")[0]
@@ -274,7 +274,7 @@ def _once_per_seed(runs: Sequence[Run], warnings: list[str]) -> list[Run]:
 
 def groups(runs: Sequence[Run], *omitted: str) -> list[Group]:
     """Group the runs by all settings except the seed and the keys in `omitted`."""
-    found: dict[tuple[tuple[str, str], ...], list[RunResult]] = {}
+    found: dict[tuple[tuple[str, str], ...], list[StoredRun]] = {}
     for run in runs:
         key = tuple(without(run.settings, {SEED, *omitted}).items())
         found.setdefault(key, []).append(run.result)

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 BUDGET_KEYS: Final = ("strategy.privacy.noise", "strategy.privacy.epsilon")
 
@@ -14,7 +14,7 @@ _ALIKE: Final = 1.1
 """Epsilons within this factor count as one budget; runs that stop at a target differ by up to a round's."""
 
 
-def epsilon_of(result: RunResult) -> float:
+def epsilon_of(result: StoredRun) -> float:
     """Return the epsilon that a run has spent; infinity without noise."""
     epsilon = result.summary.get("privacy", {}).get("epsilon")
     return math.inf if epsilon is None else float(epsilon)

@@ -15,10 +15,10 @@ from psgdsim.report.compare.statistics import MEASURES, chance, interval, is_sig
 from psgdsim.report.compare.steps import STEADY_RATE, STEP_MEASURES, is_untrained, ranking_measure
 from psgdsim.report.metrics import Quantity, best_value, is_minimised, value_of
 from psgdsim.report.units import magnitude
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.reading.spelling import standard_key
 
-Measure = Callable[[RunResult], float]
+Measure = Callable[[StoredRun], float]
 
 RATE: Final = "optimizer.learning_rate"
 
@@ -84,7 +84,7 @@ class Ranking:
         """All settings, the best first."""
         return sorted(groups(self.reading.runs), key=self._merit)
 
-    def measure(self, run: RunResult) -> float:
+    def measure(self, run: StoredRun) -> float:
         """Return the number that ranks a run; it is not finite if the run missed the target or diverged."""
         if self.metric is None:
             return (MEASURES | STEP_MEASURES)[self.without_metric](run)
@@ -92,11 +92,11 @@ class Ranking:
             return value_of(run, self.metric)
         return self.sent(run) if self.by_bytes else self.seconds(run)
 
-    def seconds(self, run: RunResult) -> float:
+    def seconds(self, run: StoredRun) -> float:
         """Return the time until the target [s]; infinite if the run missed it."""
         return self._until("time")(run)
 
-    def sent(self, run: RunResult) -> float:
+    def sent(self, run: StoredRun) -> float:
         """Return the bytes until the target [MB]. A plan's runs stop there, and it counts what was under way."""
         if (plan := self.reading.plan) and (plan.metric, plan.target) == (self.metric, self.target):
             return _SENT(run) if math.isfinite(self.seconds(run)) else math.inf
@@ -111,7 +111,7 @@ class Ranking:
         """Return how many more runs of a setting failed or have not ended."""
         return self._failures.get(frozenset(without(group.settings, [STATUS]).items()), 0)
 
-    def _cost(self, run: RunResult) -> float:
+    def _cost(self, run: StoredRun) -> float:
         return self.measure(run) * (self._sign if self.target is None else 1)
 
     def _merit(self, group: Group) -> tuple[float, float, float]:
@@ -160,7 +160,7 @@ class Ranking:
         is_worse = interval(list(map(cost, group.runs))).mean > interval(list(map(cost, best.runs))).mean
         return not any(own) or (is_worse and is_significant(_chance(group, best, cost)))
 
-    def _least_cost(self, run: RunResult) -> float:
+    def _least_cost(self, run: StoredRun) -> float:
         """Return the cost of a run; one that missed the target would have needed at least all that it spent."""
         cost = self._cost(run)
         if self.target is None or math.isfinite(cost):

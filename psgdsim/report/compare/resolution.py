@@ -14,7 +14,7 @@ from psgdsim.report.compare.groups import Group
 from psgdsim.report.compare.ranking import Ranking, some_settings
 from psgdsim.report.compare.statistics import until
 from psgdsim.report.metrics import is_evaluated, metric_over
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 COARSE: Final = 0.1
 """Evaluations are rare if they are further apart than one step, and than this fraction of the steps to the target."""
@@ -98,7 +98,7 @@ def _arrivals(ranking: Ranking, group: Group) -> list[_Arrival]:
     return [_arrival(run, metric, target) for run in group.runs]
 
 
-def _arrival(run: RunResult, metric: str, target: float) -> _Arrival:
+def _arrival(run: StoredRun, metric: str, target: float) -> _Arrival:
     reached = until(target, "step", metric)(run)
     if math.isinf(reached):
         end = run.summary["steps"], run.summary["time_s"] or 0.0

@@ -11,7 +11,7 @@ from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.differences import MODE, SEED
 from psgdsim.report.compare.groups import SIZE, Group, Run, groups
 from psgdsim.report.compare.statistics import Interval, interval, rate
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.stored import scenario_data
@@ -47,7 +47,7 @@ def baseline(runs: Sequence[Run], among: Sequence[Run] = ()) -> Group:
 
 def _candidates(runs: Sequence[Run], among: Sequence[Run]) -> Iterator[list[Group]]:
     yield _on_one_worker(runs)
-    added: dict[str, list[RunResult]] = {}
+    added: dict[str, list[StoredRun]] = {}
     for result in added_baselines(run.result for run in runs):
         added.setdefault(repr({**scenario_data(result.folder), SEED: None}), []).append(result)
     yield [Group({"name": ADDED}, tuple(same)) for same in added.values()]
@@ -112,12 +112,12 @@ def of_mode(runs: Sequence[Run], mode: str) -> list[Run]:
     return [run for run in runs if run.result.summary[MODE] == mode]
 
 
-def speedup(units: dict[str, Group], *, all_models: bool = False) -> Callable[[RunResult], float]:
+def speedup(units: dict[str, Group], *, all_models: bool = False) -> Callable[[StoredRun], float]:
     """Return a measure of throughput relative to the baseline's run with the same seed, or else to its mean."""
     means = {mode: interval(list(map(rate, group.runs))).mean for mode, group in units.items()}
     paired = {(mode, run.summary[SEED]): rate(run) for mode, group in units.items() for run in group.runs}
 
-    def measure(run: RunResult) -> float:
+    def measure(run: StoredRun) -> float:
         mode = run.summary[MODE]
         own = paired.get((mode, run.summary[SEED]), 0.0)
         return rate(run) * (num_models(run) if all_models else 1) / (own if own > 0 else means.get(mode, math.nan))
@@ -125,7 +125,7 @@ def speedup(units: dict[str, Group], *, all_models: bool = False) -> Callable[[R
     return measure
 
 
-def curves_of(runs: Sequence[Run], measure: Callable[[RunResult], float]) -> dict[str, Curve]:
+def curves_of(runs: Sequence[Run], measure: Callable[[StoredRun], float]) -> dict[str, Curve]:
     """Return a measure over the number of workers for each setting, with its margin over seeds."""
     curves = {}
     for group in groups([run for run in runs if not math.isnan(measure(run.result))], SIZE):
@@ -136,7 +136,7 @@ def curves_of(runs: Sequence[Run], measure: Callable[[RunResult], float]) -> dic
     return curves
 
 
-def models_text(runs: Sequence[RunResult]) -> str:
+def models_text(runs: Sequence[StoredRun]) -> str:
     """Return how many models some runs train at once, such as `1 to 70 models`; empty if each trains one."""
     counts = sorted({num_models(run) for run in runs})
     if counts[-1] == 1:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.privacy import EPSILON
 from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second, worker_seconds
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 CONFIDENCE: Final = 0.95
 
@@ -106,10 +106,10 @@ def paired_chance(values: Sequence[float], others: Sequence[float]) -> float:
     return float(2 * stdtr(len(gaps) - 1, -abs(fmean(gaps)) / error)) if error else 0.0
 
 
-def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable[[RunResult], float]:
+def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable[[StoredRun], float]:
     """Return a measure of the time [s], bytes [MB] or steps until a metric reached a target; infinite if never."""
 
-    def measure(result: RunResult) -> float:
+    def measure(result: StoredRun) -> float:
         if metric == EPSILON and "privacy" in result.summary:
             raise PsgdsimError("target: expected a metric that improves; got epsilon: plot it as the x axis instead")
         quantities, values = metric_over(result, metric, x)
@@ -119,7 +119,7 @@ def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable
     return measure
 
 
-def rate(result: RunResult) -> float:
+def rate(result: StoredRun) -> float:
     """Return one model's throughput [samples/s]; NaN if no time passed or the run did not record its samples."""
     try:
         return rows_per_second(result, all_models=False)
@@ -127,19 +127,19 @@ def rate(result: RunResult) -> float:
         return math.nan
 
 
-def summary_number(result: RunResult, key: str) -> float:
+def summary_number(result: StoredRun, key: str) -> float:
     """Return a number in a run's summary; NaN if it has none."""
     return _number(result.summary.get(key))
 
 
-def waiting(result: RunResult) -> float:
+def waiting(result: StoredRun) -> float:
     """Return the fraction of time that workers spend waiting."""
     seconds = worker_seconds(result)
     total = math.fsum(seconds.values())
     return round(seconds["wait"] / total, 12) if total else math.nan  # sums of times leave a rounding error
 
 
-def busiest_link(result: RunResult) -> float:
+def busiest_link(result: StoredRun) -> float:
     """Return the utilisation of the busiest link; NaN in real mode, which measures none."""
     return max((link["utilisation"] for link in result.summary["links"].values()), default=math.nan)
 
@@ -148,7 +148,7 @@ def _number(value: float | None) -> float:
     return math.nan if value is None else float(value)
 
 
-MEASURES: Final[dict[str, Callable[[RunResult], float]]] = {
+MEASURES: Final[dict[str, Callable[[StoredRun], float]]] = {
     "time [s]": lambda result: _number(result.summary["time_s"]),
     "sent [MB]": lambda result: result.summary["bytes"]["total"] / 1e6,
     "steps": lambda result: float(result.summary["steps"]),

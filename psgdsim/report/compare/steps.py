@@ -9,7 +9,7 @@ from typing import Final
 
 from psgdsim.compat.summaries import former_step
 from psgdsim.report.compare.statistics import rate
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.stored import scenario_data
 
 STEP: Final = "time per step [s]"
@@ -26,7 +26,7 @@ _OF_WHOLE_RUNS: Final = {
 }
 
 
-def is_untrained(run: RunResult) -> bool:
+def is_untrained(run: StoredRun) -> bool:
     """Whether a run has only times and bytes."""
     if "step_s" in run.summary:
         return True
@@ -35,30 +35,30 @@ def is_untrained(run: RunResult) -> bool:
     return bool(scenario_data(run.folder).get("model", {}).get("kind") == "sized")
 
 
-def _entry(run: RunResult, key: str) -> float:
+def _entry(run: StoredRun, key: str) -> float:
     if not (is_untrained(run) and run.summary["steps"]):
         return math.nan
     return float(run.summary[key] if key in run.summary else former_step(run.summary)[key])
 
 
-def _gain(run: RunResult) -> float:
+def _gain(run: StoredRun) -> float:
     """Return how many times as fast a run's steady step is as its mean step."""
     seconds = run.summary.get("step_s")
     return float(run.summary["time_s"] / run.summary["steps"] / seconds) if seconds else 1.0
 
 
-def _has_gains(runs: Sequence[RunResult]) -> bool:
+def _has_gains(runs: Sequence[StoredRun]) -> bool:
     return any(abs(_gain(run) - 1) > NOTABLE for run in runs)
 
 
-STEP_MEASURES: Final[dict[str, Callable[[RunResult], float]]] = {
+STEP_MEASURES: Final[dict[str, Callable[[StoredRun], float]]] = {
     STEP: lambda run: _entry(run, "step_s"),
     UTILISATION: lambda run: _entry(run, "utilisation"),
     STEADY_RATE: lambda run: rate(run) * _gain(run),
 }
 
 
-def ranking_measure(runs: Sequence[RunResult]) -> str:
+def ranking_measure(runs: Sequence[StoredRun]) -> str:
     """Return the measure that ranks untrained runs: the time of a step, or the throughput if their steps differ."""
     summaries = [run.summary for run in runs if run.summary["steps"]]
     sizes = {each.get("committed_samples", each.get("samples", 0)) / each["steps"] for each in summaries}
@@ -67,7 +67,7 @@ def ranking_measure(runs: Sequence[RunResult]) -> str:
     return STEADY_RATE if _has_gains(runs) else "rows/s"
 
 
-def step_notes(runs: Sequence[RunResult]) -> Iterator[str]:
+def step_notes(runs: Sequence[StoredRun]) -> Iterator[str]:
     """Yield where the time per step is not a run's time divided by its steps, and where it is not steady."""
     if _has_gains(runs):
         yield (

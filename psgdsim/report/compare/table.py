@@ -37,7 +37,7 @@ from psgdsim.report.metrics import (
     value_of,
 )
 from psgdsim.report.personal import judging, personal_warnings
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
@@ -329,7 +329,7 @@ def _measures(
     return ranking, {**to_target, **measures, CLOSEST: partial(best_value, metric=metric)}, sent if by_bytes else time
 
 
-def _shown(results: Sequence[RunResult], metric: str | None) -> dict[str, Measure]:
+def _shown(results: Sequence[StoredRun], metric: str | None) -> dict[str, Measure]:
     """Return the measures that some runs have, whatever ranks them."""
     added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
     measures = MEASURES | {name: partial(value_of, metric=name) for name in added}

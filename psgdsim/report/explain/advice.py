@@ -18,7 +18,7 @@ from psgdsim.report.explain.causes import (
 )
 from psgdsim.report.explain.limits import limit_of
 from psgdsim.report.scripts import waits_of
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 RISING: Final = 0.01
 """Test accuracy has not levelled off if it rose by more than this between the last two evaluations."""
@@ -47,7 +47,7 @@ class _Kind(NamedTuple):
         several: the headline used when there are several settings.
     """
 
-    of: Callable[[RunResult], _Symptom | None]
+    of: Callable[[StoredRun], _Symptom | None]
     several: str
 
 
@@ -81,7 +81,7 @@ def _continued(sentence: str) -> str:
     return sentence[0].lower() + sentence[1:]
 
 
-def _curves(run: RunResult, metric: str) -> dict[int, list[float]]:
+def _curves(run: StoredRun, metric: str) -> dict[int, list[float]]:
     """Return the values of a metric for each model; `evals.csv` has the rows of all models in turn."""
     curves: dict[int, list[float]] = {}
     for model, value in zip(run.evals["model"].tolist(), run.evals[metric].tolist(), strict=True):
@@ -89,7 +89,7 @@ def _curves(run: RunResult, metric: str) -> dict[int, list[float]]:
     return curves
 
 
-def _diverged(run: RunResult) -> _Symptom | None:
+def _diverged(run: StoredRun) -> _Symptom | None:
     if "script" in run.summary:
         return _script_diverged(run)
     curves = _curves(run, "train_loss")
@@ -104,7 +104,7 @@ def _diverged(run: RunResult) -> _Symptom | None:
     return _Symptom(losses[-1], f"The training loss {rise}", "Try a lower optimizer.learning_rate.")
 
 
-def _script_diverged(run: RunResult) -> _Symptom | None:
+def _script_diverged(run: StoredRun) -> _Symptom | None:
     """Only a loss that is no longer finite counts: that of a few batches may rise by chance, and a GAN's by design."""
     losses = _curves(run, "train_loss").get(0, [])
     if not any(map(math.isfinite, losses)) or math.isfinite(losses[-1]):
@@ -112,7 +112,7 @@ def _script_diverged(run: RunResult) -> _Symptom | None:
     return _Symptom(math.inf, f"The training loss became {losses[-1]}", "Try a lower learning rate.")
 
 
-def _rising(run: RunResult) -> _Symptom | None:
+def _rising(run: StoredRun) -> _Symptom | None:
     best = max(_curves(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
     gain = best[-1] - max(best[:-1]) if len(best) > 1 else 0.0  # the recovery from a dip is no gain
     ended_by = run.summary.get("ended_by")
@@ -127,7 +127,7 @@ def _rising(run: RunResult) -> _Symptom | None:
 def _limited(several: str, goal: str) -> _Kind:
     """Return the kind of finding for runs to which `explain` gives advice with this goal."""
 
-    def of(run: RunResult) -> _Symptom | None:
+    def of(run: StoredRun) -> _Symptom | None:
         limit = limit_of(run)
         if limit is None or not limit.advice.startswith(goal):
             return None

@@ -22,7 +22,7 @@ from psgdsim.report.explain.explanation import Bound, explain
 from psgdsim.report.explain.records import advisor_of, record_of, stored_network
 from psgdsim.report.explain.timeline import FILE
 from psgdsim.report.metrics import worker_seconds
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.summary import redundancy_of
 
 MOSTLY: Final = 0.5
@@ -33,7 +33,7 @@ MAX_CACHED: Final = 1024
 _limits: dict[tuple[Path, int, int], Bound | None] = {}
 
 
-def limit_of(run: RunResult) -> Bound | None:
+def limit_of(run: StoredRun) -> Bound | None:
     """Return a run's main bottleneck, from its critical path or, without a timeline, from its summary's totals."""
     with suppress(PsgdsimError, OSError):
         return _on_critical_path(run)
@@ -41,13 +41,13 @@ def limit_of(run: RunResult) -> Bound | None:
     return found._replace(advice=_advice(run, found.advice)) if found.part > MOSTLY else None
 
 
-def _advice(run: RunResult, goal: str) -> str:
+def _advice(run: StoredRun, goal: str) -> str:
     with suppress(PsgdsimError, OSError):  # scenario.yaml is missing or damaged
         return advisor_of(run).advice(goal)
     return advice_text(goal)
 
 
-def _on_critical_path(run: RunResult) -> Bound | None:
+def _on_critical_path(run: StoredRun) -> Bound | None:
     """Return the bottleneck, cached; it uses the run's own tables, because those of a long run take seconds to read."""
     key = run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns, run.summary["steps"]
     with suppress(KeyError):
@@ -57,14 +57,14 @@ def _on_critical_path(run: RunResult) -> Bound | None:
     return _limits.setdefault(key, explain(record_of(run)).limit)
 
 
-def _of_link(run: RunResult, name: str, part: float) -> Bound:
+def _of_link(run: StoredRun, name: str, part: float) -> Bound:
     network = stored_network(run, {}) if "link_total" in run.summary.get("bytes", ()) else None
     if network is not None and name in network.relay_links:
         return Bound(f"{COPIES} on {network.relay_links[name]}", part, 0, RELIEVE_RELAY)
     return Bound(f"link {name}", part, 0, SEND_LESS)
 
 
-def _estimates(run: RunResult) -> list[Bound]:
+def _estimates(run: StoredRun) -> list[Bound]:
     """Divide the time in which workers compute nothing new: the busiest link takes its share first.
 
     The `advice` of each bound is only its goal.

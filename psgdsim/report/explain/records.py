@@ -17,7 +17,7 @@ from psgdsim.report.explain.explanation import Record, Step
 from psgdsim.report.explain.remedies import Advisor
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.preflight import workload_of
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
 from psgdsim.runs.results.summary import redundancy_of
@@ -57,7 +57,7 @@ class Clock(NamedTuple):
         return (self.membership or {}).get("mean_workers") or self.world_size
 
 
-def record_of(run: RunResult) -> Record:
+def record_of(run: StoredRun) -> Record:
     """Read the record of a run from its folder.
 
     Raises:
@@ -104,13 +104,13 @@ def record_of(run: RunResult) -> Record:
     )
 
 
-def _is_full(run: RunResult) -> bool:
+def _is_full(run: StoredRun) -> bool:
     """Whether a simulated run has recorded all steps, up to the limit on the number of events."""
     has_values = engine_of(run.summary) != "time only" or run.summary.get("script", {}).get("has_values")
     return has_values or scenario_data(run.folder).get("trace") == "full"
 
 
-def advisor_of(run: RunResult) -> Advisor:
+def advisor_of(run: StoredRun) -> Advisor:
     """Return the advisor for the scenario in a run folder."""
     if run.summary["mode"] == "real" and not is_emulated(run):  # its messages did not take the scenario's network
         views = run.summary.get("membership", {}).get("views", ())
@@ -119,7 +119,7 @@ def advisor_of(run: RunResult) -> Advisor:
     return _advisor(run, stored_network(run, utilisation))
 
 
-def _advisor(run: RunResult, links: Network | None, detect_seconds: float = 0.0) -> Advisor:
+def _advisor(run: StoredRun, links: Network | None, detect_seconds: float = 0.0) -> Advisor:
     step_seconds = (run.summary["time_s"] or 0.0) / max(1, run.summary["steps"])
     return Advisor(scenario_data(run.folder), links, step_seconds, detect_seconds, redundancy_of(run.summary))
 
@@ -134,7 +134,7 @@ def _recoveries(
     return [(view["time"] - lost, view["time"]) for view in views if (lost := view["detect_s"] + view["recover_s"]) > 0]
 
 
-def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> Clock:
+def simulate(run: StoredRun, objects: Objects, changes: Sequence[str] = ()) -> Clock:
     """Simulate the time of a simulated or real run, with changes such as `"topology.bandwidth=1 Gbit/s"`.
 
     Raises:
@@ -176,7 +176,7 @@ def simulate(run: RunResult, objects: Objects, changes: Sequence[str] = ()) -> C
     return Clock(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
 
 
-def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:
+def _as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, Any]:
     """Return the scenario that changes apply to: without defaults, which may depend on the keys that change."""
     identity, file = read_identity(run.folder), run.folder / AS_WRITTEN
     if identity is None or not file.exists():
@@ -191,7 +191,7 @@ def _as_written(run: RunResult, changes: Sequence[str]) -> dict[str, Any]:
     return data
 
 
-def stored_network(run: RunResult, utilisation: Mapping[str, float]) -> Network | None:
+def stored_network(run: StoredRun, utilisation: Mapping[str, float]) -> Network | None:
     """Build the network of a run and no other part of it; None if that needs a plugin or a file that is missing."""
     data, num_servers = scenario_data(run.folder), run.summary.get("num_servers", 0)
     with suppress(PsgdsimError, ValueError):

@@ -26,7 +26,7 @@ from psgdsim.report.fidelity.cluster import MeasuredCluster, measure_cluster, ro
 from psgdsim.report.fidelity.job.timing import UNDISTURBED
 from psgdsim.report.fidelity.pairs import Source, folder_for
 from psgdsim.report.fidelity.probe import BURST, Spread, Timings, measure, measure_machines
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
@@ -252,7 +252,7 @@ def _fitting(resolved: Scenario, hosts: Hosts) -> Scenario:
 
 def _short_run(
     resolved: Scenario, timings: Timings, bandwidth: float, hosts: Hosts | None, out: Path
-) -> tuple[Scenario, RunResult]:
+) -> tuple[Scenario, StoredRun]:
     short = scenario.read(resolved, [f"max_steps={_num_steps(resolved, timings, bandwidth)}"])
     with muted():
         return short, run(short, mode="real", quiet=True, out=out, hosts=hosts)
@@ -278,7 +278,7 @@ def _num_steps(resolved: Scenario, timings: Timings, bandwidth: float) -> int:
 
 
 def fit(
-    resolved: Scenario, real: RunResult, *, are_alike: bool, speeds: Sequence[float] = ()
+    resolved: Scenario, real: StoredRun, *, are_alike: bool, speeds: Sequence[float] = ()
 ) -> tuple[Spread, Spread | None, list[float]]:
     """Return a run's batch time, codec rate and, unless `are_alike`, the speeds of its workers if not given.
 
@@ -302,7 +302,7 @@ def fit(
     return Spread.of(batches), Spread.of(1 / coded) if len(coded) else None, [] if are_alike else speeds
 
 
-def fit_servers(resolved: Scenario, real: RunResult, speed: float = 1.0) -> Spread | None:
+def fit_servers(resolved: Scenario, real: StoredRun, speed: float = 1.0) -> Spread | None:
     """Return the rate of a run's servers, as `fit` does for workers, given their host's speed; None without any."""
     if resolved.num_ranks == resolved.world_size:
         return None
@@ -311,7 +311,7 @@ def fit_servers(resolved: Scenario, real: RunResult, speed: float = 1.0) -> Spre
     return Spread.of(1e9 / (speed * slowness)) if len(slowness) else None
 
 
-def _ratios(real: RunResult, unit: Outcome, column: str, num_ranks: int) -> list[np.ndarray]:
+def _ratios(real: StoredRun, unit: Outcome, column: str, num_ranks: int) -> list[np.ndarray]:
     """Return for each of the first ranks the seconds per unit of work, step by step."""
     work = {(row["rank"], row["step"]): row[column] for row in unit.rows}
     ratios: list[list[float]] = [[] for _ in range(num_ranks)]

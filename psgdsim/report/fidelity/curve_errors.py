@@ -23,7 +23,7 @@ from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.prediction import plot_prediction
 from psgdsim.report.results import SweepResult
 from psgdsim.report.units import number_text
-from psgdsim.runs.results import RunResult, write_text
+from psgdsim.runs.results import StoredRun, write_text
 from psgdsim.runs.results.summary import finite
 from psgdsim.runs.sweeps import outcome
 from psgdsim.runs.sweeps.table import added_baselines
@@ -39,7 +39,7 @@ APART: Final = 1.2
 TABLE: Final = "errors.csv"
 PICTURE: Final = "speedup.png"
 
-_Runs = Mapping[tuple[str, int], Sequence[RunResult]]
+_Runs = Mapping[tuple[str, int], Sequence[StoredRun]]
 """The runs of each method and size, one for each seed."""
 
 
@@ -108,7 +108,7 @@ class CurveComparison(Displayed):
 
     def _by_method(self, sweep: SweepResult) -> _Runs:
         keys = [key for key in telling_keys(list(self.simulated.settings.values())) if key not in (SIZE, "seed")]
-        found: dict[tuple[str, int], list[RunResult]] = {}
+        found: dict[tuple[str, int], list[StoredRun]] = {}
         for run in sweep.runs:
             settings = {key: value for key, value in sweep.settings[run.folder.name].items() if key in keys}
             method = Group(settings, ()).name if settings else run.summary["scenario"]
@@ -209,24 +209,24 @@ def _number(num: int, thing: str) -> str:
     return f"{num} {thing}{'' if num == 1 else 's'}"
 
 
-def _alone(method: str, runs: _Runs) -> list[RunResult]:
+def _alone(method: str, runs: _Runs) -> list[StoredRun]:
     """Return the runs on one worker that a method's speed-ups refer to."""
     return list(added_baselines(run for (name, _), same in runs.items() if name == method for run in same))
 
 
 def _point(
-    method: str, size: int, simulated: Sequence[RunResult], real: Sequence[RunResult], alone: Sequence[RunResult]
+    method: str, size: int, simulated: Sequence[StoredRun], real: Sequence[StoredRun], alone: Sequence[StoredRun]
 ) -> CurvePoint:
     predicted, measured = _step_seconds(simulated), _step_seconds(real)
     speedups = (_throughput(runs) / _throughput(alone) for runs in (simulated, real))
     return CurvePoint(method, size, predicted, measured, predicted / measured - 1, *speedups)
 
 
-def _step_seconds(runs: Sequence[RunResult]) -> float:
+def _step_seconds(runs: Sequence[StoredRun]) -> float:
     return fmean([run.summary["time_s"] / run.summary["steps"] for run in runs if run.summary["steps"]] or [math.nan])
 
 
-def _throughput(runs: Sequence[RunResult]) -> float:
+def _throughput(runs: Sequence[StoredRun]) -> float:
     return fmean(list(map(rate, runs)) or [math.nan])
 
 

@@ -20,7 +20,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.real.launchers.launch import some_template
 from psgdsim.report.compare.statistics import rate, until
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
@@ -138,7 +138,7 @@ def folder_for(out: str | os.PathLike[str] | None) -> Iterator[Path]:
         yield Path(folder if out is None else out)
 
 
-def pair(simulated: RunResult, real: Sequence[RunResult]) -> Comparison:
+def pair(simulated: StoredRun, real: Sequence[StoredRun]) -> Comparison:
     """Compare a finished simulation with finished real runs."""
     resolved = scenario.load(real[0].folder / "scenario.yaml")
     strategy = resolved.strategy.build()
@@ -148,7 +148,7 @@ def pair(simulated: RunResult, real: Sequence[RunResult]) -> Comparison:
         predicted, *measured = (float(measure(each, *arguments)) for each in (simulated, *real))
         return Quantity(unit, predicted, tuple(measured))
 
-    def distance(between: Callable[[RunResult, RunResult], float]) -> Distance:
+    def distance(between: Callable[[StoredRun, StoredRun], float]) -> Distance:
         among = [between(*two) for two in combinations(real, 2)] or [math.nan]
         return Distance(statistics.fmean(between(simulated, each) for each in real), statistics.fmean(among))
 
@@ -172,22 +172,22 @@ def pair(simulated: RunResult, real: Sequence[RunResult]) -> Comparison:
     return Comparison(resolved.real.emulate, quantities, ranks, distances, strategy.is_lock_step, list(remarks))
 
 
-def _step_time(result: RunResult, rank: int, percentile: float) -> float:
+def _step_time(result: StoredRun, rank: int, percentile: float) -> float:
     ends = np.sort(result.steps["time"][result.steps["rank"] == rank])
     return float(np.percentile(np.diff(ends, prepend=0.0), percentile)) if len(ends) else math.nan
 
 
-def _seconds(result: RunResult, rank: int, activity: str) -> float:
+def _seconds(result: StoredRun, rank: int, activity: str) -> float:
     return float(result.steps[f"{activity}_s"][result.steps["rank"] == rank].sum())
 
 
-def _common_accuracy(results: Sequence[RunResult]) -> float | None:
+def _common_accuracy(results: Sequence[StoredRun]) -> float | None:
     """Return a test accuracy that all runs reach before they level off; None if they do not classify."""
     finals = [each.summary["final"]["test_accuracy"] for each in results]
     return None if None in finals else math.floor(90 * min(finals)) / 100
 
 
-def loss_area(one: RunResult, other: RunResult) -> float:
+def loss_area(one: StoredRun, other: StoredRun) -> float:
     """Return the area between two curves of the workers' mean loss while both run, relative to the second's."""
     times = np.linspace(0.0, min(one.summary["time_s"], other.summary["time_s"]), 1001)
     first, second = _loss_at(one, times), _loss_at(other, times)
@@ -195,7 +195,7 @@ def loss_area(one: RunResult, other: RunResult) -> float:
     return float(np.abs(first - second).sum()) / under if under else math.nan
 
 
-def _loss_at(result: RunResult, times: np.ndarray) -> np.ndarray:
+def _loss_at(result: StoredRun, times: np.ndarray) -> np.ndarray:
     order = np.argsort(result.steps["time"])
     known = order[np.isfinite(result.steps["loss"][order])]
     ranks, ends, losses = (result.steps[name][known] for name in ("rank", "time", "loss"))
@@ -203,7 +203,7 @@ def _loss_at(result: RunResult, times: np.ndarray) -> np.ndarray:
     return np.mean(curves, axis=0) if curves else np.zeros_like(times)
 
 
-def staleness_distance(one: RunResult, other: RunResult) -> float:
+def staleness_distance(one: StoredRun, other: StoredRun) -> float:
     """Return the total variation distance between the staleness distributions of two runs."""
     first, second = (each.summary["staleness"]["histogram"] for each in (one, other))
     num_first, num_second = (max(1, sum(each.values())) for each in (first, second))

@@ -21,7 +21,7 @@ from psgdsim.report.html.index import State, state
 from psgdsim.report.html.page import whole
 from psgdsim.report.html.question import Question
 from psgdsim.report.units import bytes_text
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.tail import LiveRuns
 
 MAX_ROWS: Final = 500
@@ -123,13 +123,13 @@ def _content(place: Path, _changed: float) -> str:
     return "\n".join(sections.of_runs(reading._replace(runs=runs), Question()))
 
 
-def _opened(run: RunResult) -> RunResult:
+def _opened(run: StoredRun) -> StoredRun:
     """Return the cached run, with the tables that it has already loaded, unless it has changed."""
     return _remembered(run.folder, index.state(run.folder).changed) if run.summary["status"] == "completed" else run
 
 
 @lru_cache(maxsize=256)
-def _remembered(place: Path, _changed: float) -> RunResult:
+def _remembered(place: Path, _changed: float) -> StoredRun:
     return load_run(place)
 
 

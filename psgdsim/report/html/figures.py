@@ -40,7 +40,7 @@ from psgdsim.report.plots.curves import SHADES
 from psgdsim.report.plots.over_setting import Reach, curves_over, is_wide
 from psgdsim.report.plots.text import in_words, link_in_words, setting_in_words
 from psgdsim.report.units import magnitude
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 if TYPE_CHECKING:
     from plotly.graph_objects import Figure
@@ -68,7 +68,7 @@ class Plot(NamedTuple):
     legend: Mapping[str, Style] | None = None
 
 
-def of_run(run: RunResult) -> Iterator[Plot]:
+def of_run(run: StoredRun) -> Iterator[Plot]:
     """Yield the plots of one run, which may still be running."""
     if run.summary["final"]["test_accuracy"] is not None:
         yield Plot("Test accuracy", _progress([Group({"": ""}, (run,))], "test_accuracy", "time"))
@@ -87,7 +87,7 @@ def of_run(run: RunResult) -> Iterator[Plot]:
         yield Plot("Load of the busiest links", _links(run))
 
 
-def _further_metrics(runs: Sequence[RunResult]) -> list[str]:
+def _further_metrics(runs: Sequence[StoredRun]) -> list[str]:
     """Return the metrics that scenarios have added, and the values that strategies record, if they have numbers."""
     added = added_metrics(runs)
     means = {name.removesuffix(SUFFIXES[1]) + SUFFIXES[0] for name in added if name.endswith(SUFFIXES[1])}
@@ -95,7 +95,7 @@ def _further_metrics(runs: Sequence[RunResult]) -> list[str]:
     return [name for name in [*added, *recorded_metrics(runs)] if name not in omitted and first_metric(runs, [name])]
 
 
-def _changes(run: RunResult, metric: str) -> bool:
+def _changes(run: StoredRun, metric: str) -> bool:
     """Whether the curve of a metric is more than a point or a flat line."""
     _, values = metric_over(run, metric, "step")
     return not _is_constant(values.tolist())
@@ -162,7 +162,7 @@ def over_settings(ranking: Ranking, tuned: Sequence[str], label: str, among: Seq
     runs = ranking.reading.runs
     keys = [key for key in swept_keys(runs) if all(math.isfinite(magnitude(run.settings.get(key, ""))) for run in runs)]
 
-    def measure(found: Sequence[RunResult]) -> Reach:
+    def measure(found: Sequence[StoredRun]) -> Reach:
         values = list(map(ranking.measure, found))
         return Reach(interval(values if all(map(math.isfinite, values)) else []))
 
@@ -269,7 +269,7 @@ def _progress(found: Sequence[Group], metric: str, x: Quantity, styles: Mapping[
     return figure
 
 
-def _workers(run: RunResult, metric: str) -> Figure:
+def _workers(run: StoredRun, metric: str) -> Figure:
     """Draw a metric of each worker faintly, and its statistics over all workers."""
     times, each, statistics = series.worker_curves(run, metric)
     figure = new_figure(series.AXIS_LABELS["time"], as_text(in_words(label_of(metric, [run]))))
@@ -299,7 +299,7 @@ def _breakdown(found: Sequence[Group], styles: Mapping[str, Style]) -> Figure:
     return figure
 
 
-def _loss(run: RunResult) -> Figure:
+def _loss(run: StoredRun) -> Figure:
     figure = new_figure("time [s]", f"loss{whose([run.summary])}")
     look = {"name": "training, mean of ranks", "mode": "lines", "line": {"color": SHADES["compute"], "width": 1.5}}
     _add_curve(figure, *series.losses(run), look)
@@ -321,7 +321,7 @@ def _shares(ranks: Sequence[int], parts: Mapping[Activity, np.ndarray]) -> Figur
     return figure
 
 
-def _links(run: RunResult) -> Figure:
+def _links(run: StoredRun) -> Figure:
     ends, found = series.busiest_links(run, _NUM_LINKS)
     figure = new_figure("time [s]", "load [%]")
     for i, (name, values) in enumerate(found.items()):

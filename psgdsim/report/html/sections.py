@@ -21,7 +21,7 @@ from psgdsim.report.metrics import label_of, require_metric
 from psgdsim.report.personal import is_personal, personal_warnings
 from psgdsim.report.plots.colours import Style, styles_of
 from psgdsim.report.plots.text import in_words, setting_in_words
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.scenario.stored import scenario_data
 from psgdsim.scenario.yaml.writer import as_yaml
@@ -40,7 +40,7 @@ def of_runs(reading: Reading, asked: Question) -> Iterator[str]:
     return of_run(run, reading.warnings if run.summary["status"] == "completed" else reading.provenance)
 
 
-def of_run(run: RunResult, warnings: Sequence[str] = ()) -> Iterator[str]:
+def of_run(run: StoredRun, warnings: Sequence[str] = ()) -> Iterator[str]:
     """Yield the sections of a report on one run, which may still be running."""
     summary = run.summary
     yield f"<p>{html.escape(_kind(summary))}</p>"
@@ -216,7 +216,7 @@ def _legend(styles: Mapping[str, Style] | None) -> str:
     return f"<div class='legend'>{''.join(buttons)}</div>" if buttons else ""
 
 
-def _scenario(run: RunResult, heading: str) -> Iterator[str]:
+def _scenario(run: StoredRun, heading: str) -> Iterator[str]:
     """Yield the keys that are not at their defaults, and the whole scenario folded below them."""
     whole = f"<pre>{html.escape((run.folder / 'scenario.yaml').read_text(encoding='utf-8'))}</pre>"
     if (identity := read_identity(run.folder)) is not None:

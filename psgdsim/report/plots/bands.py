@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.axis import Axis
 
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
 
 _MAX_MARKERS: Final = 12
 _LARGE: Final = 1000
@@ -28,7 +28,7 @@ _LARGE: Final = 1000
 
 
 def plot_bands(
-    results: Mapping[str, Sequence[RunResult]],
+    results: Mapping[str, Sequence[StoredRun]],
     metric: str,
     x: Quantity,
     styles: Mapping[str, Style],

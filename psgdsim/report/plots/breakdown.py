@@ -16,7 +16,7 @@ from psgdsim.report.plots.text import as_label
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
 
 _HATCHES: Final = {"compute": "", "encode": "////", "transfer": "....", "wait": ""}
 _PATTERNS: Final = ("", "////", "....", "xxxx")
@@ -24,7 +24,7 @@ _PATTERNS: Final = ("", "////", "....", "xxxx")
 
 
 def plot_breakdown(
-    results: Mapping[str, Sequence[RunResult]], *, ax: Axes | None = None, title: str | None = None
+    results: Mapping[str, Sequence[StoredRun]], *, ax: Axes | None = None, title: str | None = None
 ) -> Axes:
     """Draw the share of time that workers compute, encode, transfer and wait, with one bar per setting.
 
@@ -53,7 +53,7 @@ def plot_breakdown(
 
 
 def plot_staleness(
-    results: Mapping[str, Sequence[RunResult]],
+    results: Mapping[str, Sequence[StoredRun]],
     *,
     ax: Axes | None = None,
     title: str | None = None,

@@ -23,7 +23,7 @@ from psgdsim.scenario.sweep import is_label
 from psgdsim.strategies.catalogue.methods import METHODS
 
 if TYPE_CHECKING:
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
 
 Style = dict[str, Any]
 """Keywords of matplotlib's `plot`."""
@@ -52,7 +52,7 @@ _SHADES: Final = (0, -0.5, 0.45, -0.8, 0.25)
 """The share of white (positive) or black (negative) in the colours of one method's variants."""
 
 
-def method_styles(names: Iterable[str], results: Iterable[RunResult] = ()) -> dict[str, Style]:
+def method_styles(names: Iterable[str], results: Iterable[StoredRun] = ()) -> dict[str, Style]:
     """Return the style of each curve of a figure. It follows from the curve's method, not from its position.
 
     A common method has a fixed colour, however its name is spelled. Its variants, such as `top-k` and `top-k 1 %`,

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.axis import Axis
 
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
 
 
 SHADES = {"compute": COLOURS[0], "encode": COLOURS[3], "transfer": COLOURS[4], "wait": "#d9d9d9"}
@@ -130,7 +130,7 @@ def _draw_band(axes: Axes, curve: Mapping[int, float], margins: Mapping[int, flo
 
 
 def plot_accuracy(
-    results: Mapping[str, RunResult],
+    results: Mapping[str, StoredRun],
     *,
     x: Quantity = "time",
     ax: Axes | None = None,
@@ -153,7 +153,7 @@ def plot_accuracy(
 
 
 def plot_loss(
-    results: Mapping[str, RunResult],
+    results: Mapping[str, StoredRun],
     *,
     x: Quantity = "time",
     ax: Axes | None = None,
@@ -166,7 +166,7 @@ def plot_loss(
 
 
 def plot_metric(
-    results: Mapping[str, RunResult],
+    results: Mapping[str, StoredRun],
     metric: str,
     *,
     x: Quantity = "time",
@@ -183,7 +183,7 @@ def plot_metric(
     return finish(_plot_metric(results, metric, x, ax, legend=legend), title)
 
 
-def _plot_metric(results: Mapping[str, RunResult], metric: str, x: Quantity, ax: Axes | None, *, legend: bool) -> Axes:
+def _plot_metric(results: Mapping[str, StoredRun], metric: str, x: Quantity, ax: Axes | None, *, legend: bool) -> Axes:
     if x not in AXIS_LABELS:
         raise PsgdsimError(f"x: got {x!r}; {nearest(x, AXIS_LABELS)}")
     if x == "epsilon":
@@ -206,7 +206,7 @@ def _plot_metric(results: Mapping[str, RunResult], metric: str, x: Quantity, ax:
     return axes
 
 
-def label_metric(axes: Axes, metric: str, runs: Sequence[RunResult]) -> None:
+def label_metric(axes: Axes, metric: str, runs: Sequence[StoredRun]) -> None:
     """Label the y axis of a metric's curves."""
     axes.set_ylabel(as_typed(in_words(label_of(metric, runs))))
     if metric == "test_accuracy":
@@ -225,7 +225,7 @@ def label_logarithmic(axis: Axis) -> None:
 
 
 def plot_timeline(
-    result: RunResult, *, until: float | None = None, ax: Axes | None = None, title: str | None = None
+    result: StoredRun, *, until: float | None = None, ax: Axes | None = None, title: str | None = None
 ) -> Axes:
     """Draw what each rank computes, sends and receives over time, from `trace.json`; faults lie behind, hatched.
 

@@ -24,7 +24,7 @@ from psgdsim.report.plots.scaling import keys_of_mode, plot_scaling, scaling_num
 from psgdsim.report.plots.targets import default_over, plot_target, reach_of
 from psgdsim.report.plots.utilisation import plot_utilisation
 from psgdsim.report.plots.workers import plot_workers
-from psgdsim.runs.results import RunResult, write_text
+from psgdsim.runs.results import StoredRun, write_text
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -101,11 +101,11 @@ def _has_point(group: Group, curve: str, point: Mapping[str, Any], omitted: Sequ
     return is_there and Group(without(group.settings, [*omitted, *point]), ()).name == curve
 
 
-def _by_setting(runs: Sequence[Run]) -> dict[str, Sequence[RunResult]]:
+def _by_setting(runs: Sequence[Run]) -> dict[str, Sequence[StoredRun]]:
     return {group.name: group.runs for group in groups(runs)}
 
 
-def _curve_runs(runs: Sequence[Run], request: Request) -> dict[str, Sequence[RunResult]]:
+def _curve_runs(runs: Sequence[Run], request: Request) -> dict[str, Sequence[StoredRun]]:
     found = _by_setting(runs)
     return (
         found if request.has_bands else {name: [middle_run(each, str(request.metric))] for name, each in found.items()}
@@ -168,7 +168,7 @@ def _staleness_numbers(runs: Sequence[Run], _: Request) -> Numbers:
         yield from ((name, {"staleness": age, "percent": share}) for age, share in series.staleness(each).items())
 
 
-def _only(runs: Sequence[Run]) -> RunResult:
+def _only(runs: Sequence[Run]) -> StoredRun:
     if len(runs) != 1:
         raise PsgdsimError(f"expected a single run for this plot; got {len(runs)}: name the run folder")
     return runs[0].result

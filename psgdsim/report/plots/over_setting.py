@@ -15,7 +15,7 @@ from psgdsim.report.plots.curves import finish, label_logarithmic, new_axes
 from psgdsim.report.plots.legends import legend_below, mark_cuts
 from psgdsim.report.plots.text import as_label, as_typed, in_words
 from psgdsim.report.units import magnitude
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -47,7 +47,7 @@ class Reach(NamedTuple):
         return [number for number in (self.mean.mean, *self.ended) if number > 0]
 
 
-def throughput(runs: Sequence[RunResult]) -> Reach:
+def throughput(runs: Sequence[StoredRun]) -> Reach:
     """Return the training samples per second of the runs of one setting."""
     return Reach(interval(list(map(rate, runs))))
 
@@ -65,7 +65,7 @@ def plot_throughput(
 def draw_over(
     runs: Sequence[Run],
     key: str,
-    measure: Callable[[Sequence[RunResult]], Reach],
+    measure: Callable[[Sequence[StoredRun]], Reach],
     label: str,
     axes: Axes,
     among: Sequence[Run] = (),
@@ -88,7 +88,7 @@ def draw_over(
 
 
 def curves_over(
-    runs: Sequence[Run], key: str, measure: Callable[[Sequence[RunResult]], Reach]
+    runs: Sequence[Run], key: str, measure: Callable[[Sequence[StoredRun]], Reach]
 ) -> tuple[dict[str, float], dict[str, dict[str, Reach]]]:
     """Return the axis position of each value of a setting, and for each curve the measure at those values."""
     places = positions(_value(run, key) for run in runs)

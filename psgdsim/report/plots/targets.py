@@ -17,7 +17,7 @@ from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.legends import legend_below, mark_cuts
 from psgdsim.report.plots.over_setting import ENDED, Reach, draw_over
 from psgdsim.report.plots.text import as_label, as_typed, in_words
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -65,7 +65,7 @@ def default_over(runs: Sequence[Run], over: str | None) -> str | None:
     return SIZE if over is None and len({run.result.summary[SIZE] for run in runs}) > 1 else over
 
 
-def reach_of(runs: Sequence[RunResult], target: float, metric: str) -> Reach:
+def reach_of(runs: Sequence[StoredRun], target: float, metric: str) -> Reach:
     """Return the time that the runs of one setting need to reach a metric's value."""
     times = [until(target, "time", metric)(run) for run in runs]
     ended = [run.summary["time_s"] for run, time in zip(runs, times, strict=True) if math.isinf(time)]

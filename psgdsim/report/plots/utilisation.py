@@ -14,14 +14,14 @@ from psgdsim.report.units import axis_time_unit
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
 
 _HEIGHT = 0.84
 _GREY = "0.45"
 
 
 def plot_utilisation(
-    result: RunResult,
+    result: StoredRun,
     *,
     num_links: int = 8,
     until: float | None = None,

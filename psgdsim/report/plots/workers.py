@@ -14,11 +14,11 @@ from psgdsim.report.series import AXIS_LABELS, worker_curves
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-    from psgdsim.runs.results import RunResult
+    from psgdsim.runs.results import StoredRun
 
 
 def plot_workers(
-    result: RunResult, metric: str | None = None, *, ax: Axes | None = None, title: str | None = None
+    result: StoredRun, metric: str | None = None, *, ax: Axes | None = None, title: str | None = None
 ) -> Axes:
     """Draw a metric over time for each worker, with the mean and the worst tenth; of several models, the first.
 

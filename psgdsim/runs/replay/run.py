@@ -24,7 +24,7 @@ from psgdsim.runs.replay.divergence import Divergence
 from psgdsim.runs.replay.node import ReplayNode
 from psgdsim.runs.replay.post import Post
 from psgdsim.runs.replay.views import Process, view
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.summary import versions
 from psgdsim.scenario.experiment import Experiment, build
@@ -110,7 +110,7 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
         )
 
 
-def _experiment(run: RunResult) -> Experiment:
+def _experiment(run: StoredRun) -> Experiment:
     """Return the recorded experiment, starting at the first step of the record."""
     files = record_format.files(run.folder)
     if not files:
@@ -133,14 +133,14 @@ def _experiment(run: RunResult) -> Experiment:
     return replace(experiment, task=as_recorded(replace(experiment.task, first_step=begin.answer[1]), begin.answer))
 
 
-def _check_step(until: object, first: int, run: RunResult) -> None:
+def _check_step(until: object, first: int, run: StoredRun) -> None:
     last = run.summary["steps"] if run.summary["status"] == "completed" else None
     if until is not None and not (isinstance(until, Integral) and first <= int(until) <= (last or int(until))):
         raise ScenarioError(f"until: expected a step from {first} {f'to {last}' if last else 'on'}; got {shown(until)}")
 
 
 @contextlib.contextmanager
-def _nodes(run: RunResult, experiment: Experiment, post: Post) -> Iterator[list[ReplayNode]]:
+def _nodes(run: StoredRun, experiment: Experiment, post: Post) -> Iterator[list[ReplayNode]]:
     """Create a node for each process, and close their programs on exit."""
     nodes = []
     try:
@@ -196,7 +196,7 @@ def _why_stuck(stuck: Sequence[ReplayNode], nodes: Sequence[ReplayNode], post: P
     return "".join(f": it lacks how rank {src} came to send {tag!r}" for _, src, tag in (cut_short or wanted)[:1])
 
 
-def _check_end(first: ReplayNode, lack: str, run: RunResult, until: int | None) -> None:
+def _check_end(first: ReplayNode, lack: str, run: StoredRun, until: int | None) -> None:
     """Raise unless an exhausted replay has reached the expected step and the run's final parameters."""
     is_completed = run.summary["status"] == "completed"
     if until is not None or (is_completed and (lack or not first.has_ended)):
@@ -207,7 +207,7 @@ def _check_end(first: ReplayNode, lack: str, run: RunResult, until: int | None) 
         raise Divergence(f"the replay ends with params_sha256 {found}; the run with {run.summary['params_sha256']}")
 
 
-def _advice(run: RunResult, experiment: Experiment) -> str:
+def _advice(run: StoredRun, experiment: Experiment) -> str:
     """Return the possible causes of a divergence."""
     then, now = run.summary.get("versions", {}), versions()
     lines = ["a replay needs the run's scenario, data and code, and a machine that rounds alike"]

@@ -38,7 +38,6 @@ from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
 from psgdsim.core.views.rules import listed
 from psgdsim.runs.chrome_trace import chrome_trace, json_pieces
 from psgdsim.runs.results import personal
-from psgdsim.runs.results.read import RunResult as RunResult
 from psgdsim.runs.results.read import StoredRun as StoredRun
 from psgdsim.runs.results.read import load_run as load_run
 from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, worker_rows

@@ -14,14 +14,14 @@ from psgdsim.scenario.stored import scenario_data
 
 if TYPE_CHECKING:
     from psgdsim.core.trace import Outcome, RankReport
-    from psgdsim.runs.results.read import RunResult
+    from psgdsim.runs.results.read import StoredRun
     from psgdsim.scenario.experiment import Experiment
 
 CALIBRATIONS: Final = "calibrations.txt"
 """The file in which a sweep of `psgdsim fidelity` names its calibrations."""
 
 
-def step_metrics(run: RunResult) -> list[str]:
+def step_metrics(run: StoredRun) -> list[str]:
     """Return the columns of `steps.csv` that can be averaged over ranks."""
     return [name for name, column in run.steps.items() if column.dtype.kind in "iuf" and name not in NO_METRICS]
 
@@ -105,22 +105,22 @@ def _has_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> 
     return all("samples" in ranks[rank].get("log", {}) for rank in range(world_size) if rank in ranks)
 
 
-def is_emulated(run: RunResult) -> bool:
+def is_emulated(run: StoredRun) -> bool:
     """Whether a run's scenario asks real mode to keep to its links and compute times."""
     return bool(scenario_data(run.folder).get("real", {}).get("emulate", "none") != "none")
 
 
-def is_calibrated(run: RunResult) -> bool:
+def is_calibrated(run: StoredRun) -> bool:
     """Whether a real run is in a sweep of `psgdsim fidelity`, whose scenario describes the machines as they are."""
     return (run.folder.resolve().parent / CALIBRATIONS).exists()
 
 
-def num_models(run: RunResult) -> int:
+def num_models(run: StoredRun) -> int:
     """Return the number of models that a run trains at once."""
     return int(run.summary.get("num_models", former_num_models(run.summary)))
 
 
-def samples_of(run: RunResult) -> float | None:
+def samples_of(run: StoredRun) -> float | None:
     """Return a run's training samples, summed over its models, or None if an old run folder does not record it."""
     summary = run.summary
     if "samples" in summary:
@@ -129,12 +129,12 @@ def samples_of(run: RunResult) -> float | None:
     return former_samples(summary, scenario, is_lock_step=is_lock_step(run), models=num_models(run))
 
 
-def is_lock_step(run: RunResult) -> bool:
+def is_lock_step(run: StoredRun) -> bool:
     """Whether all ranks of a run count the same steps."""
     return bool(run.summary.get("is_lock_step", former_is_lock_step(run.summary)))
 
 
-def step_times(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
+def step_times(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:
     """Return the steps of the evaluated model and their completion times [s]; times never decrease."""
     rows, evals = run.steps, run.evals
     first = run.summary["world_size"] if "num_servers" in run.summary and not is_lock_step(run) else 0
@@ -148,7 +148,7 @@ def step_times(run: RunResult) -> tuple[np.ndarray, np.ndarray]:
     return steps.astype(int), np.minimum(np.maximum.accumulate(times), np.where(is_evaluated, times, next_evaluation))
 
 
-def model_steps(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+def model_steps(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Map each row of `steps.csv` to the index of its model step, or to `len(steps)` if it has none.
 
     `steps` are some steps of the model, ascending, and `times` their completion times [s].
@@ -163,7 +163,7 @@ def model_steps(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndar
     return places
 
 
-def step_means(run: RunResult, name: str, places: np.ndarray, num_steps: int) -> np.ndarray:
+def step_means(run: StoredRun, name: str, places: np.ndarray, num_steps: int) -> np.ndarray:
     """Return the mean of a column of `steps.csv` in each step of the model; NaN for steps without a value.
 
     The mean is over the workers, or over the servers if only they record the value. `places` is the result of
@@ -178,7 +178,7 @@ def step_means(run: RunResult, name: str, places: np.ndarray, num_steps: int) ->
         return sums[:-1] / nums[:-1]
 
 
-def sent_until(run: RunResult, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+def sent_until(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Return the bytes that all ranks had sent by some steps of the model; arguments as in `model_steps`."""
     rows = run.steps
     order = np.lexsort([rows["time"], rows["rank"]])

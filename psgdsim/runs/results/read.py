@@ -277,9 +277,6 @@ class StoredRun:
         return MissingFile(f"{self.folder / name}: no such file: {why.get(status, f'the run has {status}')}")
 
 
-RunResult = StoredRun
-
-
 def objects_for(run: object, model: Model | None, data: Data | None) -> Objects:
     """Return the objects that a call is given; a result in place of a folder brings its own."""
     from psgdsim.scenario.reading.objects import given_objects

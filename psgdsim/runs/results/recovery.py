@@ -12,11 +12,11 @@ from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import backup, liveness
 from psgdsim.runs.results.identity import read_identity
-from psgdsim.runs.results.read import RunResult, load_run
+from psgdsim.runs.results.read import StoredRun, load_run
 from psgdsim.scenario.stored import scenario_data
 
 
-def reopen(folder: Path) -> RunResult:
+def reopen(folder: Path) -> StoredRun:
     """Return a run that is not running, after completing the clean-up that its process has left undone.
 
     Raises:
@@ -35,7 +35,7 @@ def reopen(folder: Path) -> RunResult:
     return run
 
 
-def find(folder: Path) -> RunResult:
+def find(folder: Path) -> StoredRun:
     """Open a run like `load_run`, also one that has its settings but no status."""
     try:
         return load_run(folder)
@@ -43,7 +43,7 @@ def find(folder: Path) -> RunResult:
         began = read_identity(folder)
         if began is None or (folder / backup.SUMMARY).exists() or not (folder / backup.SCENARIO).exists():
             raise
-    return RunResult(folder, {"status": "killed", "mode": began.mode, "steps": 0, "time_s": 0.0})
+    return StoredRun(folder, {"status": "killed", "mode": began.mode, "steps": 0, "time_s": 0.0})
 
 
 def _await_end(folder: Path) -> None:

@@ -9,7 +9,7 @@ from typing import BinaryIO, Final
 
 from psgdsim.base.io.csv_files import read_lines
 from psgdsim.base.lazy import np
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 
 MAX_RUNS: Final = 8
 """How many runs are kept in memory."""
@@ -21,7 +21,7 @@ class LiveRuns:
     def __init__(self) -> None:
         self._tails: dict[Path, _Tail] = {}
 
-    def open(self, folder: Path) -> RunResult:
+    def open(self, folder: Path) -> StoredRun:
         """Return a run.
 
         Raises:
@@ -34,7 +34,7 @@ class LiveRuns:
                 vars(run)["steps"] = tail.read()  # the value of a cached property
                 self._tails[folder] = tail
             except (OSError, ValueError):
-                pass  # the run has just ended or restarted; `RunResult` reads the tables itself
+                pass  # the run has just ended or restarted; `StoredRun` reads the tables itself
         while len(self._tails) > MAX_RUNS:
             del self._tails[next(iter(self._tails))]
         return run

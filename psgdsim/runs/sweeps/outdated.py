@@ -10,7 +10,7 @@ from typing import Final
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.wording import for_caller
-from psgdsim.runs.results import RunResult, load_run
+from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import count_versions, is_outdated
 from psgdsim.runs.sweeps.plan import distinct
 
@@ -18,7 +18,7 @@ FOLDER: Final = "outdated"
 """The subfolder of a sweep that keeps the runs that were recomputed; readers of a sweep look only one level deep."""
 
 
-def outdated_runs(folders: Iterable[Path]) -> list[RunResult]:
+def outdated_runs(folders: Iterable[Path]) -> list[StoredRun]:
     """Return the outdated runs in some run folders."""
     runs = []
     for folder in folders:
@@ -27,7 +27,7 @@ def outdated_runs(folders: Iterable[Path]) -> list[RunResult]:
     return list(filter(is_outdated, runs))
 
 
-def reuse_warning(runs: Sequence[RunResult]) -> str:
+def reuse_warning(runs: Sequence[StoredRun]) -> str:
     """Return the warning for outdated runs that are reused."""
     return (
         f"reused runs of psgdsim {count_versions(runs)} predate results that were corrected up to {LAST_CORRECTION} "
@@ -36,7 +36,7 @@ def reuse_warning(runs: Sequence[RunResult]) -> str:
     )
 
 
-def move_aside(runs: Iterable[RunResult], folder: Path) -> None:
+def move_aside(runs: Iterable[StoredRun], folder: Path) -> None:
     """Move runs to `FOLDER` in their sweep's folder, each by one rename, so that an interruption leaves all whole."""
     kept = folder / FOLDER
     kept.mkdir(exist_ok=True)

@@ -19,7 +19,7 @@ from psgdsim.base.io.csv_files import read_lines, table_text, unguarded
 from psgdsim.base.io.numbered_copies import newest_version, write_or_copy
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger
-from psgdsim.runs.results import RunResult, load_run, write_text
+from psgdsim.runs.results import StoredRun, load_run, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
 from psgdsim.runs.results.summary import FINAL
@@ -233,7 +233,7 @@ def read_record(folder: Path) -> Record | None:
         return None
 
 
-def added_baselines(runs: Iterable[RunResult]) -> list[RunResult]:
+def added_baselines(runs: Iterable[StoredRun]) -> list[StoredRun]:
     """Return the completed runs on one worker that sweeps have added for some runs."""
     records = filter(None, (read_record(run.folder) for run in runs))
     folders = [each.folder.resolve().parent / BASELINE / each.baseline for each in records if each.baseline]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.progress import is_lock_step, model_steps, sent_until, step_means, step_metrics, step_times
 from psgdsim.runs.results.summary import final_metrics
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from psgdsim.runs.tracking.trackers import Point
 
 
-def num_complete(run: RunResult) -> int:
+def num_complete(run: StoredRun) -> int:
     """Return the last step that all workers finished; a worker silent for half of the run's time counts as lost."""
     if not is_lock_step(run):
         return int(step_times(run)[0].max(initial=0))
@@ -29,7 +29,7 @@ def num_complete(run: RunResult) -> int:
     return int(last[ends >= ends.max() / 2].min())
 
 
-def points(run: RunResult, *, has_bytes: bool = True) -> list[Point]:
+def points(run: StoredRun, *, has_bytes: bool = True) -> list[Point]:
     """Return one point per step of the evaluated model, at that step's completion time.
 
     A point holds the `step_means` of each column of `steps.csv`, the best model's evaluation, and the bytes sent

@@ -13,7 +13,7 @@ import psgdsim
 from psgdsim.base.terminal import Page
 from psgdsim.report.html import report
 from psgdsim.report.html.answers import of_settings
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.runs.sweeps.table import Record, row_of
 
 JOB: dict[str, Any] = {
@@ -33,12 +33,12 @@ SLOW_START = ["strategy={kind: all_reduce}", "model.parameters=200000", "topolog
 
 
 @pytest.fixture(scope="module")
-def runs(tmp_path_factory: pytest.TempPathFactory) -> list[RunResult]:
+def runs(tmp_path_factory: pytest.TempPathFactory) -> list[StoredRun]:
     folder = tmp_path_factory.mktemp("runs")
     return [psgdsim.run(JOB, out=folder / "plain"), psgdsim.run(JOB, overrides=[STREAMING], out=folder / "streaming")]
 
 
-def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[RunResult]) -> None:
+def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[StoredRun]) -> None:
     found = psgdsim.compare(runs)
     expected = {"time per step [s]": [0.25, 0.3], "utilisation": [0.4, 1 / 3], "time [s]": [2.4, 1.8]}
     for name, values in expected.items():
@@ -49,12 +49,12 @@ def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[RunR
     assert row_of(Record(runs[1].folder, "", {}, None))["step_s"] == pytest.approx(0.25, rel=1e-3)
 
 
-def test_steps_of_different_sizes_are_ranked_by_their_throughput(runs: list[RunResult], tmp_path: Path) -> None:
+def test_steps_of_different_sizes_are_ranked_by_their_throughput(runs: list[StoredRun], tmp_path: Path) -> None:
     found = psgdsim.compare(runs, psgdsim.run(JOB, overrides=["batch_size=2"], out=tmp_path / "run"))
     assert [row.measures[found.by].mean for row in found.rows] == pytest.approx([4 / 0.3, 2 / 0.25, 2 / 0.3], rel=1e-3)
 
 
-def test_unlike_scenarios_are_listed_by_name(runs: list[RunResult], tmp_path: Path) -> None:
+def test_unlike_scenarios_are_listed_by_name(runs: list[StoredRun], tmp_path: Path) -> None:
     far = {"name": "far", "max_steps": 12, "network": {"tcp": {"window": "3 MiB"}}}
     far["topology"] = {"kind": "wan", "sites": 2, "hosts_per_site": 1, "bandwidth": "1 Gbit/s", "latency": "20 ms"}
     other = psgdsim.run(JOB | far, out=tmp_path / "far")
@@ -69,7 +69,7 @@ def test_unlike_scenarios_are_listed_by_name(runs: list[RunResult], tmp_path: Pa
     assert [label.get_text() for label in psgdsim.plot(runs[0], other).get_yticklabels()] == ["job", "far"]
 
 
-def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[RunResult], tmp_path: Path) -> None:
+def test_an_older_folder_has_the_mean_of_its_steps_and_a_note(runs: list[StoredRun], tmp_path: Path) -> None:
     folder = shutil.copytree(runs[1].folder, tmp_path / "older")
     older = {key: each for key, each in runs[1].summary.items() if key not in ("step_s", "step_basis", "utilisation")}
     (folder / "summary.json").write_text(json.dumps(older))

@@ -18,7 +18,7 @@ from psgdsim.cli.app import split_address
 from psgdsim.cli.output import print_error
 from psgdsim.runs.console import progress as progress_module
 from psgdsim.runs.console.progress import ProgressLine, progress_line
-from psgdsim.runs.results import RunResult
+from psgdsim.runs.results import StoredRun
 from psgdsim.scenario import from_dict
 
 GOOD = """\
@@ -302,9 +302,9 @@ def runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[Any, dic
     """Replace `psgdsim.runs.run.run` by one that only notes what it is called with and fails."""
     calls: list[tuple[Any, dict[str, Any]]] = []
 
-    def run(source: Any, **options: Any) -> RunResult:
+    def run(source: Any, **options: Any) -> StoredRun:
         calls.append((source, options))
-        return RunResult(tmp_path, {"status": "failed"}, PeerLost(1, 3, "killed by signal 9"))
+        return StoredRun(tmp_path, {"status": "failed"}, PeerLost(1, 3, "killed by signal 9"))
 
     monkeypatch.setattr(sys.modules["psgdsim.runs.run"], "run", run)
     return calls
