@@ -12,6 +12,7 @@ from command_reference import commands_page
 from names_reference import names_page
 from python_reference import escape, python_page
 
+from psgdsim.base.diagnostic_codes import NOTE_CODES, WARNING_CODES
 from psgdsim.scenario.catalogue import ParameterRow, PartRow, catalogue, key_rows
 
 FOLDER = Path(__file__).parent / "reference"
@@ -78,8 +79,25 @@ def pages() -> dict[str, str]:
     rows = [row for row in catalogue() if re.match(r"psgdsim\.(?!testing)", row.module)]
     lists = {name: [row for row in rows if row.family in page.families] for name, page in PAGES.items()}
     texts = {f"{name}.md": _page(page, lists[name]) for name, page in PAGES.items()}
-    others = {"keys.md": _keys_page(), "names.md": names_page(), "commands.md": commands_page()}
+    others = {
+        "keys.md": _keys_page(),
+        "warnings.md": _warnings_page(),
+        "names.md": names_page(),
+        "commands.md": commands_page(),
+    }
     return {"README.md": _index(lists), **texts, **others, "python.md": python_page()}
+
+
+def _warnings_page() -> str:
+    lines = [
+        "# Codes of warnings and notes",
+        "",
+        "`PSGDSIM_SILENCE` takes these codes; see [warnings and notes](../details/messages.md#warnings-and-notes).",
+    ]
+    for title, codes in {"Warnings": WARNING_CODES, "Notes": NOTE_CODES}.items():
+        lines += ["", f"## {title}", "", "| code | usual key | meaning |", "|---|---|---|"]
+        lines += [f"| `{code}` | {key} | {meaning} |" for code, (key, meaning) in codes.items()]
+    return "\n".join([*lines, ""])
 
 
 def _keys_page() -> str:

@@ -7,16 +7,15 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.terminal import FILE, Page, Style, page_of
-from psgdsim.base.text_tables import Table, Verbatim, style_of
+from psgdsim.base.text_tables import Styled, Table, Verbatim, style_of
 from psgdsim.base.wrapping import COMMAND, wrap
 
 __all__ = ["Block", "Displayed", "Table", "as_code", "as_html", "as_lines", "as_text", "page_of_str"]
 
 _HANGING: Final = "  "
 """The indent of a paragraph's further lines, which shows where the next message begins."""
-
-_LABELS: Final[dict[str, Style]] = {"warning": "warning", "note": "warning", "error": "error"}
 
 _NO_FORMULAS: Final = "tex2jax_ignore mathjax_ignore"
 """The classes that keep MathJax 2 and 3 from typesetting a label such as `$1 to $2`."""
@@ -38,9 +37,18 @@ def as_lines(blocks: Iterable[Block], page: Page = FILE) -> list[str]:
         ['two runs', 'name  time', 'ring  1 s', 'a     2 s']
     """
     lines: list[str] = []
-    for block in blocks:
+    for block in _visible(blocks):
         lines += block.lines(page) if isinstance(block, Table) else _prose(block, page)
     return lines
+
+
+def _visible(blocks: Iterable[Block]) -> Iterator[Block]:
+    """Drop the silenced diagnostics, and show each warning with its code."""
+    for block in blocks:
+        if not isinstance(block, Diagnostic):
+            yield block
+        elif not block.is_silenced:
+            yield Styled(f"{block} [{block.label}]", "warning") if block.is_warning else block
 
 
 def as_text(blocks: Iterable[Block], page: Page = FILE) -> str:
@@ -65,19 +73,18 @@ def _prose(text: str, page: Page) -> list[str]:
 
 
 def _painted(lines: Sequence[str], style: Style | None, page: Page) -> list[str]:
-    """Colour the commands in a paragraph, and its label: `warning`, or the place of an error."""
+    """Colour the commands in a paragraph, and the place of an error."""
     if style not in (None, "error"):
         return [page.painted(line, style) for line in lines]
     label, colon, rest = lines[0].partition(": ")
-    if style is None and colon:
-        style = _LABELS.get(label.partition(" ")[0])
     paragraph = "\n".join([page.painted(label, style) + colon + rest, *lines[1:]])
     return COMMAND.sub(lambda command: page.painted(command[0], "command"), paragraph).split("\n")
 
 
 def as_html(blocks: Iterable[Block]) -> str:
     """Return blocks as HTML in which all text is literal. It has no colours, so it suits any theme."""
-    parts = [_table(block) if isinstance(block, Table) else _element("p", block, _LINE) for block in blocks if block]
+    visible = filter(None, _visible(blocks))
+    parts = [_table(block) if isinstance(block, Table) else _element("p", block, _LINE) for block in visible]
     return f'<div class="{_NO_FORMULAS}">{"".join(parts)}</div>'
 
 

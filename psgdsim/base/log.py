@@ -3,7 +3,7 @@
 `logger.info` is for the user's terminal; `logger.debug` goes only to a run's `log.txt`. Records do not reach the root
 logger: to see them, add a handler to `logging.getLogger("psgdsim")`. A `logger.warning` that neither a listener nor a
 handler takes goes to standard error, so that callers in Python see it too. `log_progress` is for a line that the next
-one outdates.
+one outdates. A `Diagnostic` reaches each listener once, and only `log.txt` if the user has silenced its code.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
-from psgdsim.base.display import as_text
+from psgdsim.base.diagnostics import Diagnostic
+from psgdsim.base.display import as_lines
 from psgdsim.base.terminal import page_of
 from psgdsim.base.text_tables import Styled
 
@@ -26,6 +27,16 @@ class _Subscription(NamedTuple):
     level: int
     on_message: Listener
     on_progress: Listener
+    delivered: set[Diagnostic]
+
+    def deliver(self, record: logging.LogRecord) -> None:
+        """Pass a message to the listener; a diagnostic is passed only once."""
+        if isinstance(record.msg, Diagnostic):
+            if record.msg in self.delivered:
+                return
+            self.delivered.add(record.msg)
+        listener = self.on_progress if hasattr(record, "is_progress") else self.on_message
+        listener(_printable(record) if listener in (print_message, print_note) else record.getMessage())
 
 
 # Per context, so that runs in different threads do not get each other's messages.
@@ -43,18 +54,24 @@ class _Logger(logging.Logger):
         return True
 
     def handle(self, record: logging.LogRecord) -> None:
-        listeners = [each for each in _listeners.get() if record.levelno >= each.level]
-        for each in listeners:
-            listener = each.on_progress if hasattr(record, "is_progress") else each.on_message
-            listener(_styled(record) if listener is print_message else record.getMessage())
-        if _public.isEnabledFor(record.levelno) and (_public.handlers or not listeners):  # or it is printed twice
+        is_silenced = isinstance(record.msg, Diagnostic) and record.msg.is_silenced
+        level = logging.DEBUG if is_silenced else record.levelno  # log.txt keeps everything
+        subscriptions = [subscription for subscription in _listeners.get() if level >= subscription.level]
+        for subscription in subscriptions:
+            subscription.deliver(record)
+        if is_silenced or not _public.isEnabledFor(level):
+            return
+        if _public.handlers:
             _public.handle(record)
+        elif not subscriptions and level >= logging.WARNING:
+            print_message(_printable(record))
 
 
-def _styled(record: logging.LogRecord) -> str:
+def _printable(record: logging.LogRecord) -> str:
     """Return a message for the terminal. Other listeners get plain text, which they may store or send."""
-    is_warning = record.levelno >= logging.WARNING or hasattr(record, "is_warning")
-    return Styled(record.getMessage(), "warning" if is_warning else None)
+    if isinstance(record.msg, Diagnostic):
+        return record.msg
+    return Styled(record.getMessage(), "warning" if record.levelno >= logging.WARNING else None)
 
 
 logger: Final[logging.Logger] = _Logger(_public.name)
@@ -65,15 +82,20 @@ def log_progress(line: str) -> None:
     logger.info(line, extra={"is_progress": True})
 
 
-def log_finding(line: str) -> None:
-    """Log a warning that a run's summary keeps, too: only listeners get it, and a terminal shows it in colour."""
-    logger.info(line, extra={"is_warning": True})
+def warn(code: str, text: str, key: str = "") -> None:
+    """Log a warning; see `Diagnostic` for the arguments."""
+    logger.warning(Diagnostic(code, text, key))
+
+
+def print_note(line: str) -> None:
+    """Print a message about a result to standard error."""
+    print_message(line.prefixed("note: ") if isinstance(line, Diagnostic) else f"note: {line}")
 
 
 def print_message(line: str) -> None:
     """Print a message to standard error, which keeps standard output for results."""
     if sys.stderr is not None:
-        sys.stderr.write(f"{as_text([line], page_of(sys.stderr))}\n")
+        sys.stderr.write("".join(f"{text}\n" for text in as_lines([line], page_of(sys.stderr))))
         sys.stderr.flush()
 
 
@@ -113,7 +135,7 @@ def messages_to(
         ...     logger.debug("not shown")
         shown
     """
-    added = [] if listener is None else [_Subscription(level, listener, on_progress or listener)]
+    added = [] if listener is None else [_Subscription(level, listener, on_progress or listener, set())]
     token = _listeners.set((*_listeners.get(), *added))
     try:
         yield

@@ -34,7 +34,7 @@ from typing import Any, TypeVar
 
 from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError, nearest, place, shown
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.names import Differs, FamilyNames, Preset, each_name, names_of, plain
 from psgdsim.base.sources import top_of
 
@@ -198,7 +198,7 @@ def _check_replacement(old: Part, new: Part) -> None:
         return
     if old.is_built_in or not (old.is_of_main or new.is_of_main):
         raise PsgdsimError(f"{new.family} {new.name!r} is registered twice: by {first} and by {second}; rename one")
-    logger.warning(f"{new.family} {new.name!r}: {second} replaces {first}")
+    warn("replaced-setting", f"{new.family} {new.name!r}: {second} replaces {first}")
 
 
 class Family:

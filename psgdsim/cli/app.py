@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from psgdsim.base.diagnostics import check_silenced_codes
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.system import shell
 from psgdsim.base.wording import on_the_command_line
@@ -101,6 +102,7 @@ def options(
 ) -> None:
     """Read the options that all commands share."""
     context.with_resource(on_the_command_line())
+    check_silenced_codes()
 
 
 def worker(

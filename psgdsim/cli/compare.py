@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from psgdsim.base.log import print_note
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson, Folders, Metric
 
@@ -52,7 +53,7 @@ def compare(
         raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
     found = compare_runs(read(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
     for warning in found.remarks:
-        output.print_note(warning)
+        print_note(warning)
     if as_json:
         output.print_json(finite(_plain(found)))
         return

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from psgdsim.base.log import messages_to
+from psgdsim.base.log import messages_to, print_note
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
@@ -47,7 +47,7 @@ def explain(
         return
     from psgdsim.report.explain.timeline import mark
 
-    with messages_to(output.print_note, logging.WARNING):
+    with messages_to(print_note, logging.WARNING):
         explanation = explanations.explain(run)
     with suppress(OSError):  # the run folder may be read-only
         mark(run, explanation.marks)

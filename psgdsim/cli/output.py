@@ -112,8 +112,3 @@ def give_up_stdout(error: OSError) -> None:
 def print_error(error: Exception) -> None:
     """Print an error's message and its notes to standard error."""
     show(Styled(str(error), "error"), *notes_of(error), err=True)
-
-
-def print_note(line: str) -> None:
-    """Print a warning about a result to standard error."""
-    print_message(f"note: {line}")

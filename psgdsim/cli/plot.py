@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from psgdsim.cli.output import print_note
+from psgdsim.base.log import print_note
 from psgdsim.cli.scenarios import Folders
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import typer
 
+from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError, ScenarioError, StrategyError
 from psgdsim.base.system import shell
 from psgdsim.cli import output
@@ -105,8 +106,8 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
 
     source = WithObjects(file, {})
     scenario = read(source, overrides)
-    for line in source.readings:
-        output.print_message(line)
+    for note in with_code("spelling", source.readings):
+        output.print_message(note)
     read_files(scenario)
     of_sweep = "" if scenario.sweep is None else _check_sweep(file, overrides)
     description, lines = workload_of(scenario, "sim").dry_run()

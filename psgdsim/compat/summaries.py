@@ -22,6 +22,21 @@ FORMER_ENGINES: Final = {
 }
 """Each engine's name under the key `way`, which summaries keep beside `engine`."""
 
+_FORMER_REMARKS: Final = {
+    "its bytes are modelled as a ring's": "modelled-bytes",
+    "the training has diverged": "diverged",
+    "the training loss rose": "diverged",
+    "this has changed nothing": "late-events",
+    "this machine does not keep up: the links were": "emulation-too-slow",
+    "this machine was too slow for the scenario": "emulation-too-slow",
+}
+"""The fixed phrases that identify the remarks which reports act on, in summaries without codes."""
+
+
+def former_remark_code(text: str) -> str:
+    """Return the code of a remark of a release up to 0.20, which stored only texts."""
+    return next((code for phrase, code in _FORMER_REMARKS.items() if phrase in text), "stored-remark")
+
 
 def engine_of(summary: Summary) -> Any:
     """Return `engine`, of which the first releases have only `way`."""

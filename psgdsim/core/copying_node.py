@@ -14,7 +14,7 @@ from typing import Any
 from psgdsim.base.copies import frozen, frozen_payload, of_kinds, received, writable
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.sources import is_built_in
 from psgdsim.base.tensors import is_tensor
 from psgdsim.base.types import Array, Params, Payload, PyTree
@@ -125,9 +125,10 @@ class CopyingNode(WrappedNode):
     def _warn_of_unused(self, step: int, state: PyTree) -> None:
         self._must_restore = False
         if jax.tree.leaves(state) and self.rank in (0, self.world_size):
-            logger.warning(
+            warn(
+                "lost-state",
                 f"rank {self.rank} continues at step {step} with its initial state, because its program does not ask "
-                "for the saved one; write `state = await node.restore(state)` before its loop"
+                "for the saved one; write `state = await node.restore(state)` before its loop",
             )
 
     async def is_last(self, step: int) -> bool:

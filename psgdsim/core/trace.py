@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.io.row_file import RowFile, RowLink
 from psgdsim.base.io.row_series import STORED, chained
 from psgdsim.core.columns import ACTIVITIES, Activity, Step, as_columns, row_of
@@ -583,7 +584,7 @@ class Outcome:
     network_events: list[Event] = field(default_factory=list)
     engine: Engine | None = None
     ways: list[str] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
+    warnings: list[Diagnostic] = field(default_factory=list)
     machines: list[str] = field(default_factory=list)
     is_exact: bool = True
     lost_rows: Sequence[dict[str, Any]] = field(default_factory=list)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import MAX_NAME, listed
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
@@ -29,7 +30,7 @@ def describe(dataset: Dataset) -> dict[str, Any]:
         "target": source.target,
         "classes": _kept(source.classes),
         "guesses": _distinct(source.guesses),
-        "warnings": warnings(dataset),
+        "warnings": list(map(str, warnings(dataset))),
     }
 
 
@@ -54,9 +55,10 @@ def lines(dataset: Dataset) -> list[str]:
         *(f"skipped, {reason}: {listed(names, 3)}" for reason, names in source.skipped.items()),
         *(f"dropped, {reason}: {num:,}" for reason, num in source.dropped.items()),
     ]
+    description = [f"data: {line}" for line in found]
     if source.guesses:
-        found.append(f"guessed: {'; '.join(_distinct(source.guesses))}")
-    return [f"data: {line}" for line in found]
+        description.append(Diagnostic("data-guess", f"data: guessed: {'; '.join(_distinct(source.guesses))}"))
+    return description
 
 
 def example_lines(dataset: Dataset) -> list[str]:
@@ -65,16 +67,17 @@ def example_lines(dataset: Dataset) -> list[str]:
     return [f"data: the first sample, of which «this» is learnt: {example}"] if example else []
 
 
-def warnings(dataset: Dataset) -> list[str]:
+def warnings(dataset: Dataset) -> list[Diagnostic]:
     """Return the signs that the user's files were not read as meant, one sentence each."""
     if (source := dataset.source) is None:
         return []
-    found = _distinct(source.warnings)
+    found = [Diagnostic(source.warning_codes.get(text, "suspect-data"), text) for text in _distinct(source.warnings)]
     if source.classes and len(unseen := np.setdiff1d(dataset.test_targets, dataset.train_targets)):
         num = int(np.isin(dataset.test_targets, unseen).sum())
         names = listed([source.classes[each] for each in unseen])
-        found.append(f"{num:,} of {len(dataset.test_targets):,} test samples have classes that training lacks: {names}")
-    return [f"data: {line}" for line in found]
+        text = f"{num:,} of {len(dataset.test_targets):,} test samples have classes that training lacks: {names}"
+        found.append(Diagnostic("unseen-classes", text))
+    return [warning.prefixed("data: ") for warning in found]
 
 
 def _counts(dataset: Dataset) -> dict[str, int]:

@@ -21,6 +21,7 @@ class Source:
         warnings: signs that the data is not what the user means.
         groups: the names of the groups, by number, if a column or the format gives each sample one, such as its user.
         example: a sample of tokens as a text, with what is learnt between « and ».
+        warning_codes: the code of each warning, by its text; kept apart, because caches store plain data.
     """
 
     files: dict[str, list[str]] = field(default_factory=dict)
@@ -33,6 +34,12 @@ class Source:
     warnings: list[str] = field(default_factory=list)
     groups: list[str] = field(default_factory=list)
     example: str = ""
+    warning_codes: dict[str, str] = field(default_factory=dict)
+
+    def warn(self, code: str, text: str) -> None:
+        """Record a warning."""
+        self.warnings.append(text)
+        self.warning_codes[text] = code
 
     def guess(self, decision: str) -> None:
         """Record a decision, once."""

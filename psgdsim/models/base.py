@@ -7,6 +7,7 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, get_args
 
+from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import nearest
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp
@@ -415,11 +416,12 @@ class Model:
     def lines(self) -> list[str]:
         """Return the lines to print before the first step."""
         prepared = self.setup.prepared
-        if prepared is None:
-            return [f"model: {line}" for line in self.setup.notes]
-        trained, total = prepared.num_trained, prepared.num_trained + prepared.num_frozen
-        count = f"{trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)"
-        return [f"model: {line}" for line in (*self.setup.notes, *prepared.notes, count)]
+        notes = self.setup.notes if prepared is None else (*self.setup.notes, *prepared.notes)
+        lines: list[str] = [note.prefixed("model: ") for note in with_code("model-guess", notes)]
+        if prepared is not None:
+            trained, total = prepared.num_trained, prepared.num_trained + prepared.num_frozen
+            lines.append(f"model: {trained:,} of {total:,} parameters are trained ({100 * trained / total:.3g} %)")
+        return lines
 
     def train_loss(
         self, params: Params, inputs: jax.Array, targets: jax.Array, ids: jax.Array, draw: Any = None

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import trees
+from psgdsim.base.diagnostics import with_code
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Key, Params
@@ -112,7 +113,7 @@ def review(
         warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
     if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
         warnings.append(f"training never switches dropout on; {_ADVICE}")
-    return Reviewed(call, notes, warnings, survey.layout), outputs
+    return Reviewed(call, notes, with_code("training-flags", warnings), survey.layout), outputs
 
 
 def _unknown_flags(survey: Survey) -> Iterator[str]:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim import scenario
+from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import table_text
 from psgdsim.models.base import Model
@@ -119,7 +120,7 @@ def plan(
     overrides = assignments_of(overrides)
     with console(quiet=quiet, announce=announce, progress=False):  # reading may reload a plugin, and says so
         source = WithObjects(source, held_objects(source) | given_objects(model, data))
-        base, notes = scenario.read(source, overrides), list(source.notes)
+        base, notes = scenario.read(source, overrides), list[str](source.notes)
         source.say_readings()
     metric, target = (
         ("test_loss", target_loss) if target_loss is not None else arguments.target_of(base, metric, target)
@@ -157,10 +158,11 @@ def plan(
         found = _answer(search, base, folder)
         notes[:0] = _notes(found, search, candidates, base, second)
     notes += remarks.effort(search, time.monotonic() - started)
-    found = replace(found, notes=tuple(notes), samples=trials.runs.samples)
+    diagnostics = with_code("plan-detail", notes)
+    found = replace(found, notes=tuple(diagnostics), samples=trials.runs.samples)
     listing = _listing(found, trials)
     _write(found, source, listing)
-    for warning in (note for note in notes if note.startswith("warning")):
+    for warning in (note for note in diagnostics if note.is_warning):
         shown.say(warning)
     return replace(found, _runs=PlanRuns(folder, listing=listing))
 
@@ -244,8 +246,8 @@ def _notes(found: Plan, search: Search, candidates: Candidates, base: Scenario, 
     return [
         *remarks.own_method(found, search, candidates.own),
         *remarks.doubts(found, search),
-        *remarks.cautions(found, base, search.trials.steps, wider),
-        *remarks.missing_bands(found, search),
+        *with_code("uncertain-plan", remarks.cautions(found, base, search.trials.steps, wider)),
+        *with_code("uncertain-plan", remarks.missing_bands(found, search)),
         *about_network(search, found.own),
         *candidates.notes,
         *remarks.omissions(found, search, candidates),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.planning.algorithms import is_open, needs_broadcast
 from psgdsim.planning.axis import Axis
 from psgdsim.planning.methods import Variant
@@ -29,7 +30,10 @@ def about_sites(scenario: Scenario) -> Iterator[str]:
     order = [rank for site in sites for rank in site]
     if order != sorted(order):
         problem = f"the hosts form {len(sites)} clusters, but no groups or islands fit them"
-        yield f"warning: {problem}, because a cluster's ranks are not neighbours; {_reordering(scenario, order)}"
+        yield Diagnostic(
+            "placement",
+            f"warning: {problem}, because a cluster's ranks are not neighbours; {_reordering(scenario, order)}",
+        )
     elif sizes := sites_of(scenario) or tuple(map(len, sites)):
         each = sizes[:1] if len({*sizes}) == 1 else sizes
         islands = "" if len(each) == 1 else f"; islands must be equal, so they would have {math.gcd(*sizes)}"

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from statistics import fmean
 from typing import Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.units import time_text
 from psgdsim.planning.answer import Plan
 from psgdsim.planning.candidates import Candidates
@@ -14,9 +15,9 @@ from psgdsim.planning.large_models import MAX_PERIOD, MIN_ROUNDS
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
 from psgdsim.planning.trials import Trial, Trials
+from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.sweeps.outdated import outdated_runs, reuse_warning
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.warnings.rules import UNUSED
 
 STORIES: Final = (
     "warning: the synthetic stories are much easier than real text, and hide what compression costs; set data.path"
@@ -42,25 +43,34 @@ def doubts(plan: Plan, search: Search) -> Iterator[str]:
     """Yield the reasons why the winners may not be the best."""
     trials = search.trials
     winners = [Trial(arm, index) for index in search.indices for arm in search.ranking(index)[:1]]
-    remarks = {each.place: run.summary.get("remarks", ()) for each in winners if (run := trials[each].run)}
-    if unused := {index: line for index in remarks for line in remarks[index] if UNUSED in line}:
-        yield f"warning about the winner{plan.axis.at(unused)}: {next(iter(unused.values()))}"
+    summaries = {trial.place: run.summary for trial in winners if (run := trials[trial].run)}
+    if unused := {index: line for index in summaries for line in read_remarks(summaries[index], "late-events")}:
+        yield next(iter(unused.values())).prefixed(f"warning about the winner{plan.axis.at(unused)}: ")
     deaf = [variant for variant in search.variants if _ignores_rate(trials, variant)]
     if deaf:
         names = ", ".join(dict.fromkeys(variant.method for variant in deaf))
         yield (
-            f"warning: optimizer.learning_rate has no effect on {names}, so its step size is not tuned; "
-            "step with task.apply, or read task.optimizer.learning_rate"
+            Diagnostic(
+                "untuned-setting",
+                f"warning: optimizer.learning_rate has no effect on {names}, so its step size is not tuned; "
+                "step with task.apply, or read task.optimizer.learning_rate",
+            )
         )
     for arm in dict.fromkeys(
         each.arm for each in winners if each.arm.variant not in deaf and not search.band(each.arm, each.place)
     ):
         rates = [each.arm.rate for each in trials.progress if each.arm.variant == arm.variant]
         if arm.rate in (min(rates), max(rates)):
-            yield f"warning: the learning rate {arm.rate:g} is at the edge of those that {arm.variant.name} has tried"
+            yield Diagnostic(
+                "untuned-setting",
+                f"warning: the learning rate {arm.rate:g} is at the edge of those that {arm.variant.name} has tried",
+            )
     runs = [(each.place, seed.run) for each in winners for seed in search.measured(each.arm, each.place) if seed.run]
     if early := dict.fromkeys(index for index, run in runs if len({*run.evals["step"].tolist()} - {0}) < 2):
-        yield f"warning: the winner{plan.axis.at(early)} arrives at the first evaluation; set a harder target"
+        yield Diagnostic(
+            "suspect-target",
+            f"warning: the winner{plan.axis.at(early)} arrives at the first evaluation; set a harder target",
+        )
     if winners and all(len(search.measured(each.arm, each.place)) == 1 for each in winners):
         yield "with one seed, the order may be chance"
 
@@ -100,7 +110,10 @@ def cautions(plan: Plan, base: Scenario, steps: int, wider: Mapping[str, str]) -
     if base.faults or base.changes:
         yield UNSTEADY
     if wider:
-        yield f"bands include a second small model with {', '.join(map('='.join, wider.items()))}, and one seed"
+        yield Diagnostic(
+            "plan-detail",
+            f"bands include a second small model with {', '.join(map('='.join, wider.items()))}, and one seed",
+        )
 
 
 def missing_bands(plan: Plan, search: Search) -> Iterator[str]:

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.planning.methods import Variant
 from psgdsim.planning.search import Search
 from psgdsim.planning.trials import Trials
@@ -45,7 +46,7 @@ def _warning(search: Search, indices: list[int]) -> str:
     worst = max(notable)
     where = search.trials.axis.at([worst.place])
     effect = f"a steady step of {worst.method} takes {worst.factor:.3g} times as long{where}"
-    return f"warning: {_CHOICE}. With Linux's TCP, {effect}; {REMEDY}"
+    return Diagnostic("long-links", f"warning: {_CHOICE}. With Linux's TCP, {effect}; {REMEDY}")
 
 
 def _deciding(search: Search, index: int) -> list[Variant]:

@@ -7,7 +7,7 @@ import os
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.data.base import Dataset
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.fields import Script
@@ -51,7 +51,11 @@ def _declared(scenario: Scenario) -> set[str]:
     known = [*map(_plain, input_files(scenario)), *([data.kind] if data else [])]
     for name in names:
         if _plain(name) not in known:
-            logger.warning(f"real.may_differ: {name} has no effect; the run's inputs are: {', '.join(known) or 'none'}")
+            warn(
+                "no-effect",
+                f"real.may_differ: {name} has no effect; the run's inputs are: {', '.join(known) or 'none'}",
+                "real.may_differ",
+            )
     return set(map(_plain, names)).intersection(known)
 
 

@@ -17,7 +17,7 @@ from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import Row, RowLink
 from psgdsim.base.io.row_series import STORED, RowSeries, saved_rows
-from psgdsim.base.log import logger
+from psgdsim.base.log import logger, warn
 from psgdsim.base.state.serialiser import filled, outline
 from psgdsim.base.system import lifetime
 from psgdsim.base.system.locks import folder_lock
@@ -202,9 +202,10 @@ def _step_with_all_rows(folder: Path, ranks: Sequence[Any], since: int) -> int:
     complete = max(since, last_step_with_all_rows(folder, [rank["rank"] for rank in ranks]))
     if complete == since or complete >= min(steps):
         return max(step for step in (since, *steps) if step <= complete)
-    logger.warning(
+    warn(
+        "missing-results",
         f"steps.csv has no rows for the server's steps {complete + 1} to {max(steps)} from workers that could not "
-        "write to the run folder, because the coordinator had already ended"
+        "write to the run folder, because the coordinator had already ended",
     )
     return max(steps)
 

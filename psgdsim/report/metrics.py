@@ -8,7 +8,7 @@ from typing import Literal, SupportsFloat
 
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.lazy import np
-from psgdsim.base.log import logger
+from psgdsim.base.log import logger, warn
 from psgdsim.compat.summaries import former_worker_seconds, is_of_early_release
 from psgdsim.core.privacy import EPSILON
 from psgdsim.report.large_models import whose
@@ -156,7 +156,7 @@ def check_target(target: object, metric: str | None) -> None:
     if not isinstance(target, SupportsFloat):
         raise PsgdsimError(f"target: expected a number, such as 0.9; got {target!r}")
     if metric in (None, "test_accuracy") and float(target) > 1:
-        logger.warning(f"target: no run reaches {float(target):g}, because a test accuracy is from 0 to 1")
+        warn("suspect-target", f"target: no run reaches {float(target):g}, because a test accuracy is from 0 to 1")
 
 
 def require_metric(results: Collection[StoredRun], metric: str, instead: str) -> None:

@@ -10,8 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import CheckpointError, ScenarioError
-from psgdsim.base.log import log_finding, log_progress, logger, messages_to
+from psgdsim.base.log import log_progress, logger, messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import Outcome, Progress, Watcher
 from psgdsim.runs.folder import Start, create, discard, record_device, write_results
@@ -115,19 +116,14 @@ def _open_run(prepared: PreparedRun, folder: Path, start: Start, progress: Progr
     live.end()
 
 
-def _warn_before(workload: Workload, run: ActiveRun) -> list[str]:
+def _warn_before(workload: Workload, run: ActiveRun) -> list[Diagnostic]:
     """Show the description of a run and the warnings that are known before training; return the warnings."""
     experiment = run.experiment
     warnings = [*run.start.warnings, *workload.mode_warnings(), *warnings_before(experiment)]
     if run.machines is not None:
-        warnings += placement.differences(experiment.scenario, run.machines)
-    for line in workload.describe(experiment):
+        warnings += with_code("placement", placement.differences(experiment.scenario, run.machines))
+    for line in (*workload.describe(experiment), *warnings):
         logger.info(line)
-    for line in warnings:
-        if line in experiment.assumptions:
-            logger.info(line)
-        else:
-            log_finding(line)
     return warnings
 
 
@@ -135,7 +131,7 @@ def _warn_after(experiment: Experiment, outcome: Outcome) -> None:
     if experiment.task.schedule.last_step:
         outcome.warnings += warnings_after(experiment, outcome)
     for line in outcome.warnings:
-        log_finding(line)
+        logger.info(line)
 
 
 def _conclude(prepared: PreparedRun, run: ActiveRun, outcome: Outcome) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from typing import Final
 
 from psgdsim.base import meaning
 from psgdsim.base.errors import PsgdsimError, ScenarioError, listed, nearest
-from psgdsim.base.log import logger, messages_to
+from psgdsim.base.log import logger, messages_to, warn
 from psgdsim.base.meaning import Meaning, Stage
 from psgdsim.base.types import Params
 from psgdsim.base.wording import for_caller
@@ -171,14 +171,15 @@ def _keep_meaning(path: Path, kept: Meaning) -> None:
     if kept.target is not None and kept.has_units:
         logger.info(f"its last layer undoes scale_target, so it gives {kept.target.names[0]} itself")
     elif kept.target is not None:
-        logger.warning(scaled_outputs(kept.target))
+        warn("export-differs", scaled_outputs(kept.target))
 
 
 def _shared_params(run: StoredRun, *, best: bool) -> Params:
     """Return the last or the best parameters."""
     if (file := run.folder / personal.FILE).exists() and personal.parameters_of(personal.read(file)):
         client_flag = for_caller("--client", "client=")
-        logger.warning(
-            f"the server's model has the initial values of local_parameters; {client_flag} saves a personal one"
+        warn(
+            "personal-models",
+            f"the server's model has the initial values of local_parameters; {client_flag} saves a personal one",
         )
     return run.best_params if best else run.params

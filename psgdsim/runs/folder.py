@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from psgdsim import scenario
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
@@ -48,12 +49,12 @@ class Start(NamedTuple):
     state: RunState | None = None
     identity: Identity | None = None
     spared: frozenset[int] = frozenset()
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Diagnostic, ...] = ()
     head_start: HeadStart = HeadStart()
     losses: tuple[Any, ...] = ()
     cache: TaskCache | None = None
     totals: Totals = Totals()
-    move: str = ""
+    move: Diagnostic | None = None
 
 
 def create(
@@ -117,7 +118,12 @@ def record_device(identity: Identity, outcome: Outcome, live: Live) -> None:
     """Record the kind of device that has computed; warn if a resumed run began on another."""
     device = device_kinds(outcome.devices) or identity.device
     if identity.device not in ("", device):
-        outcome.warnings.append(f"the run began on {identity.device} and continued on {device}; they round differently")
+        outcome.warnings.append(
+            Diagnostic(
+                "changed-machines",
+                f"the run began on {identity.device} and continued on {device}; they round differently",
+            )
+        )
         logger.info(outcome.warnings[-1])
         device = device_kinds([*identity.device.split(", "), *outcome.devices])
     with suppress(OSError):  # a full disk is reported with the results

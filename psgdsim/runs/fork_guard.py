@@ -52,9 +52,8 @@ def simulate(
     variables = environments(None, 1, kernel_flags(resolved, is_real=False))[0]
     reply = Reply("the process that was to simulate has died")
     modules = unlisted_modules(resolved)
-    request = Request(
-        scenario.dump(resolved), start.written, "sim", str(folder), warnings=start.warnings, modules=modules
-    )
+    warnings = [(warning.label, str(warning)) for warning in start.warnings]
+    request = Request(scenario.dump(resolved), start.written, "sim", str(folder), warnings=warnings, modules=modules)
     with start_module(MODULE, FOLLOW, variables=variables) as process:
         assert process.stdin is not None
         assert process.stdout is not None

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from psgdsim import scenario
-from psgdsim.base.log import logger
+from psgdsim.base.log import logger, warn
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import start_module
 from psgdsim.base.xla import plugins
@@ -38,10 +38,10 @@ def offer_gpus(experiment: Experiment) -> None:
     if asked is None or asked == 1:
         return
     if need:
-        logger.warning(f"model: {PROCESSES_VARIABLE} works only{need}; one GPU computes")
+        warn("device-choice", f"model: {PROCESSES_VARIABLE} works only{need}; one GPU computes")
         return
     if (reason := why_not_importable(objects_of(experiment.scenario), [experiment.scenario])) is not None:
-        logger.warning(f"model: {PROCESSES_VARIABLE} needs other processes, but {reason}; one GPU computes")
+        warn("device-choice", f"model: {PROCESSES_VARIABLE} needs other processes, but {reason}; one GPU computes")
         return
     logger.info(f"model: up to {asked} processes compute, on the GPUs {', '.join(gpus[:asked])}")
     host.start_process = partial(_start, scenario.dump(with_all_plugins(experiment.scenario)), gpus)

@@ -6,6 +6,7 @@ import math
 from array import array
 from typing import Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyError
 from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
@@ -69,7 +70,11 @@ def _disagreement(experiment: Experiment, mode: Mode, outcome: Outcome) -> Strat
     size = f", by up to {outcome.drift:.2g} of their size" if 0 < outcome.drift < math.inf else ""
     found = f"rank {rank} ends with other parameters than rank {first}{size}"
     if experiment.task.schedule.is_stopped(outcome.evals):  # `Node.is_last` cannot tell a program to finish its round
-        outcome.warnings.append(f"{found}; the run has scored the model of rank {first}, and ended within a round")
+        outcome.warnings.append(
+            Diagnostic(
+                "different-replicas", f"{found}; the run has scored the model of rank {first}, and ended within a round"
+            )
+        )
         logger.info(outcome.warnings[-1])
         return None
     return StrategyError(f"{found}, but the strategy declares equal replicas; {_remedy(experiment, outcome, rank)}")
@@ -129,9 +134,12 @@ def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
         single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
         server_end = max(row["time"] for row in outcome.rows if row["rank"] >= experiment.world_size)
         outcome.warnings.append(
-            "a server ended steps without some workers, but this run scores a worker's model, so it waits for them: "
-            f"the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
-            f"to time the server's model,{single} {SERVER_ONLY}"
+            Diagnostic(
+                "scored-worker",
+                "a server ended steps without some workers, but this run scores a worker's model, so it waits for "
+                f"them: the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
+                f"to time the server's model,{single} {SERVER_ONLY}",
+            )
         )
         logger.info(outcome.warnings[-1])
 

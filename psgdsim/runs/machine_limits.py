@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.system import budget
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster.hosts import Hosts
@@ -15,8 +15,9 @@ def within_limits(resolved: Scenario, mode: str, machines: Hosts | None) -> Abst
     starts_ranks = mode == "real" and machines is None and resolved.real.processes == "local"
     num_ranks = resolved.num_ranks if starts_ranks else 0
     if num_ranks * budget.LEAST_PROCESS_NBYTES > budget.own_memory():
-        logger.warning(
+        warn(
+            "low-memory",
             f"{num_ranks} ranks need at least {budget.LEAST_PROCESS_NBYTES / 1e9:g} GB each, and this run has "
-            f"{budget.own_memory() / 1e9:.3g} GB; if the system kills one, lower world_size or ask for more memory"
+            f"{budget.own_memory() / 1e9:.3g} GB; if the system kills one, lower world_size or ask for more memory",
         )
     return budget.fitting_thread_limit(num_ranks)

@@ -14,6 +14,7 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError, ResumeMismatchError, ScenarioError
 from psgdsim.base.io.row_series import STORED
 from psgdsim.base.log import logger
@@ -153,8 +154,8 @@ def _resume(
         loss = describe_loss(before.summary["status"], state, reached, resolved.num_ranks)
         start = start._replace(losses=(*earlier_losses(path), loss))
         if machines is None and (move := _move(before, resolved)):
-            logger.info(move)
-            start = start._replace(move=move)
+            start = start._replace(move=Diagnostic("changed-machines", move))
+            logger.info(start.move)
         _index_former_workers(before, state)
 
     def attempt(first: RunState | None) -> StoredRun:
@@ -321,17 +322,20 @@ def _continuation(
             "max_steps and epochs; a run with strategy.privacy.noise can be extended"
         )
     identity = identify(now, run.summary["mode"])
-    warnings = [*_schedule_warnings(before, now), *continued_warnings(old)]
+    warnings = [
+        *with_code("changed-schedule", _schedule_warnings(before, now)),
+        *with_code("outdated-run", continued_warnings(old)),
+    ]
     if began is None:
-        warnings += input_warnings(run.folder, input_files(now))
+        warnings += with_code("changed-input", input_warnings(run.folder, input_files(now)))
         identity = replace(identity, version=FIRST_VERSION)
     else:
         sections = overridden_sections({**began.settings, **began.derived}, old)
         began = replace(began, derived={**began.derived, **sections})
         _refuse_edits(run.folder, began, before)
-        warnings += _changed_plugins(run.folder, began, identity)
+        warnings += with_code("changed-input", _changed_plugins(run.folder, began, identity))
         identity = _continued(began, identity)
-    warnings += _corrections(run)
+    warnings += with_code("outdated-run", _corrections(run))
     return before, now, Start(_as_written(run.folder, began, now), state, identity, warnings=tuple(warnings))
 
 

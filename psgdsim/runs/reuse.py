@@ -6,10 +6,11 @@ from pathlib import Path
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError, listed
-from psgdsim.base.log import logger
+from psgdsim.base.log import logger, warn
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.identity import Identity, identify, read_identity
 from psgdsim.runs.results.provenance import is_outdated, versions_of
+from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.sweeps.reuse import is_of_this_device
 from psgdsim.scenario import Scenario
 
@@ -33,11 +34,12 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
         )
     logger.info(f"{folder}: reusing its finished simulation, whose scenario and inputs are the same")
     if is_outdated(run):
-        logger.warning(
+        warn(
+            "outdated-run",
             f"it is of psgdsim {versions_of(run)[0]}, and results were corrected up to {LAST_CORRECTION} (see "
-            "CHANGELOG.md); another out= recomputes it"
+            "CHANGELOG.md); another out= recomputes it",
         )
-    for warning in run.summary.get("remarks", ()):
+    for warning in read_remarks(run.summary):
         logger.info(warning)
     return run
 

@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.base import torch_versions
+from psgdsim.base.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.log import logger
+from psgdsim.base.log import logger, warn
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.wording import for_caller, for_simulation, setting_advice
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
@@ -27,7 +28,6 @@ from psgdsim.runs.head_start import untimed_settings
 from psgdsim.runs.judge import check_divergence, judge
 from psgdsim.runs.machine_limits import within_limits
 from psgdsim.runs.restarts import Attempts
-from psgdsim.runs.results.provenance import MODELLED_BYTES
 from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.retiming import is_time_free
 from psgdsim.runs.without_accelerator import without_accelerator
@@ -44,7 +44,7 @@ from psgdsim.scenario.warnings.rules import warnings_before
 NOT_EMULATED: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
 ON_ENGINE: Final = (
     "real.collectives: {engine} chooses its own algorithms, so the last digits differ from a simulation's, "
-    f"{MODELLED_BYTES}, and the token does not protect its messages"
+    "its bytes are modelled as a ring's and not counted, and the token does not protect its messages"
 )
 NOT_SHARDED: Final = "strategy.shard is only simulated: real ranks keep whole models, and compute the same values"
 
@@ -103,20 +103,20 @@ class StrategyWorkload(Workload):
         """Describe the data, the model and the faults."""
         return experiment.lines()
 
-    def mode_warnings(self) -> Iterator[str]:
+    def mode_warnings(self) -> Iterator[Diagnostic]:
         """Name the settings that only a simulation follows."""
         if self.mode == "sim":
             return
         real = self.scenario.real
         checkpoint = self.scenario.checkpoint
         for key in self._ignored_keys():
-            yield f"{key} has no effect in real mode: {NULL_IN_REAL_MODE[key]}"
+            yield no_effect(key, f"in real mode: {NULL_IN_REAL_MODE[key]}")
         if self.scenario.strategy.build().models.shard is not None:
-            yield NOT_SHARDED
+            yield Diagnostic("no-effect", NOT_SHARDED, "strategy.shard")
         if real.collectives != "tcp":
-            yield ON_ENGINE.format(engine=real.collectives)
+            yield Diagnostic("modelled-bytes", ON_ENGINE.format(engine=real.collectives))
         if real.emulate != "none" and checkpoint and (checkpoint.write_rate or checkpoint.read_rate):
-            yield NOT_EMULATED
+            yield Diagnostic("no-effect", NOT_EMULATED, "checkpoint")
 
     def train(self, run: ActiveRun) -> Outcome:
         """Take the values of an earlier run if possible; otherwise run the mode's driver."""
@@ -192,11 +192,11 @@ def _simulate(run: ActiveRun) -> Outcome:
     model = run.experiment.task.model
     if model.host is not None and model.host.start_process is None:  # several processes need jax on the CPU
         for line in devices.split_warnings(model):
-            logger.warning(line)
+            warn("device-choice", line)
     run.live.enter("compiling and simulating")
     shared = SharedVariables(run.experiment)
     outcome = run_sim(run.experiment, run.progress, run.live)
-    outcome.warnings += shared.warnings()
+    outcome.warnings += with_code("shared-variable", shared.warnings())
     return outcome
 
 
@@ -218,7 +218,7 @@ def _run_real_ranks(run: ActiveRun, attempts: Attempts) -> Outcome:
         make_group=group_factory(run.experiment, has_hosts=run.machines is not None),
     )
     outcome = attempts.run(lambda resumed, restarts: run_attempt(resumed, text, restarts=restarts))
-    outcome.warnings += relay_remarks(run.experiment.scenario, run.machines, outcome)
+    outcome.warnings += with_code("placement", relay_remarks(run.experiment.scenario, run.machines, outcome))
     return outcome
 
 

@@ -22,6 +22,7 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, cast
 
+from psgdsim.base.diagnostics import from_label
 from psgdsim.base.log import messages_to
 from psgdsim.base.system import budget
 from psgdsim.base.system.processes import PARENT_VARIABLE
@@ -51,7 +52,7 @@ class Request(NamedTuple):
     out: str
     hosts: Any = None
     head_start: Mapping[str, Any] | None = None
-    warnings: Sequence[str] = ()
+    warnings: Sequence[tuple[str, str]] = ()
     modules: Sequence[str] = ()
     share: Sequence[int] = ()
 
@@ -163,7 +164,8 @@ def carry_out(
     hosts = Hosts.from_document(request.hosts) if request.hosts else None
     folder, machines = preflight.check(resolved, mode, request.out, hosts)
     head_start = HeadStart.from_document(request.head_start)
-    start = Start(request.written, warnings=tuple(request.warnings), head_start=head_start, cache=cache)
+    warnings = tuple(from_label(label, text) for label, text in request.warnings)
+    start = Start(request.written, warnings=warnings, head_start=head_start, cache=cache)
     if head_start.source and resolved.checkpoint:
         if result := continued(resolved, folder, start):
             return result

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.core.trace import Outcome, Progress
 from psgdsim.runs.folder import Start
 from psgdsim.runs.results.live import Live
@@ -73,7 +74,7 @@ class Workload(ABC):
         return []
 
     @abstractmethod
-    def mode_warnings(self) -> Iterator[str]:
+    def mode_warnings(self) -> Iterator[Diagnostic]:
         """Yield a warning for each setting that this mode does not follow."""
 
     @abstractmethod

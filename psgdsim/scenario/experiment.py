@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base import trees
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import ScenarioError, told
 from psgdsim.base.io.row_series import LazyRows
 from psgdsim.base.lazy import jax
@@ -90,7 +91,7 @@ class Experiment:
     faults: tuple[Fault, ...] = ()
     resumed: RunState | None = None
     large: LargeModel | None = None
-    assumptions: tuple[str, ...] = ()
+    assumptions: tuple[Diagnostic, ...] = ()
 
     @property
     def compute_rows(self) -> float:
@@ -434,7 +435,7 @@ def _assembled(
         changes=_changes(scenario),
         faults=_faults(scenario),
         large=large,
-        assumptions=tuple(line for line in (*of_large, how) if line),
+        assumptions=(*with_code("assumed-large-model", of_large), *with_code("assumed-compute", [how])),
     )
 
 

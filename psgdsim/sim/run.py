@@ -9,6 +9,7 @@ import zlib
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import (
     Interrupted,
     ProgramError,
@@ -132,7 +133,11 @@ def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     calm = _named("event-driven", Simulation(undisturbed).run(keeps_series=False))
     if isinstance(calm.error, Interrupted | None):
         return calm
-    outcome.warnings.append(f"efficiency is unknown, because the same run without faults fails: {told(calm.error)}")
+    outcome.warnings.append(
+        Diagnostic(
+            "missing-results", f"efficiency is unknown, because the same run without faults fails: {told(calm.error)}"
+        )
+    )
     return None
 
 

@@ -97,7 +97,7 @@ class StepTimer:
             window = _window(experiment, SETTLING_ROUNDS)
             outcome = self._run(experiment, built, window)
         seconds = _seconds(experiment, outcome, window)
-        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), ESTIMATED in outcome.warnings)
+        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
     def experiment(self, scenario: Scenario) -> Experiment:
         """Return the experiment that is timed, for its memory and assumptions, without building it twice."""
@@ -114,7 +114,7 @@ class StepTimer:
         outcome = self._run(experiment, built, window)
         local = _seconds(experiment, outcome, window._replace(first=0, last=1))
         seconds = local + (_seconds(experiment, outcome, window) - local) * turns.shortest / period
-        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), ESTIMATED in outcome.warnings)
+        return SteadyStep(seconds, utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
     def _run(self, experiment: Experiment, built: _Built, window: _Window) -> Outcome:
         of_clock = replace(experiment, task=built.task, large=None)
@@ -208,3 +208,7 @@ def utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> flo
     computing = experiment.mean_seconds(outcome, range(experiment.world_size))["compute"]
     whole = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time
     return min(1.0, computing / whole) if whole else 0.0
+
+
+def _is_estimated(outcome: Outcome) -> bool:
+    return any(warning.code == ESTIMATED.code for warning in outcome.warnings)

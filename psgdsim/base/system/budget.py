@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import psutil
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.system import affinity, limits, pools
 
 MIN_CORES: Final = 8
@@ -122,9 +122,10 @@ def fitting_thread_limit(num_children: int) -> Iterator[None]:
     if num == len(before):
         yield
         return
-    logger.warning(
+    warn(
+        "reduced-parallelism",
         f"{THREAD_LIMIT} leaves room for {num} of {len(before)} cores; "
-        "the last bits of the results may differ from those on all cores"
+        "the last bits of the results may differ from those on all cores",
     )
     with pools.at_most(num):
         affinity.pin(before[:num])

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.lazy import jax, jnp, np, optax
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.optimizers.adaptive import adadelta, adagrad, adam, adamw, rmsprop
 from psgdsim.core.optimizers.arrays import Arrays, PerArray
@@ -189,7 +189,10 @@ class _Rates:
         except Exception as error:
             if len(self._table) == 1:
                 raise ValueError(f"{name}: expected step() to work without arguments; got {error!r}") from error
-            logger.warning(f"{name} ends after step {len(self._table)} ({error}); later steps keep its last rate")
+            warn(
+                "changed-schedule",
+                f"{name} ends after step {len(self._table)} ({error}); later steps keep its last rate",
+            )
             self._has_ended = True
             return
         for before, now in zip(self._options, self._read_options(), strict=True):

@@ -46,23 +46,27 @@ class Review:
     def record(self, source: Source, length: int) -> None:
         """Give a source the example and the warnings."""
         source.example = self._example
-        warn, total = source.warnings.append, self._num_samples
+        total = self._num_samples
         if self._num_cut:
-            warn(f"{self._num_cut:,} of {total:,} samples are cut to length: {length}")
+            source.warn("dropped-samples", f"{self._num_cut:,} of {total:,} samples are cut to length: {length}")
         counts = {"answers": self._num_unknown_answers, "prompts": self._num_unknown_prompts}
         if found := [f"{num:,} of {total:,} {name} ({num / total:.0%})" for name, num in counts.items() if num]:
             token = self._encoder.decoded([self._unknown or 0])
-            warn(f"the tokenizer lacks some of the text: {' and '.join(found)} have {token}")
+            source.warn("suspect-data", f"the tokenizer lacks some of the text: {' and '.join(found)} have {token}")
         template = self._encoder.template
         text = "" if template is None else template.text
         if unused := sorted(key for key in self._keys - READ_KEYS if key not in text):
-            warn(f"keys of messages that are not used: {listed(unused)}")
+            source.warn("unused-columns", f"keys of messages that are not used: {listed(unused)}")
         if self._has_weights:
-            warn("a message's weight other than 0 counts as 1")
+            source.warn("unused-columns", "a message's weight other than 0 counts as 1")
         for kind, num in () if template is None else (+template.num_dropped).items():
-            warn(f"the chat template leaves out the text of {num:,} {kind}; template: false uses none")
+            source.warn(
+                "chat-template", f"the chat template leaves out the text of {num:,} {kind}; template: false uses none"
+            )
         if "strftime_now" in text:
-            warn("the chat template may write today's date, so that the samples change every day")
+            source.warn(
+                "chat-template", "the chat template may write today's date, so that the samples change every day"
+            )
 
     def _marked(self, sample: Sample) -> str:
         """Return a sample's text in one line, with what is learnt between « and »."""

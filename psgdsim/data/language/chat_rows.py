@@ -91,13 +91,14 @@ def chosen(file: TableFile, given: Columns, source: Source) -> Columns:
 
 def _warn_of_others(free: dict[str, str], source: Source) -> None:
     if ratings := [name for name in _RATINGS if name in free]:
-        source.warnings.append(
+        source.warn(
+            "unused-columns",
             f"every answer is learnt, whatever the column {ratings[0]} says; for pairs of preferences, set prompt, and "
-            "completion: chosen"
+            "completion: chosen",
         )
     others = [name for key, name in free.items() if name != "tools" and key not in ratings and not _IDS.fullmatch(key)]
     if others:
-        source.warnings.append(f"columns that are not used: {listed(others)}; prompt may name several")
+        source.warn("unused-columns", f"columns that are not used: {listed(others)}; prompt may name several")
 
 
 def conversations(file: TableFile, columns: Columns, source: Source) -> Iterator[tuple[int, Conversation, str]]:

@@ -221,7 +221,7 @@ def _text_files(path: Path, tokenizer: str | None, source: Source) -> Splits[Pat
             source.skip("in no split", [file for file in splits.train if is_documentation(file)])
             splits.train = samples
     if table := next((file for file in splits.train if suffixes[file] in _TEXT_TABLES), None):
-        source.warnings.append(f"{table} is read as plain text, with its syntax: for the texts in it, set column")
+        source.warn("suspect-data", f"{table} is read as plain text, with its syntax: for the texts in it, set column")
     return splits
 
 

@@ -241,9 +241,10 @@ class _Opening:
                 )
         feed = shares[first.worker].stream.feed
         if feed.batch_size is None and not isinstance(feed, Dealt) and first.size not in (None, expected):
-            self._source.warnings.append(
+            self._source.warn(
+                "batch-size-mismatch",
                 f"the first batch seems to have {first.size} samples, but time and throughput count {expected} for "
-                "each: correct batch_size, or use a DataLoader if the stream yields single samples"
+                "each: correct batch_size, or use a DataLoader if the stream yields single samples",
             )
 
     def _check_draws(self, shares: Sequence[_Share], batches: Sequence[_Evaluated]) -> None:
@@ -259,7 +260,7 @@ class _Opening:
         has_second = len(batches) > 1 and batches[1].position == 0
         if has_second and content_digest(shares[batches[1].worker].batch(0)) == digest:
             ranks = f"{batches[0].worker} and {batches[1].worker}"
-            self._source.warnings.append(f"ranks {ranks} begin with the same batch; each should have its own data")
+            self._source.warn("same-batches", f"ranks {ranks} begin with the same batch; each should have its own data")
 
     def _note(self, order: StreamOrder, train: Sequence[_Share], evaluated: Sequence[_Evaluated]) -> None:
         if order.num_samples is None:
@@ -268,7 +269,7 @@ class _Opening:
                 "give the training loss, and are an epoch for evaluate.every"
             )
         if self._given.drop_last and not isinstance(train[0].stream.feed, Dealt):
-            self._source.warnings.append("drop_last has no effect on streams of batches; give it to the DataLoader")
+            self._source.warn("no-effect", "drop_last has no effect on streams of batches; give it to the DataLoader")
 
 
 _Split = tuple[Sequence[_Share], Sequence[_Evaluated]]

@@ -87,7 +87,7 @@ def listed_files(folder: Path, source: Source) -> list[Path]:
     for file in entries:
         if not file.is_file():
             source.skip("cannot be read", [file])
-            source.warnings.append(f"{file} is a broken link, or cannot be read")
+            source.warn("unread-files", f"{file} is a broken link, or cannot be read")
         elif COMPRESSED.search(file.name) and COMPRESSED.sub("", str(file)) in names:
             source.skip("compressed copy", [file])
         else:

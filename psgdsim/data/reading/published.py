@@ -128,9 +128,9 @@ def by_split(items: Sequence[T], splits: Sequence[str | None], source: Source) -
     if train:
         source.skip("in no split", unnamed)
         if 2 * len(unnamed) > len(items):
-            source.warnings.append(f"most files are in no split, and are not read: {listed(unnamed, 3)}")
+            source.warn("unread-files", f"most files are in no split, and are not read: {listed(unnamed, 3)}")
     elif not unnamed:
-        source.warnings.append(f"no split is named for training, so {listed(val, 3)} is trained on")
+        source.warn("suspect-data", f"no split is named for training, so {listed(val, 3)} is trained on")
         return Splits(val, [test])
     return Splits(train or unnamed, [each for each in (test, val) if each])
 
@@ -145,4 +145,4 @@ def warn_of_test_file(file: Path, source: Source) -> None:
     plain = COMPRESSED.sub("", file.name)
     names = (f"{plain}.t{file.name[len(plain) :]}", file.name.replace("train", "test"))
     if name := next((name for name in names if name != file.name and file.with_name(name).exists()), None):
-        source.warnings.append(f"{name} beside {file} is not read: to test with it, set test_path")
+        source.warn("unread-files", f"{name} beside {file} is not read: to test with it, set test_path")

@@ -116,7 +116,7 @@ def _of_one_format(files: Sequence[Path], source: Source) -> list[Path]:
     source.skip("another format is read", others)
     stems = {file.name.partition(".")[0] for file in used}
     if odd := [file for file in others if file.name.partition(".")[0] not in stems]:
-        source.warnings.append(f"only files in the format of {used[0].name} are read, not {listed(odd, 3)}")
+        source.warn("unread-files", f"only files in the format of {used[0].name} are read, not {listed(odd, 3)}")
     return used
 
 

@@ -21,9 +21,10 @@ def record_missing(table: Table, seen: Sequence[Column], rows: np.ndarray) -> No
     if cells := _listed_counts(categorical, missing):
         table.source.guess(f"no category for missing words ({cells})")
     if cells := _listed_counts(numeric, infinite):
-        table.source.warnings.append(
+        table.source.warn(
+            "suspect-column",
             f"infinite numbers count as missing, and become the column's mean ({cells}): replace them, or name the "
-            "column in leave_out"
+            "column in leave_out",
         )
 
 

@@ -251,7 +251,7 @@ class _Reader:
             self.target = base if len(parts) > 1 and _one_hot_classes(first, parts) is not None else names[-1]
             self.source.guesses.append(f"the target is the last column, {shown(self.target)}")
             if not _TARGET_NAMES.fullmatch(self.target) and (other := next(filter(_TARGET_NAMES.fullmatch, names), "")):
-                self.source.warnings.append(f"the column {shown(other)} is an input; to predict it, set target")
+                self.source.warn("suspect-column", f"the column {shown(other)} is an input; to predict it, set target")
         if self.target not in first.columns and (parts := _parts(first, self.target)):
             self.one_hot = parts
             self.source.guesses.append(f"the labels in {shown(self.target)} are one-hot")

@@ -177,17 +177,20 @@ def _record(found: Table, seen: Sequence[Column], num_rows: int) -> None:
         if names := [column.name for column in seen if column.kind == kind and not column.is_literal]:
             source.guesses.append(f"{'words' if kind == 'text' else 'dates'} in {listed(names)}")
     if names := [column.name for column in seen if column.kind is None]:
-        source.warnings.append(f"columns without any value: {listed(names)}")
+        source.warn("unused-columns", f"columns without any value: {listed(names)}")
     if (num := source.dropped.get(no_target(target), 0)) > num_rows / 10:
-        source.warnings.append(
+        source.warn(
+            "dropped-samples",
             f"{num:,} of {num + num_rows:,} rows are dropped: {no_target(target)}; if -, ? or NA is a class, name the "
-            "column in as_text"
+            "column in as_text",
         )
     for column in dict.fromkeys([*seen, target]):
         if column.date_order:
             source.guesses.append(f"the dates in {shown(column.name)} have the {column.date_order}")
         if alike := _spelled_twice(column):
-            source.warnings.append(f"the column {shown(column.name)} has {alike}, which count as different words")
+            source.warn(
+                "suspect-column", f"the column {shown(column.name)} has {alike}, which count as different words"
+            )
         if num_rows >= _MIN_ROWS:
             _warn_of_ids(found, column, num_rows)
 
@@ -198,11 +201,12 @@ def _warn_of_ids(found: Table, column: Column, num_rows: int) -> None:
     num = len(source.classes if column is target else column.codes)
     advice = "check target and predict" if column is target else "name it in leave_out"
     if 2 * num > num_rows:
-        source.warnings.append(
-            f"the column {shown(column.name)} has a new word in nearly every row ({num:,} in {num_rows:,}): {advice}"
+        source.warn(
+            "suspect-column",
+            f"the column {shown(column.name)} has a new word in nearly every row ({num:,} in {num_rows:,}): {advice}",
         )
     elif _ROW_NUMBERS.fullmatch(column.name) and (np.diff(found.values(column)[:_MIN_ROWS]) == 1).all():
-        source.warnings.append(f"the column {shown(column.name)} numbers the rows: {advice}")
+        source.warn("suspect-column", f"the column {shown(column.name)} numbers the rows: {advice}")
 
 
 def _spelled_twice(column: Column) -> str | None:
@@ -236,7 +240,9 @@ def _by_time(found: Table, rows: np.ndarray, *, may_sort: bool) -> np.ndarray:
     times = found.values(column)[rows]
     is_complete = np.isfinite(times).all()
     if not falling and not (may_sort and len(dates) == 1 and is_complete):
-        found.source.warnings.append(f"the rows are used in the order of the file, not that of {shown(column.name)}")
+        found.source.warn(
+            "suspect-column", f"the rows are used in the order of the file, not that of {shown(column.name)}"
+        )
         return rows
     found.source.guesses.append(f"rows are sorted by {shown(column.name)}, from early to late")
     return rows[np.lexsort((-rows if falling else rows, times if is_complete else -rows, is_held_out))]
@@ -295,8 +301,9 @@ def _regression_targets(
         scale = Scale((found.target.name,), tuple(mean.tolist()), tuple(spread.tolist()))
         return np.asarray((values - mean) / spread, np.float32), scale
     if abs(mean[0]) > 1e5 * spread[0]:
-        found.source.warnings.append(
-            f"{shown(found.target.name)} varies too little for its size to be kept as float32: set scale_target: true"
+        found.source.warn(
+            "suspect-column",
+            f"{shown(found.target.name)} varies too little for its size to be kept as float32: set scale_target: true",
         )
     return values.astype(np.float32), None
 

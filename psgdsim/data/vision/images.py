@@ -131,7 +131,7 @@ def images(
             classes, numbers = np.arange(FEMNIST_CLASSES), labels
         targets, source.classes = numbers.astype(np.int32), list(map(str, classes))
         if train.images.dtype != np.uint8 and train.images[:1].max(initial=0) > _MAX_SCALED:
-            source.warnings.append(f"pixels of type {train.images.dtype} are not scaled: save them as uint8")
+            source.warn("suspect-data", f"pixels of type {train.images.dtype} are not scaled: save them as uint8")
 
         def rows(each: Labelled, places: np.ndarray) -> Any:
             return some_rows(lambda some: _pixels(each.images[some], scale), places, stream=stream)
@@ -176,7 +176,9 @@ def _train_and_test(path: str, test_path: str | None, reading: _Reading) -> tupl
     def has_labels(names: list[str]) -> bool:
         labels = set(by_name[names[0]].labels.tolist())
         if not labels & known and len(labels) == 1 and isinstance(only := min(labels), str):  # such as test/images
-            source.warnings.append(f"{names[0]} is not used for testing: its only class, {only}, is not in training")
+            source.warn(
+                "unread-files", f"{names[0]} is not used for testing: its only class, {only}, is not in training"
+            )
             return False
         return bool(labels & known) or not labels <= {-1}
 

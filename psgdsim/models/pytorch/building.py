@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from psgdsim.base import rng
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError, ScenarioError, place
 from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import jax, np
@@ -220,15 +221,22 @@ def _no_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  # no
     raise ScenarioError("a model with loss= or collate_fn has no outputs that psgdsim sees; return metrics from loss=")
 
 
-def _warnings(model: Model, network: Network) -> list[str]:
+def _warnings(model: Model, network: Network) -> list[Diagnostic]:
     found = []
     if torch.is_autocast_enabled(network.device.type):
-        found.append("torch.autocast around a run has no effect; use it in the function for loss=")
+        found.append(
+            Diagnostic(
+                "no-effect", "torch.autocast around a run has no effect; use it in the function for loss=", "model"
+            )
+        )
     others = network.learnt_buffers()
     if others and not model.has_shared_state:
         found.append(
-            f"every step starts from the initial values of the buffers {listed(others, 3)}, because this strategy or "
-            "codec does not keep them; from_torch(state='shared') does"
+            Diagnostic(
+                "frozen-state",
+                f"every step starts from the initial values of the buffers {listed(others, 3)}, because this "
+                "strategy or codec does not keep them; from_torch(state='shared') does",
+            )
         )
     return found
 

@@ -7,6 +7,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.lazy import np
 from psgdsim.models.pytorch.devices import computing
 from psgdsim.models.pytorch.losses import IGNORED
@@ -68,7 +69,10 @@ def _guessed(network: WithOwnLoss, *, has_own_loss: bool) -> Count | None:
     if not network.problem.has_batches or (has_own_loss and not network.problem.is_divided):
         return None
     if has_own_loss:
-        network.warnings += [UNCOUNTED.format(place) for place in _ignoring(network.batch(*network.samples))][:1]
+        network.warnings += [
+            Diagnostic("loss-convention", UNCOUNTED.format(place))
+            for place in _ignoring(network.batch(*network.samples))
+        ][:1]
         return None
     batch = network.batch(*network.rows_of(_some_ids(network)[0]))
     is_pair = isinstance(batch, tuple | list) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)

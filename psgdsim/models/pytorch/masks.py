@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.lazy import np
 from psgdsim.base.tensors import to_numpy
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
@@ -13,9 +14,10 @@ from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 if TYPE_CHECKING:
     from psgdsim.models.pytorch.network import Network
 
-SHIFTED: Final = (
+SHIFTED: Final = Diagnostic(
+    "loss-convention",
     "the targets are the next tokens already, but transformers shifts `labels` again; use "
-    "cross_entropy(net(batch[0]).logits.transpose(1, 2), batch[1])"
+    "cross_entropy(net(batch[0]).logits.transpose(1, 2), batch[1])",
 )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.base.tensors import to_numpy
@@ -195,8 +196,11 @@ class Network:
         bases = set(self._tied.values()) - arrays.keys() - self.trained.keys() - set(self.optional())
         if bases and any(".lora_" in name for name in arrays):
             self.warnings.append(
-                f"weights: {tuning.weights} has adapters without the frozen {listed(sorted(bases), 3)}; unless the "
-                "module loads these itself, give the folder of the run"
+                Diagnostic(
+                    "weights-mismatch",
+                    f"weights: {tuning.weights} has adapters without the frozen {listed(sorted(bases), 3)}; unless the "
+                    "module loads these itself, give the folder of the run",
+                )
             )
         self.assign(arrays)
         self.notes += notes

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from psgdsim.base import rng
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import nearest
 from psgdsim.base.lazy import np
 from psgdsim.base.tensors import to_numpy
@@ -98,7 +99,9 @@ class WithOwnLoss(Network):
         if self._needs_training:
             self.notes.append("the loss fails in eval mode, so evaluations have dropout and batch statistics")
         elif self.module.training:
-            self.warnings.append("the loss calls train(), so evaluations have dropout and batch statistics")
+            self.warnings.append(
+                Diagnostic("training-flags", "the loss calls train(), so evaluations have dropout and batch statistics")
+            )
         if self.problem.drop_last and self.rows > 1:
             try:
                 self._evaluated(*(each[1:] for each in self.samples))

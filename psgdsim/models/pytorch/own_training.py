@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from psgdsim.base.content import VariableWatch
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.lazy import np
 from psgdsim.models.base import Turn
 from psgdsim.models.pytorch import worker_state
@@ -99,8 +100,11 @@ class WithOwnTraining(WithOwnLoss):
             self._trial = PROBE._replace(round=2)
         if changed := variables.changed():
             self.warnings.append(
-                f"train changes the variable {changed[0]!r}, of which each process has its own copy. Keep what a "
-                "worker remembers in worker.state, and return the numbers that you want to record"
+                Diagnostic(
+                    "shared-variable",
+                    f"train changes the variable {changed[0]!r}, of which each process has its own copy. Keep what a "
+                    "worker remembers in worker.state, and return the numbers that you want to record",
+                )
             )
 
     def loss(self, inputs: Tensor | None, targets: Tensor | None, ids: Tensor | None) -> Tensor:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.system import shell
 from psgdsim.base.units import time_text
 from psgdsim.base.wording import for_caller
@@ -29,7 +30,7 @@ ERROR: Final = (
 def notes(job: Job, experiment: Experiment, rows: Sequence[Row], axis: Axis) -> Iterator[str]:
     """Yield the paragraphs below the table."""
     if job.cluster and "fit" not in job.assumptions and (warning := job.cluster.warning()):
-        yield warning
+        yield Diagnostic("uncertain-time", warning)
     caution = "This predicts time, not quality: methods that send less may need more steps."
     yield f"{caution} {_of_break_even(rows)}".strip()
     yield f"Utilisation is the share of a step spent computing. {_of_bandwidth(experiment, rows)}".strip()
@@ -81,7 +82,7 @@ def _batch(job: Job, experiment: Experiment) -> str:
 
 
 def _compute(job: Job, experiment: Experiment) -> str:
-    counted = next((line for line in experiment.assumptions if line.startswith("compute: a")), None)
+    counted = next((line for line in experiment.assumptions if line.code == "assumed-compute"), None)
     if counted is None:
         line = f"A batch takes {time_text(compute_seconds(experiment))}."
     else:

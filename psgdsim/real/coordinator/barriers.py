@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping, Sequence
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.io.row_file import RowFile
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.core.evaluation_log import EvaluationLog
 from psgdsim.core.node import check_together
 from psgdsim.core.stop_rules import EvaluationTimer, Score, ServerVerdict
@@ -57,7 +58,6 @@ class Training:
         self._finished: dict[int, float] = {}
         self._verdict = ServerVerdict()
         self._num_engine_calls = 0
-        self._warned: set[str] = set()
         self._early: list[Said | Left] = []  # events from before the start that only training can handle
         self._cuts: set[frozenset[int]] = set()
         self._deadline = Deadline(self._membership)
@@ -118,7 +118,7 @@ class Training:
                 self._early.append(event)
             elif isinstance(event.message, messages.Ready):
                 ready[event.member] = event.message.arithmetic
-                self._warn_once(event.message.warnings)
+                _warn_of_devices(event.message)
             elif isinstance(event.message, messages.Barrier):
                 arrived[event.member] = event.message.step
             else:
@@ -130,12 +130,6 @@ class Training:
                 membership.send_all(first, messages.Resume(steps[min(steps)], go_on=False, pause=0.0))
                 arrived = {}
         self._compare({member: text for member, text in ready.items() if member in membership.present})
-
-    def _warn_once(self, lines: Sequence[str]) -> None:
-        for line in lines:
-            if line not in self._warned:
-                self._warned.add(line)
-                logger.warning(line)
 
     def _lose_in_warm_up(self, left: Left) -> None:
         """Continue without a worker of an elastic run, unless it was the last one."""
@@ -164,7 +158,9 @@ class Training:
             raise StrategyError(f"{unlike}; use machines that are alike, or real.replicas: close")
         self._is_mixed, self._are_unlike = can_adopt(self._experiment), True
         rule = f", and adopt those of rank 0 every {settings.adopt_every} steps (real.adopt_every)" * self._is_mixed
-        self._membership.warnings.append(f"{unlike}; replicas of the parameters differ in their last digits{rule}")
+        self._membership.warnings.append(
+            Diagnostic("different-replicas", f"{unlike}; replicas of the parameters differ in their last digits{rule}")
+        )
 
     def _compare_newcomer(self, member: Member, arithmetic: str) -> None:
         """Record a replacement that rounds differently, if it holds a replica."""
@@ -181,8 +177,11 @@ class Training:
         reports = [member.report for member in self._membership.present if member.rank in replicas]
         if len({report.digest for report in reports if report is not None}) > 1:
             self._membership.warnings.append(
-                "replicas of the parameters differ at the end, as GPU kernels may round differently from call to "
-                "call; real.replicas: exact asks for deterministic kernels"
+                Diagnostic(
+                    "different-replicas",
+                    "replicas of the parameters differ at the end, as GPU kernels may round differently from call to "
+                    "call; real.replicas: exact asks for deterministic kernels",
+                )
             )
 
     async def run(self, begin: float | None = None, down: Collection[int] = ()) -> None:
@@ -207,8 +206,12 @@ class Training:
         engine = self._membership.layout.settings.collectives
         if engine != "tcp" and not self._num_engine_calls and len(self._finished) > 1:
             self._membership.warnings.append(
-                f"real.collectives: {engine} had no effect, because the strategy made no sum, gather or broadcast "
-                "among its workers; servers and gossip use TCP"
+                Diagnostic(
+                    "no-effect",
+                    f"real.collectives: {engine} had no effect, because the strategy made no sum, gather or broadcast "
+                    "among its workers; servers and gossip use TCP",
+                    "real.collectives",
+                )
             )
 
     async def _start(self, begin: float | None, down: Collection[int]) -> None:
@@ -319,7 +322,7 @@ class Training:
             if not peer.is_lost and pair not in self._cuts:
                 self._cuts.add(pair)
                 self._membership.warnings.append(
-                    f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}"
+                    Diagnostic("lost-peer", f"{member.name} lost {peer.name}, and the run continued: {lost[peer.rank]}")
                 )
 
     @property
@@ -385,3 +388,8 @@ class Training:
         """Record an evaluation."""
         start = {"time": self.time if evaluated.time is None else evaluated.time, "step": evaluated.step}
         self.evaluations.add([{**start, "model": model, **row} for model, row in enumerate(evaluated.rows)])
+
+
+def _warn_of_devices(ready: messages.Ready) -> None:
+    for text in ready.warnings:
+        warn("device-choice", text)

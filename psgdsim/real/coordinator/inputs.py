@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.real import inputs
@@ -40,5 +41,5 @@ class InputCheck:
         """Warn once for each machine and input, and at once: the run may take days."""
         if (member.host, name) not in self._told:
             self._told.add((member.host, name))
-            self._membership.warnings.append(text)
-            logger.info(text)
+            self._membership.warnings.append(Diagnostic("different-input", text))
+            logger.info(self._membership.warnings[-1])

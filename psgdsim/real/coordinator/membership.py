@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.core import process_group
 from psgdsim.core.views.groups import Groups
 from psgdsim.real.control import messages
@@ -116,7 +117,7 @@ class Membership:
         self.expendable: Collection[int] = () if layout.min_workers is None else range(layout.world_size)
         self.awaited: dict[int, Left] = {}
         self.num_restarts = 0
-        self.warnings: list[str] = []
+        self.warnings: list[Diagnostic] = []
         self.has_proxies = False
         self.on_join: Callable[[Member], None] = lambda _: None
         self.on_return: Callable[[Member], None] | None = None

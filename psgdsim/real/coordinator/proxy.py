@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.membership import Membership
 from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
@@ -82,12 +83,17 @@ class ProxyNotices:
         self._num_pairs += 1
         if self._num_pairs == 1:
             membership.warnings.append(
-                f"{names[one]} and {names[other]} cannot reach each other, so that what they send takes the way "
-                f"through the coordinator, and longer: {causes}"
+                Diagnostic(
+                    "proxied-ranks",
+                    f"{names[one]} and {names[other]} cannot reach each other, so that what they send takes the way "
+                    f"through the coordinator, and longer: {causes}",
+                )
             )
         elif self._num_pairs == 2:
             membership.warnings.append(
-                "the same is true of other ranks: psgdsim doctor --hosts FILE names all machines"
+                Diagnostic(
+                    "proxied-ranks", "the same is true of other ranks: psgdsim doctor --hosts FILE names all machines"
+                )
             )
 
 

@@ -14,6 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
 from psgdsim.base.io.row_series import chained
 from psgdsim.base.log import logger
@@ -272,7 +273,7 @@ class Coordinator:
                 is_restart = restarts.is_due and self._membership.is_by_hand
             is_deserted = self._training.views is not None and self._training.views.is_deserted
             missing = await self._collector.collect_partial(failure, is_restart=is_restart, is_deserted=is_deserted)
-            self._membership.warnings += missing
+            self._membership.warnings += with_code("missing-results", missing)
             await self._saver.flush()
             timeout = launch.STOP_TIMEOUT if is_deserted else 0.0
         finally:
@@ -375,7 +376,12 @@ class Coordinator:
         max_frame = _max_message(self._experiment)
         member.accept_parcels(max_frame * self._experiment.num_ranks, self._saver.keep, self._saver.fetch)
         if self._journal is not None:
-            file = RecordFile(self._journal.run_folder, member.rank, member.incarnation, membership.warnings.append)
+            file = RecordFile(
+                self._journal.run_folder,
+                member.rank,
+                member.incarnation,
+                lambda text: membership.warnings.append(Diagnostic("missing-results", text)),
+            )
             member.record = file.add
         others = [
             *(other for _, other in sorted(membership.workers.items())),

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.differences import MODE, SEED, Settings
 from psgdsim.report.compare.groups import STATUS, Reading, Run, groups, without
@@ -40,7 +41,9 @@ def brief_runs(reading: Reading, needed: Collection[str]) -> Reading:
         return reading
     runs = list(map(Run, results, settings))
     num = len(reading.runs)
-    return reading._replace(runs=runs[:num], unfinished=runs[num:], warnings=[*reading.warnings, line])
+    return reading._replace(
+        runs=runs[:num], unfinished=runs[num:], warnings=[*reading.warnings, Diagnostic("left-out-runs", line)]
+    )
 
 
 def _brief(

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError, shown
 from psgdsim.base.log import logger
 from psgdsim.report.compare.differences import SEED, as_resumed, differences
@@ -108,7 +109,7 @@ class Reading(NamedTuple):
 
     runs: list[Run]
     unfinished: list[Run]
-    warnings: list[str]
+    warnings: list[Diagnostic]
     provenance: Sequence[str] = ()
     plan: Listing | None = None
 
@@ -184,11 +185,16 @@ def read(folders: Iterable[Source]) -> Reading:
     unfinished = [run for run, _ in every if run.result.folder not in used]
     warnings += _unfinished_warnings(every, used)
     if len({has_modelled_bytes(run.result) for run in runs}) > 1:
-        warnings.append("the bytes of real runs on gloo or nccl are modelled, and lack the headers that others count")
+        warnings.append(
+            Diagnostic(
+                "modelled-bytes",
+                "the bytes of real runs on gloo or nccl are modelled, and lack the headers that others count",
+            )
+        )
     counted = used | named
     provenance = provenance_warnings([run.result for run, _ in every if run.result.folder in counted])
-    warnings = [*provenance, *warnings]
-    return Reading(_once_per_seed(_with_status(runs), warnings), unfinished, warnings, provenance, plan)
+    runs = _once_per_seed(_with_status(runs), warnings)
+    return Reading(runs, unfinished, [*provenance, *with_code("left-out-runs", warnings)], provenance, plan)
 
 
 def _settings(
@@ -268,7 +274,12 @@ def _once_per_seed(runs: Sequence[Run], warnings: list[str]) -> list[Run]:
     if left_out:
         warnings.append(f"{len(left_out)} simulations repeat the settings and seed of another, and are left out")
     if num_real := len(repeated) - len(left_out):
-        warnings.append(f"{num_real} real runs repeat the seed of another: margins of accuracy and loss are too small")
+        warnings.append(
+            Diagnostic(
+                "unfair-comparison",
+                f"{num_real} real runs repeat the seed of another: margins of accuracy and loss are too small",
+            )
+        )
     return [run for run in runs if run.result.folder not in left_out]
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.core.metrics.workers import SUFFIXES
@@ -40,9 +41,9 @@ from psgdsim.report.personal import judging, personal_warnings
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
+from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.sweep import is_label
-from psgdsim.scenario.warnings.learning import DIVERGED, LOSS_ROSE
 from psgdsim.scenario.yaml.scalars import scalar
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ class RankedTable:
 
     def notes(self) -> list[str]:
         """Return the remarks as they are printed."""
-        return [f"note: {remark}" for remark in self.remarks]
+        return [remark.prefixed("note: ") for remark in with_code("unfair-comparison", self.remarks)]
 
     @property
     def parts(self) -> list[list[int]]:
@@ -212,13 +213,13 @@ def compare_runs(
         name,
         (
             *reading.warnings,
-            *[BY_BANDS] * is_by_bands,
-            *_warnings(runs, ranking),
-            *edges,
-            *step_size_warnings(ranking, [] if RATE in tuned else parts),
-            *rarity_warnings(ranking, pairs),
-            *_trade_offs(parts),
-            *_late_divergences(ranking, [group for group, _ in pairs]),
+            *with_code("comparison-method", [BY_BANDS] if is_by_bands else []),
+            *with_code("unfair-comparison", _warnings(runs, ranking)),
+            *with_code("untuned-setting", edges),
+            *with_code("untuned-setting", step_size_warnings(ranking, [] if RATE in tuned else parts)),
+            *with_code("rare-evaluations", rarity_warnings(ranking, pairs)),
+            *with_code("comparison-method", _trade_offs(parts)),
+            *with_code("diverged", _late_divergences(ranking, [group for group, _ in pairs])),
         ),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
@@ -242,7 +243,7 @@ def _late_divergences(ranking: Ranking, shown: Sequence[Group]) -> Iterator[str]
         return
     for group in shown:
         reached = [run for run in group.runs if math.isfinite(ranking.seconds(run))]
-        if any(line.startswith((DIVERGED, LOSS_ROSE)) for run in reached for line in run.summary.get("remarks", ())):
+        if any(read_remarks(run.summary, "diverged") for run in reached):
             yield f"{group.name}: a run reached the target, but then diverged"
 
 
@@ -275,7 +276,9 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
             "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"
         )
     if ranking.metric is not None and any(num_models(run.result) > 1 for run in runs):
-        yield "a run with several models has the metrics of its best one, and the throughput of one"
+        yield Diagnostic(
+            "comparison-method", "a run with several models has the metrics of its best one, and the throughput of one"
+        )
     real = [run.result for run in of_mode(runs, "real")]
     if of_mode(runs, "sim") and not all(is_emulated(each) or is_calibrated(each) for each in real):
         yield (
@@ -283,16 +286,19 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
             f"{setting_advice('real.emulate', 'user')} gives them those"
         )
     if len({run.result.summary[SIZE] for run in runs}) > 1:
-        yield from baseline_warnings(runs)
+        yield from with_code("no-baseline", baseline_warnings(runs))
     if ranking.metric is None and all(is_untrained(run.result) for run in runs):
-        yield from step_notes([run.result for run in runs])
-    yield from personal_warnings([run.result for run in runs], ranking.metric)
+        yield from with_code("comparison-method", step_notes([run.result for run in runs]))
+    yield from with_code("personal-models", personal_warnings([run.result for run in runs], ranking.metric))
     yield from model_warnings(run.result.summary for run in runs)
     if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
         flags = f"--metric {own[0]} " * (own[0] != "test_accuracy") + f"--target {own[1]:g}"
         arguments = f"metric={own[0]!r}, " * (own[0] != "test_accuracy") + f"target={own[1]:g}"
         options = for_caller(flags, arguments)
-        yield f"the runs stop at their target, so their final values are alike; rank them with {options}"
+        yield Diagnostic(
+            "comparison-method",
+            f"the runs stop at their target, so their final values are alike; rank them with {options}",
+        )
 
 
 def _measures(

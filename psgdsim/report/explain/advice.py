@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.report.compare.groups import Group
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
@@ -19,6 +20,7 @@ from psgdsim.report.explain.causes import (
 from psgdsim.report.explain.limits import limit_of
 from psgdsim.report.scripts import waits_of
 from psgdsim.runs.results import StoredRun
+from psgdsim.runs.results.remarks import read_remarks
 
 RISING: Final = 0.01
 """Test accuracy has not levelled off if it rose by more than this between the last two evaluations."""
@@ -60,10 +62,11 @@ def findings(found: Sequence[Group]) -> Iterator[Finding]:
             yield Finding(f"{symptom.what}.", symptom.advice)
         elif symptoms:
             yield _merged(kind, symptoms, len(found))
-    warnings: dict[str, list[str]] = {}
+    warnings: dict[Diagnostic, list[str]] = {}
     for group in found:
-        for warning in group.runs[0].summary.get("remarks", ()):
-            warnings.setdefault(warning, []).append(group.name)
+        for warning in read_remarks(group.runs[0].summary):
+            if not warning.is_silenced:
+                warnings.setdefault(warning, []).append(group.name)
     for warning, names in warnings.items():
         yield Finding(warning if len(names) == len(found) else f"{names[0]}: {warning}")
 

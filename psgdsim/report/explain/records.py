@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.wording import for_caller, setting_advice
 from psgdsim.compat.summaries import engine_of
 from psgdsim.report.explain.causes import Network
@@ -147,7 +147,7 @@ def simulate(run: StoredRun, objects: Objects, changes: Sequence[str] = ()) -> C
     if outcome.error is not None:
         raise outcome.error
     if changes and (warning := paused_past_the_end(experiment, outcome)):
-        logger.warning(warning)
+        warn("out-of-time", warning)
     events = {report.rank: report.events for report in outcome.reports if report.events}
     steps = [Step(row["rank"], row["time"]) for row in outcome.rows]
     links = Network(network(changed).build(changed.num_ranks), {link.name: link.utilisation for link in outcome.links})

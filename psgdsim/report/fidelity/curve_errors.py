@@ -13,6 +13,7 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.display import Block, Displayed, Table
 from psgdsim.base.text_tables import Verbatim
 from psgdsim.base.units import time_text
@@ -202,7 +203,10 @@ class CurveComparison(Displayed):
         if num := len(self.ordered_pairs):
             yield f"right order in {num - len(self.wrong_pairs)} of {num} pairs of methods that differ by a fifth"
         for faster, slower in self.wrong_pairs:
-            yield f"warning: {faster.method} beat {slower.method} on {faster.world_size} workers only in real mode"
+            yield Diagnostic(
+                "uncertain-time",
+                f"warning: {faster.method} beat {slower.method} on {faster.world_size} workers only in real mode",
+            )
 
 
 def _number(num: int, thing: str) -> str:

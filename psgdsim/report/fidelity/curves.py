@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.log import log_progress, logger
+from psgdsim.base.log import log_progress, logger, warn
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.report.fidelity.calibration import calibrate_on
@@ -112,7 +112,7 @@ def _is_measured(key: str) -> bool:
 def _without_measured_keys(jobs: Sequence[Job]) -> list[Setting]:
     """Return the settings that still differ on the same machines, without the labels that no longer tell any apart."""
     if dropped := dict.fromkeys(key for job in jobs for key in job.settings if _is_measured(key)):
-        logger.warning(f"the calibration replaces these settings of the sweep: {', '.join(dropped)}")
+        warn("replaced-setting", f"the calibration replaces these settings of the sweep: {', '.join(dropped)}")
     distinct: dict[frozenset[tuple[str, str]], Setting] = {}
     for job in jobs:
         kept = {key: value for key, value in job.settings.items() if not _is_measured(key)}

@@ -7,6 +7,7 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.wording import for_caller
 from psgdsim.report.compare.brief import brief_runs
 from psgdsim.report.compare.formats import as_cells, footnote
@@ -194,7 +195,8 @@ def _answers(found: Iterable[answers.Answer]) -> str:
 
 
 def _list(found: Iterable[Finding]) -> Iterator[str]:
-    items = [f"<li>{html.escape(what)} <i>{html.escape(advice)}</i></li>" for what, advice in found]
+    visible = [(text, advice) for text, advice in found if not (isinstance(text, Diagnostic) and text.is_silenced)]
+    items = [f"<li>{html.escape(text)} <i>{html.escape(advice)}</i></li>" for text, advice in visible]
     if items:
         yield f"<ul>{''.join(items)}</ul>"
 

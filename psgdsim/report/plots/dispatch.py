@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.log import logger, printed_messages
 from psgdsim.base.units import TIME
@@ -200,8 +201,13 @@ def default_kind(
 def _speedup_panels(parts: dict[str, list[Group]], runs: Sequence[Run]) -> dict[str, list[Group]]:
     """Return the panels that have more than a baseline, and say how real runs differ from their curves."""
     if keys := other_differences(runs):
-        logger.info(f"the real runs are drawn on the simulated curves, although they differ in {', '.join(keys)}")
-    for warning in baseline_warnings(runs):
+        logger.info(
+            Diagnostic(
+                "unfair-comparison",
+                f"the real runs are drawn on the simulated curves, although they differ in {', '.join(keys)}",
+            )
+        )
+    for warning in with_code("no-baseline", baseline_warnings(runs)):
         logger.info(warning)
     curves = {label: part for label, part in parts.items() if any(each.runs[0].summary[SIZE] > 1 for each in part)}
     return curves or parts
@@ -251,6 +257,6 @@ def _tune(reading: Reading, keys: Sequence[str], metric: str | None, target: flo
     criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"
     logger.info(f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
     for key in keys:
-        for warning in ranking.edge_warnings(chosen, key):
+        for warning in with_code("untuned-setting", ranking.edge_warnings(chosen, key)):
             logger.info(warning)
     return chosen

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
+from psgdsim.base.diagnostics import check_silenced_codes
 from psgdsim.base.errors import PsgdsimError, shown
 from psgdsim.base.log import Listener, is_printed, messages_to, print_message
 from psgdsim.core.trace import Progress
@@ -41,6 +42,7 @@ def console(
 ) -> Iterator[Console]:
     """Show the messages and the progress of a block; see `psgdsim.run` for the arguments."""
     _check(announce, progress)
+    check_silenced_codes()
     say = _ignore if quiet or announce is not None or is_printed() else print_message
     if progress is None:  # a caller with callbacks has a display of their own
         progress = announce is None and stage is None and is_watched()

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.log import logger
 from psgdsim.base.system import signals
 from psgdsim.real.control import emulation, messages
@@ -127,7 +128,10 @@ class FaultInjector(Supervisor):
             if rank in self._due_back:
                 late = self._pacer.now - self._due_back.pop(rank)
                 self.membership.warnings.append(
-                    f"{event.member.name} came back {late:.2g} s late: its process took longer to start"
+                    Diagnostic(
+                        "emulation-differs",
+                        f"{event.member.name} came back {late:.2g} s late: its process took longer to start",
+                    )
                 )
             if rank not in self._down:
                 for parted in self._parted.pop(rank, []):
@@ -148,5 +152,9 @@ class FaultInjector(Supervisor):
             self._thaw(member)
         for rank in self._due_back:
             name = self.membership.layout.name(rank)
-            self.membership.warnings.append(f"{name} did not come back: the run ended before its process had started")
+            self.membership.warnings.append(
+                Diagnostic(
+                    "emulation-differs", f"{name} did not come back: the run ended before its process had started"
+                )
+            )
         await super().dismiss(late)

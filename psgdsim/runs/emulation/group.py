@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.log import logger
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.group import ProcessGroup
@@ -19,7 +20,6 @@ from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.runs.emulation.faults import FaultInjector
 from psgdsim.runs.emulation.kernel_links import COORDINATOR, KernelLinks
 from psgdsim.runs.emulation.pacer import Pacer
-from psgdsim.runs.results.provenance import TOO_SLOW
 
 ADVICE: Final = "its seconds are too long: ask for fewer ranks, a smaller model, slower links or a longer compute time"
 
@@ -54,7 +54,10 @@ class EmulatedGroup(ProcessGroup):
             self.processes.variables = self._links.variables
             if self._cluster.cluster.topology.multicast == "native":
                 self.membership.warnings.append(
-                    "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay"
+                    Diagnostic(
+                        "emulation-differs",
+                        "the kernel's links copy nothing: multicasts, if any, went as with multicast: relay",
+                    )
                 )
         await super().start(commands, on_wait)
 
@@ -103,5 +106,7 @@ class EmulatedGroup(ProcessGroup):
     def _fall_behind(self, who: str, text: str) -> None:
         if not self._is_behind:
             self._is_behind = True
-            logger.info(f"this machine does not keep up: {who} {text}")
-            self.membership.warnings.append(f"{TOO_SLOW}, so {ADVICE}")
+            logger.info(Diagnostic("emulation-too-slow", f"this machine does not keep up: {who} {text}"))
+            self.membership.warnings.append(
+                Diagnostic("emulation-too-slow", f"this machine was too slow for the scenario, so {ADVICE}")
+            )

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Final
 
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import listed
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.of_scripts.clock import Timed
@@ -23,22 +24,28 @@ NOTABLE: Final = 0.01
 """A share of the bytes that is worth a remark if it is left out."""
 
 
-def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> Iterator[str]:
+def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> Iterator[Diagnostic]:
     """Yield one line for each."""
-    yield from (f"script: {note}" for note in dict.fromkeys(note for own in record.ranks for note in own.notes))
-    yield from [MEASURED] if mode == "real" else _on_time(scenario, timed)
-    yield from _on_ranks(record)
-    yield from _on_rest(record)
-    yield from _on_memory(scenario, record)
+    yield from with_code(
+        "script-recording",
+        (f"script: {note}" for note in dict.fromkeys(note for own in record.ranks for note in own.notes)),
+    )
+    yield from with_code("script-timing", [MEASURED] if mode == "real" else _on_time(scenario, timed))
+    yield from with_code("script-ranks", _on_ranks(record))
+    yield from with_code("script-recording", _on_rest(record))
+    yield from with_code("low-memory", _on_memory(scenario, record))
     if not scenario.global_rows:
         yield (
-            f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the model's "
-            "input; otherwise set global_batch_size"
+            Diagnostic(
+                "assumed-samples",
+                f"samples: {tables.guess_samples(record):,} per step are assumed, from the first dimension of the "
+                "model's input; otherwise set global_batch_size",
+            )
         )
-    yield from _on_values(timed.outcome)
-    yield from _on_names(record)
+    yield from with_code("script-recording", _on_values(timed.outcome))
+    yield from with_code("renamed-columns", _on_names(record))
     if warning := unknown_target(scenario, timed.outcome.evals):
-        yield warning
+        yield Diagnostic("suspect-target", warning)
 
 
 def _on_time(scenario: Scenario, timed: Timed) -> Iterator[str]:
@@ -62,7 +69,9 @@ def _on_values(outcome: Outcome) -> Iterator[str]:
         yield "psgdsim.log: test_accuracy is above 1; the tools expect 0 to 1, not a percentage"
     odd = [row["step"] for row in outcome.rows if not math.isfinite(row.get("loss", 0.0))]
     if odd and max(odd) == max(row["step"] for row in outcome.rows):
-        yield f"the training has diverged: the script's loss is NaN or infinity, first in step {min(odd)}"
+        yield Diagnostic(
+            "diverged", f"the training has diverged: the script's loss is NaN or infinity, first in step {min(odd)}"
+        )
 
 
 def _on_names(record: Record) -> Iterator[str]:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Final
 
+from psgdsim.base.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.real import inputs
@@ -17,7 +18,6 @@ from psgdsim.real.launchers.agent_pool import AgentLogin, await_surveys, connect
 from psgdsim.real.launchers.survey import Survey, SurveyRequest
 from psgdsim.runs.of_scripts import allocation
 from psgdsim.runs.of_scripts.machines import LOOPBACK, place_variables, rank_variables
-from psgdsim.runs.results.provenance import SLOW_LINKS
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.cluster import placement
@@ -45,7 +45,7 @@ LoginCommand = Callable[[Host, str], Sequence[str]]
 
 
 def place_ranks(
-    scenario: Scenario, mode: Mode, machines: Hosts | None, closing: ExitStack, notes: list[str]
+    scenario: Scenario, mode: Mode, machines: Hosts | None, closing: ExitStack, notes: list[Diagnostic]
 ) -> PlaceRank:
     """Start the agents of a run, which end with `closing`; add the warnings about the placement to `notes`.
 
@@ -60,7 +60,7 @@ def place_ranks(
     if not is_emulated and (nodes := allocation.places_in(os.environ, scenario.world_size)):
         return _on_machines(scenario, nodes, allocation.by_srun, closing, notes)
     if scenario.real.host != RealMode().host:
-        notes.append("real.host has no effect on a script whose ranks are all on this machine")
+        notes.append(no_effect("real.host", "on a script whose ranks are all on this machine"))
     if is_emulated:
         return _on_links(scenario, closing, notes)
     return _on_this_machine(scenario, closing)
@@ -80,13 +80,20 @@ def _on_this_machine(scenario: Scenario, closing: ExitStack) -> PlaceRank:
     return place_rank
 
 
-def _on_links(scenario: Scenario, closing: ExitStack, notes: list[str]) -> PlaceRank:
+def _on_links(scenario: Scenario, closing: ExitStack, notes: list[Diagnostic]) -> PlaceRank:
     """Place each rank in a network namespace of this machine; the scenario's links join the namespaces."""
     from psgdsim.runs.emulation.kernel_links import KernelLinks, address_of
 
-    notes.append(NOT_PACED)
+    notes.append(Diagnostic("emulation-differs", NOT_PACED))
     topology = network(scenario).build(scenario.world_size)
-    links = KernelLinks(topology, scenario.world_size, closing, lambda text: notes.append(f"{SLOW_LINKS} {text}"))
+    links = KernelLinks(
+        topology,
+        scenario.world_size,
+        closing,
+        lambda text: notes.append(
+            Diagnostic("emulation-too-slow", f"this machine does not keep up: the links were {text}")
+        ),
+    )
     place_locally = _on_this_machine(scenario, closing)
 
     def place_rank(rank: int) -> RankPlacement:
@@ -99,7 +106,7 @@ def _on_links(scenario: Scenario, closing: ExitStack, notes: list[str]) -> Place
 
 
 def _on_machines(
-    scenario: Scenario, places: Sequence[Host], command: LoginCommand, closing: ExitStack, notes: list[str]
+    scenario: Scenario, places: Sequence[Host], command: LoginCommand, closing: ExitStack, notes: list[Diagnostic]
 ) -> PlaceRank:
     """Place each rank on its machine, once all machines have shown that they have this machine's script."""
     script = script_of(scenario)
@@ -111,7 +118,7 @@ def _on_machines(
     clients = closing.enter_context(connected_agents(logins))
     surveys = await_surveys(clients)
     notes += _check_surveys(expected, surveys)
-    notes += _on_places(places, script.nproc_per_node)
+    notes += with_code("placement", _on_places(places, script.nproc_per_node))
     is_chosen = scenario.real.host not in (RealMode().host, "0.0.0.0", "::")  # noqa: S104 - these name no address
     variables = rank_variables(places, surveys, scenario.real.host if is_chosen else "")
     return lambda rank: RankPlacement(clients[places[rank].name], variables[rank])
@@ -122,7 +129,7 @@ def _by_ssh(host: Host, module: str) -> list[str]:
     return ssh.login_command(host, module, is_here=ssh.is_this_machine(host), options=["ServerAliveInterval=15"])
 
 
-def _check_surveys(expected: inputs.Digests, surveys: Mapping[str, Survey]) -> list[str]:
+def _check_surveys(expected: inputs.Digests, surveys: Mapping[str, Survey]) -> list[Diagnostic]:
     """Raise `PsgdsimError` if a machine has a problem or other code; return warnings about other files that differ."""
     errors = []
     warnings = []
@@ -133,7 +140,7 @@ def _check_surveys(expected: inputs.Digests, surveys: Mapping[str, Survey]) -> l
             if mismatch.is_code:
                 errors.append(mismatch.message(machine))
             else:
-                warnings.append(mismatch.message(machine))
+                warnings.append(Diagnostic("different-input", mismatch.message(machine)))
                 logger.info(warnings[-1])  # at once, because the run may take days
     if errors:
         raise PsgdsimError("\n".join(errors))

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from psgdsim.base.diagnostics import Diagnostic, no_effect
 from psgdsim.base.errors import PsgdsimError, ScenarioError, listed
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.wording import for_caller, for_simulation, setting_advice
@@ -57,7 +58,7 @@ class _RecordResult(NamedTuple):
     record: Record | None
     error: Exception | None = None
     source: str = ""
-    notes: tuple[str, ...] = ()
+    notes: tuple[Diagnostic, ...] = ()
 
 
 class ScriptWorkload(Workload):
@@ -96,11 +97,11 @@ class ScriptWorkload(Workload):
         """Return the experiment of the scenario's stand-ins."""
         return clock.without_steps(self.scenario)
 
-    def mode_warnings(self) -> Iterator[str]:
+    def mode_warnings(self) -> Iterator[Diagnostic]:
         """Name the keys of `real` that only a strategy follows."""
         for name, default in RealMode():
             if self.mode == "real" and name not in _FOLLOWED_KEYS and getattr(self.scenario.real, name) != default:
-                yield f"real.{name} has no effect on a script"
+                yield no_effect(f"real.{name}", "on a script")
 
     def train(self, run: ActiveRun) -> Outcome:
         """Take an earlier record or run the script, and time the steps that the record has."""
@@ -204,7 +205,7 @@ def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Li
     job = Job(script.name, script.path is None, script.args, engine, resolved.max_steps, resolved.seed)
     follow = _Follower(resolved, mode, live)
     live.enter(f"running {script.name}")
-    notes: list[str] = []
+    notes: list[Diagnostic] = []
     recording = None
     try:
         with ExitStack() as closing:

@@ -20,7 +20,7 @@ from pydantic import BaseModel
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.registry import Part
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_of
@@ -95,7 +95,7 @@ class Identity:
         """Import the run's plugins, including those next to its scenario file; warn if a local part differs."""
         self._import_modules()
         for line in (*self._missing_parts(), *self.changed_parts()):
-            logger.warning(line)
+            warn("changed-input", line)
 
     def require_parts(self) -> None:
         """Import the run's plugins, and raise `ScenarioError` if one of its local parts is not defined."""

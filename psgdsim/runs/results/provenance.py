@@ -5,45 +5,36 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable
-from typing import Final
 
 from psgdsim._version import LAST_CORRECTION
+from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import listed
 from psgdsim.base.wording import for_caller
 from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.read import StoredRun
-
-MODELLED_BYTES: Final = "its bytes are modelled as a ring's and not counted"
-"""In the warnings of a real run on gloo or NCCL."""
-
-TOO_SLOW: Final = "this machine was too slow for the scenario"
-"""In the warnings of an emulated run that fell behind."""
-
-SLOW_LINKS: Final = "this machine does not keep up: the links were"
-"""In the warnings of a script whose emulated links fell behind."""
+from psgdsim.runs.results.remarks import read_remarks
 
 
-def provenance_warnings(runs: Collection[StoredRun]) -> list[str]:
+def provenance_warnings(runs: Collection[StoredRun]) -> list[Diagnostic]:
     """Return the warnings that belong to any table or plot of some runs."""
-    return [line for line in (version_mix(runs), lateness(runs)) if line]
+    return with_code("outdated-run", [version_mix(runs), lateness(runs)])
 
 
-def lateness(runs: Iterable[StoredRun]) -> str | None:
+def lateness(runs: Iterable[StoredRun]) -> Diagnostic | None:
     """Return a warning if some runs were emulated on a machine that fell behind, otherwise None."""
-    names = [run.folder.name for run in runs if _is_late(run)]
+    names = [run.folder.name for run in runs if read_remarks(run.summary, "emulation-too-slow")]
     if not names:
         return None
-    return f"the times of {listed(names, 3)} are too long, because the machine was too slow for the emulation"
-
-
-def _is_late(run: StoredRun) -> bool:
-    return any(line.startswith((TOO_SLOW, SLOW_LINKS)) for line in run.summary.get("remarks", ()))
+    return Diagnostic(
+        "emulation-too-slow",
+        f"the times of {listed(names, 3)} are too long, because the machine was too slow for the emulation",
+    )
 
 
 def has_modelled_bytes(run: StoredRun) -> bool:
     """Whether a run was real, and an engine carried its collectives."""
-    return any(MODELLED_BYTES in line for line in run.summary.get("remarks", ()))
+    return bool(read_remarks(run.summary, "modelled-bytes"))
 
 
 def versions_of(run: StoredRun) -> list[str]:

@@ -15,7 +15,7 @@ from psgdsim.base.errors import PsgdsimError, nearest
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.types import WORKER_STATE, Personal
 from psgdsim.base.wording import for_caller
 from psgdsim.runs.results import backup, best, personal
@@ -158,7 +158,10 @@ class StoredRun:
         if not local:
             raise PsgdsimError(f"{self.folder}: expected a run with strategy.local_parameters; see client_state")
         if rank not in local:
-            logger.warning(f"{self.folder}: client {client} never trained, or crashed: it has the initial values")
+            warn(
+                "personal-models",
+                f"{self.folder}: client {client} never trained, or crashed: it has the initial values",
+            )
         return self.params | local.get(rank, {})
 
     def client_state(self, client: int | str) -> dict[Any, Any]:
@@ -184,7 +187,10 @@ class StoredRun:
             names = f", which is no name either; {nearest(str(client), self.clients)}" if self.clients else ""
             raise PsgdsimError(f"{self.folder}: client: expected a rank of 0 to {num - 1}; got {client!r}{names}")
         if self.clients.get(str(client), client) != client:
-            logger.warning(f"{self.folder}: {client} is taken as a rank; the client of that name is {str(client)!r}")
+            warn(
+                "ambiguous-client",
+                f"{self.folder}: {client} is taken as a rank; the client of that name is {str(client)!r}",
+            )
         return int(client)
 
     def _kept(self, needed: str) -> Personal:
@@ -262,9 +268,10 @@ class StoredRun:
             return
         then, now = self.summary.get("steps"), backup.read_summary(self.folder).get("steps")
         if now not in (then, None):
-            logger.warning(
+            warn(
+                "stale-result",
                 f"{self.folder}: the run was resumed after this result was read: its summary ends at step {then}, "
-                f"but {name} at step {now}; use the result of resume, or psgdsim.load_run"
+                f"but {name} at step {now}; use the result of resume, or psgdsim.load_run",
             )
 
     def _missing(self, name: str) -> MissingFile:

@@ -20,6 +20,7 @@ from psgdsim.data.report import describe
 from psgdsim.runs.results.lost_workers import lost_workers
 from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.progress import count_samples, used_gradients
+from psgdsim.runs.results.remarks import remark_entries
 from psgdsim.runs.results.traffic import traffic
 from psgdsim.scenario.building.device_memory import device_memory
 from psgdsim.scenario.experiment import Experiment, limit_key
@@ -140,8 +141,7 @@ def summarize(
         summary["machines"] = outcome.machines
     if outcome.devices:
         summary["devices"] = outcome.devices
-    if outcome.warnings:
-        summary["remarks"] = outcome.warnings
+    summary |= remark_entries(outcome.warnings)
     if len(finals) > 1:
         summary["models"] = [{"model": row["model"], **values_of(row)} for row in finals]
     if outcome.error is not None:

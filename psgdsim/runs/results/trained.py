@@ -8,7 +8,7 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim.base import meaning, trees
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.meaning import Meaning
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
@@ -51,11 +51,11 @@ def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task
     began, resolved = read_identity(folder), scenario_of(folder, objects)
     if began is not None:
         for line in began.changed_parts():
-            logger.warning(f"{folder}: {line}")
+            warn("changed-input", f"{folder}: {line}")
         _check_inputs(folder, began, resolved, needs_data=needs_data)
     for key, given in objects_of(resolved).items():
         if began is not None and has_changed(began.inputs, f"{OBJECT}{key}", given.digest):
-            logger.warning(f"{folder}: {OBJECT}{key} has changed since the run began")
+            warn("changed-input", f"{folder}: {OBJECT}{key} has changed since the run began")
     return build(resolved, is_timed=False, trained=kept_meaning(folder) or of_run(folder)).task
 
 
@@ -77,7 +77,7 @@ def _check_inputs(folder: Path, began: Identity, resolved: scenario.Scenario, *,
             message = f"{folder}: the input {name} has changed since the run began"
             if name in of_model or (name == tokenizer and Path(name).is_file()):  # a folder may have other files
                 raise ScenarioError(message)
-            logger.warning(f"{message}; the export has the tokenizer and the class names that the data has now")
+            warn("changed-input", f"{message}; the export has the tokenizer and the class names that the data has now")
 
 
 def with_state(folder: Path, task: Task, params: Params) -> Params:
@@ -102,5 +102,5 @@ def module_of(folder: Path, params: Params, objects: Objects) -> Any:
             f"{folder}: expected a run of a PyTorch model; got one that jax computes, whose arrays are in `params`"
         )
     if (scale := task.dataset.target_scale) is not None:
-        logger.warning(scaled_outputs(scale))
+        warn("export-differs", scaled_outputs(scale))
     return prepared.module(with_state(folder, task, params))

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.log import log_progress, logger
+from psgdsim.base.log import log_progress, warn
 from psgdsim.runs.sweeps.plan import Job, named
 from psgdsim.runs.sweeps.result import StoredSweep
 from psgdsim.runs.sweeps.table import BASELINE, read_record
@@ -85,7 +85,7 @@ def _plan(make_job: Callable[[Setting], Job], jobs: Sequence[Job], steps: int) -
         except ScenarioError as error:
             problem = problem or str(error).partition("\n")[0]
     if problem is not None:
-        logger.warning(f"no baseline for speed-ups, because one worker cannot run this scenario: {problem}")
+        warn("no-baseline", f"no baseline for speed-ups, because one worker cannot run this scenario: {problem}")
     return found
 
 
@@ -115,4 +115,4 @@ def _of_own_rounds(scenario: Scenario) -> dict[str, str]:
 def _warn_of_failure(folders: Iterable[Path]) -> None:
     records = filter(None, map(read_record, folders))
     if error := next((record.error for record in records if record.error), None):
-        logger.warning(f"the baseline for speed-ups failed: {error.splitlines()[0]}")
+        warn("no-baseline", f"the baseline for speed-ups failed: {error.splitlines()[0]}")

@@ -6,8 +6,10 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import listed
 from psgdsim.runs.results.backup import read_summary
+from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.sweep import Setting, telling_keys
 
@@ -58,7 +60,9 @@ def failures(result: StoredSweep) -> Iterator[str]:
 def warnings(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each kind of warning of the runs."""
     summaries = {name: read_summary(result.folder / name) for name in result.settings}
-    said = ((name, line) for name, summary in summaries.items() for line in summary.get("remarks", ()))
+    said = (
+        (name, line) for name, summary in summaries.items() for line in read_remarks(summary) if not line.is_silenced
+    )
     return _by_kind(said, "warning in", "run", "each run's log.txt has its own")
 
 
@@ -76,6 +80,7 @@ def _by_kind(messages: Iterable[tuple[str, str]], verb: str, noun: str, rest: st
     for same in list(kinds.values())[:MAX_KINDS]:
         place, message = same[0]
         where = place if len(same) == 1 else f"{len(same)} {noun}s, such as {place}"
-        yield f"{verb} {where}: {message}"
+        prefix = f"{verb} {where}: "
+        yield message.prefixed(prefix) if isinstance(message, Diagnostic) else prefix + message
     if len(kinds) > MAX_KINDS:
         yield f"and {len(kinds) - MAX_KINDS} more kinds; {rest}"

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from psgdsim import scenario
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import ScenarioError, listed
 from psgdsim.runs.sweeps.plan import Variant
 from psgdsim.scenario.reading.keys import KIND, value_at
@@ -70,7 +71,8 @@ def _part(key: str, variant: Variant) -> tuple[dict[str, Any], dict[str, Any]]:
 def _note(names: list[str], key: str, lost: tuple[str, ...]) -> str:
     keys = " and ".join(filter(None, [", ".join(lost[:-1]), lost[-1]]))
     verb, them = ("does", "it") if len(lost) == 1 else ("do", "them")
-    return (
+    return Diagnostic(
+        "replaced-setting",
         f"note: {listed(names, MAX_NAMED, '; ')} replace{'s' * (len(names) == 1)} the whole {key}, so the scenario's "
-        f"{keys} {verb} not apply; to keep {them}, repeat {them}, or set single keys such as {key}.kind"
+        f"{keys} {verb} not apply; to keep {them}, repeat {them}, or set single keys such as {key}.kind",
     )

@@ -17,8 +17,9 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, Literal, NamedTuple, Protocol, TextIO
 
+from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.log import log_progress, logger
+from psgdsim.base.log import log_progress, logger, warn
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import this_process
 from psgdsim.base.system.signals import signals_to
@@ -126,7 +127,7 @@ def sweep(
         for setting, why in refused:
             log_progress(f"left out: {outcome.as_words(setting)}: {why}")
         whole.say_readings()
-        for note in (*whole.notes, *fixed_seed_notes([job.resolved for job in planned])):
+        for note in (*whole.notes, *with_code("fixed-seed", fixed_seed_notes([job.resolved for job in planned]))):
             logger.info(note)
         replaced = replacement_notes(whole, (Variant(job.settings, job.resolved, job.written) for job in planned))
         chosen = fitting(place, whole.objects, [job.resolved for job in planned], mode, jobs)
@@ -284,7 +285,7 @@ def _reuse(
             f"recomputing runs of psgdsim {count_versions(old)}; the old ones are in {folder / outdated.FOLDER}"
         )
     if old and not is_quiet:
-        logger.warning(outdated.reuse_warning(old))
+        warn("outdated-run", outdated.reuse_warning(old))
     return _Found(jobs, kept, {run.folder for run in old})
 
 

@@ -18,7 +18,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io.csv_files import read_lines, table_text, unguarded
 from psgdsim.base.io.numbered_copies import newest_version, write_or_copy
 from psgdsim.base.lazy import np
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.runs.results import StoredRun, load_run, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
@@ -114,9 +114,10 @@ class Table:
     def _replace(self, path: Path, write: Callable[[Path], None]) -> None:
         if write_or_copy(path, write) != path and path not in self._busy:
             self._busy.add(path)
-            logger.warning(
+            warn(
+                "stale-result",
                 f"{path} is open in another program, so the table goes to a numbered copy beside it; "
-                "close the file and repeat the sweep to update it"
+                "close the file and repeat the sweep to update it",
             )
 
 

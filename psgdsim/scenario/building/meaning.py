@@ -73,7 +73,7 @@ def _with_classes(data: Dataset, outputs: tuple[str, ...]) -> Dataset:
         return data
     source.classes = [name for _, name in sorted(zip(order, data.class_names, strict=True))]
     if changes := meaning.renamed(outputs, source.classes):
-        source.warnings.append(f"outputs of the initial weights get other classes: {listed(changes, 4)}")
+        source.warn("weights-mismatch", f"outputs of the initial weights get other classes: {listed(changes, 4)}")
     if order == sorted(order):
         return data
     source.guess("the classes are in the order of the initial weights' outputs")
@@ -86,7 +86,9 @@ def _with_inputs(data: Dataset, scale: Scale | None) -> Dataset:
     if source is None or scale is None or scale == own:
         return data
     if own is None or sorted(scale.names) != sorted(own.names):
-        source.warnings.append(f"the initial weights were trained on these standardized inputs: {listed(scale.names)}")
+        source.warn(
+            "weights-mismatch", f"the initial weights were trained on these standardized inputs: {listed(scale.names)}"
+        )
         return data
     source.guess("the inputs have the order and the scale that the initial weights were trained with")
     train, test = (_rescaled(each, own, scale) for each in (data.train_inputs, data.test_inputs))
@@ -100,7 +102,7 @@ def _with_target(data: Dataset, start: Meaning) -> Dataset:
     if source is None or scale is None or scale == own:
         return data
     if own is None and not start.has_units and data.train_targets.dtype.kind == "f":
-        source.warnings.append("the initial weights predict a scaled target: set scale_target: true")
+        source.warn("weights-mismatch", "the initial weights predict a scaled target: set scale_target: true")
     if own is None or own.names != scale.names:
         return data
     source.guess("the target has the scale that the initial weights were trained with")

@@ -18,8 +18,9 @@ from types import ModuleType
 from typing import Any, Final
 
 from psgdsim.base import edits
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import ScenarioError, shown
-from psgdsim.base.log import logger
+from psgdsim.base.log import logger, warn
 from psgdsim.base.names import each_name, key_of, plain
 from psgdsim.base.sources import top_of
 from psgdsim.data.base import Dataset, DatasetPart, datasets
@@ -87,13 +88,13 @@ class WithObjects:
 
     source: Any
     objects: Objects
-    notes: list[str] = field(default_factory=list)
+    notes: list[Diagnostic] = field(default_factory=list)
     readings: dict[str, None] = field(default_factory=dict)
 
     def say_readings(self) -> None:
         """Tell the user how the scenario was understood; a sweep may have a line for each value, so only the first."""
         for line in list(self.readings)[:MAX_READINGS]:
-            logger.info(line)
+            logger.info(Diagnostic("spelling", line))
 
     def put_into(self, data: dict[str, Any]) -> None:
         """Give a raw scenario the kinds of the objects; of another kind, only the keys of the whole family stay."""
@@ -103,7 +104,7 @@ class WithObjects:
             if kind not in (given.kind, ANONYMOUS):
                 section = {name: value for name, value in section.items() if _is_common(key, name)}
                 if (note := f"{key}: the object given as {key}= replaces the scenario's {kind!r}") not in self.notes:
-                    self.notes.append(note)
+                    self.notes.append(Diagnostic("replaced-setting", note))
             data[key] = {"kind": given.kind} | {name: value for name, value in section.items() if name != "kind"}
 
     def complete(self, data: dict[str, Any]) -> None:
@@ -158,9 +159,10 @@ def _kind_of(key: str, value: object) -> str:
     module = kind.rpartition(".")[0]
     if not edits.edited(top_of(module)):
         return kind
-    logger.warning(
+    warn(
+        "changed-input",
         f"{key}: {module} has been edited since it created this object, which is used as it is; "
-        f"for the edited one, reload {module} and pass its new object"
+        f"for the edited one, reload {module} and pass its new object",
     )
     return ANONYMOUS
 

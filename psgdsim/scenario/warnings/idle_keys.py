@@ -4,19 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from psgdsim.base.diagnostics import Diagnostic, no_effect
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import parameters_model
 from psgdsim.topologies.placement import Loopback
 from psgdsim.topologies.roles import RELAY
 
 
-def idle_keys(scenario: Scenario) -> Iterator[str]:
+def idle_keys(scenario: Scenario) -> Iterator[Diagnostic]:
     """Yield a warning for each such key; scenarios of earlier releases have them, so they are not refused."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
     for name, reason in strategy.build().needs.idle_keys.items():
         field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
         if field is not None and strategy.parameters[name] != field.default:
-            yield f"strategy.{name} has no effect {reason}"
+            yield no_effect(f"strategy.{name}", reason)
     yield from _of_rings(scenario)
     if not has_servers:
         is_of_machines = bool(hosts.kinds)  # as in a calibration, which serves all strategies
@@ -24,31 +25,39 @@ def idle_keys(scenario: Scenario) -> Iterator[str]:
             "server_rate": scenario.server_rate is not None and not is_of_machines,
             "hosts.servers": hosts.servers != "own",
         }
-        yield from (f"{key} has no effect with {strategy.kind}, which has no server" for key in given if given[key])
+        yield from (no_effect(key, f"with {strategy.kind}, which has no server") for key in given if given[key])
     shares_hosts = hosts.ranks_per_host > 1 or (has_servers and hosts.servers == "beside")
     shares_hosts |= any((kind.ranks or 1) > 1 for kind in hosts.kinds)
     if hosts.loopback != Loopback() and not shares_hosts:
-        yield "hosts.loopback has no effect with one rank per host: set hosts.ranks_per_host"
+        yield no_effect("hosts.loopback", "with one rank per host: set hosts.ranks_per_host")
     if hosts.kinds:
         yield from _of_kinds(scenario)
 
 
-def _of_kinds(scenario: Scenario) -> Iterator[str]:
+def _of_kinds(scenario: Scenario) -> Iterator[Diagnostic]:
     hosts, topology = scenario.hosts, scenario.topology
     multicast = topology.build().multicast
     if multicast != "relay" and any(RELAY in kind.role for kind in hosts.kinds):
-        yield f"hosts.kinds: the role relay has no effect with topology.multicast: {multicast}; set that to relay"
+        yield Diagnostic(
+            "no-effect",
+            f"hosts.kinds: the role relay has no effect with topology.multicast: {multicast}; set that to relay",
+            "hosts.kinds",
+        )
     used = hosts.layout(scenario.num_ranks, scenario.num_servers, multicast).kinds
     has_bandwidth = topology.kind == "star" and topology.parameters["bandwidth"] is not None
     if has_bandwidth and len(used) > 1 and all(kind.uplink and kind.downlink for kind in used):
-        yield "topology.bandwidth has no effect, because hosts.kinds has the uplink and the downlink of each host"
+        yield Diagnostic(
+            "no-effect",
+            "topology.bandwidth has no effect, because hosts.kinds has the uplink and the downlink of each host",
+            "topology.bandwidth",
+        )
 
 
-def _of_rings(scenario: Scenario) -> Iterator[str]:
+def _of_rings(scenario: Scenario) -> Iterator[Diagnostic]:
     """Yield the keys of rings where there is none. Beside `shard`, any algorithm accepts them for its groups."""
     parameters, shard = scenario.strategy.parameters, scenario.strategy.build().models.shard
     if shard is None or shard.group_size(scenario.world_size) > 1 or parameters.get("replicas", 1) > 1:
         return
     if (algorithm := parameters.get("algorithm", "ring")) != "ring":
         given = [key for key in ("chunk", "channels") if parameters.get(key) is not None]
-        yield from (f"strategy.{key} has no effect with algorithm {algorithm} and groups of one rank" for key in given)
+        yield from (no_effect(f"strategy.{key}", f"with algorithm {algorithm} and groups of one rank") for key in given)

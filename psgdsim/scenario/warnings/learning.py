@@ -6,16 +6,11 @@ import math
 from typing import Final
 
 from psgdsim.base import trees
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.lazy import jax
 from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
-
-DIVERGED: Final = "the training has diverged"
-"""How the warning about values that are not finite begins."""
-
-LOSS_ROSE: Final = "the training loss rose"
-"""How the warning about a loss far above the first one begins."""
 
 FAR_ABOVE: Final = 3.0
 """A final loss this many times the first counts as a rise; a smaller ratio may be noise in the first batches."""
@@ -45,13 +40,15 @@ def has_not_learnt(experiment: Experiment, outcome: Outcome) -> str | None:
     loss, first, chance = best["train_loss"], _first_loss(experiment, outcome), _loss_of_guessing(experiment)
     factor = FAR_ABOVE_CHANCE if chance and best["step"] >= MIN_STEPS else FAR_ABOVE
     if first is not None and first > 0 and loss > factor * max(first, chance or 0.0):
-        found = f"{LOSS_ROSE} from {first:.3g} to {loss:.3g}"
+        code = "diverged"
+        found = f"the training loss rose from {first:.3g} to {loss:.3g}"
     elif chance and best["step"] >= MIN_STEPS and loss > NEAR_CHANCE * chance and _guesses(experiment, best):
+        code = "not-learning"
         found = f"the model is at chance level (training loss {loss:.3g}, guessing gives {chance:.3g})"
     else:
         return None
     cause = _noise(experiment) or _likely_cause(experiment, outcome, has_risen=loss > 1.2 * (first or 0.0))
-    return f"{found}; likely cause: {cause}"
+    return Diagnostic(code, f"{found}; likely cause: {cause}")
 
 
 def _noise(experiment: Experiment) -> str | None:

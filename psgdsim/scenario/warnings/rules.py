@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.content import factory_digest
+from psgdsim.base.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.base.functions import code_names
 from psgdsim.base.lazy import np
@@ -34,15 +35,12 @@ from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
 from psgdsim.scenario.warnings.early_model import early_model
 from psgdsim.scenario.warnings.idle_keys import idle_keys
-from psgdsim.scenario.warnings.learning import DIVERGED, has_batches_of_one, has_not_learnt
+from psgdsim.scenario.warnings.learning import has_batches_of_one, has_not_learnt
 from psgdsim.scenario.warnings.long_links import long_links
 from psgdsim.scenario.warnings.skipped_faults import skipped_faults
 from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
 from psgdsim.scenario.warnings.uncertain_times import uncertain_time
 from psgdsim.strategies.federated.sharing import Sharing
-
-UNUSED: Final = "this has changed nothing"
-"""Part of the warning about faults and traces that begin after the end of a run."""
 
 MAX_LISTED: Final = 3
 """The maximum number of items listed in one warning."""
@@ -74,7 +72,11 @@ def _steps_by_hand(experiment: Experiment) -> str | None:
     if "learning_rate" not in names or names & {"apply", "apply_sum", "OwnRounds", "factor", "transform"}:
         return None
     key = "schedule" if optimizer.is_plain_sgd else "kind"
-    return f"optimizer.{key} has no effect: strategy {scenario.strategy.kind!r} never calls task.apply"
+    return Diagnostic(
+        "no-effect",
+        f"optimizer.{key} has no effect: strategy {scenario.strategy.kind!r} never calls task.apply",
+        "optimizer",
+    )
 
 
 def _names_almost_alike(experiment: Experiment) -> str | None:
@@ -329,42 +331,41 @@ def _rounded_period(experiment: Experiment) -> str | None:
     return f"strategy.period: {period} is rounded down to {period - period % num}, a multiple of the {num} fragments"
 
 
-CHECKS_BEFORE: Final[tuple[CheckBefore, ...]] = (
-    _names_almost_alike,
-    _steps_by_hand,
-    _is_one_of_many,
-    _momentum_twice,
-    _feedback_twice,
-    compute_of_any_batch,
-    _unequal_weights,
-    _vectors_for_matrices,
-    _next_to_no_compression,
-    _state_not_averaged,
-    _batches_of_one,
-    _clients_without_a_batch,
-    _buckets_without_stages,
-    _numbered_state_is_averaged,
-    slow_broadcast,
-    _exceeds_device,
-    _single_group,
-    _divided_island,
-    _without_personal_models,
-    _rounded_period,
-)
-"""Checks before a run. Each returns a warning that names the key and the fix, or None."""
+CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
+    _names_almost_alike: "similar-names",
+    _steps_by_hand: "no-effect",
+    _is_one_of_many: "sweep-not-run",
+    _momentum_twice: "momentum-twice",
+    _feedback_twice: "feedback-twice",
+    compute_of_any_batch: "unscaled-compute",
+    _unequal_weights: "unequal-weights",
+    _vectors_for_matrices: "weak-compression",
+    _next_to_no_compression: "weak-compression",
+    _state_not_averaged: "state-not-averaged",
+    _batches_of_one: "batch-of-one",
+    _clients_without_a_batch: "idle-clients",
+    _buckets_without_stages: "no-overlap",
+    _numbered_state_is_averaged: "personal-models",
+    slow_broadcast: "slow-broadcast",
+    _exceeds_device: "low-memory",
+    _single_group: "single-group",
+    _divided_island: "divided-island",
+    _without_personal_models: "personal-models",
+    _rounded_period: "rounded-period",
+}
+"""Checks before a run, with their codes. Each returns a warning that names the key and the fix, or None."""
 
 
-def warnings_before(experiment: Experiment) -> Iterator[str]:
+def warnings_before(experiment: Experiment) -> Iterator[Diagnostic]:
     """Yield the warnings about an experiment before it runs."""
     yield from warnings(experiment.task.dataset)
-    yield from (f"model: {line}" for line in experiment.task.model.setup.warnings)
+    yield from (line.prefixed("model: ") for line in with_code("suspect-model", experiment.task.model.setup.warnings))
     yield from experiment.assumptions
     yield from idle_keys(experiment.scenario)
-    yield from idle_optimizer_keys(experiment.scenario, experiment.task.model)
-    yield from privacy_warnings(experiment.scenario, experiment.task)
-    for check in CHECKS_BEFORE:
-        if (line := check(experiment)) is not None:
-            yield line
+    yield from with_code("no-effect", idle_optimizer_keys(experiment.scenario, experiment.task.model))
+    yield from with_code("privacy", privacy_warnings(experiment.scenario, experiment.task))
+    for check, code in CHECKS_BEFORE.items():
+        yield from with_code(code, [check(experiment)])
 
 
 def divergence(experiment: Experiment, outcome: Outcome) -> str | None:
@@ -375,14 +376,17 @@ def divergence(experiment: Experiment, outcome: Outcome) -> str | None:
     rows = (row for report in outcome.reports for row in report.rows)
     odd = min(((row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))), default=None)
     if where == _EVALUATION and not odd and experiment.task.model.has_shared_state:
-        return "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed"
+        return Diagnostic(
+            "state-not-averaged",
+            "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed",
+        )
     since = f", since step {odd[0]} of rank {odd[1]}" if odd else ""
     advice = (
         "for on_nonfinite: skip leaves out what is not finite, but not what is only too large"
         if experiment.scenario.on_nonfinite == "skip"
         else "or leave out updates that are not finite with on_nonfinite: skip"
     )
-    return f"{DIVERGED}: {where} NaN or infinity{since}; lower optimizer.learning_rate, {advice}"
+    return f"the training has diverged: {where} NaN or infinity{since}; lower optimizer.learning_rate, {advice}"
 
 
 def _nonfinite_results(outcome: Outcome) -> Iterator[str]:
@@ -411,11 +415,19 @@ def _unused_codec(experiment: Experiment, outcome: Outcome) -> str | None:
         return None
     kind = scenario.strategy.kind
     if experiment.strategy.updates.is_postprocessed:
-        return f"the postprocessor was never applied: strategy {kind!r} never calls task.encode"
+        return Diagnostic(
+            "no-effect", f"the postprocessor was never applied: strategy {kind!r} never calls task.encode", "strategy"
+        )
     if not experiment.task.codec.is_identity:
-        return f"codec: {scenario.codec.kind!r} was never used: strategy {kind!r} never calls task.encode"
+        return Diagnostic(
+            "no-effect",
+            f"codec: {scenario.codec.kind!r} was never used: strategy {kind!r} never calls task.encode",
+            "codec",
+        )
     if scenario.on_nonfinite == "skip":
-        return f"on_nonfinite: skip had no effect: strategy {kind!r} never calls task.encode"
+        return Diagnostic(
+            "no-effect", f"on_nonfinite: skip had no effect: strategy {kind!r} never calls task.encode", "on_nonfinite"
+        )
     return None
 
 
@@ -423,7 +435,7 @@ def _unused_codec_rate(experiment: Experiment, outcome: Outcome) -> str | None:
     if experiment.scenario.codec_rate is None or not (outcome.engine and outcome.time):
         return None
     has_coded = any(report.seconds["encode"] for report in outcome.reports)
-    return None if has_coded else "codec_rate has no effect without a codec: nothing was encoded"
+    return None if has_coded else no_effect("codec_rate", "without a codec: nothing was encoded")
 
 
 def after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
@@ -437,7 +449,7 @@ def after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
         return None
     listed = "; ".join([*late[:MAX_LISTED], *["..."] * (len(late) > MAX_LISTED)])
     advice = "; a trace with the times of a clock needs from_first_row: true" if "trace" in listed else ""
-    return f"the run ended at {outcome.time:.6g} s, so {UNUSED}: {listed}{advice}"
+    return f"the run ended at {outcome.time:.6g} s, so this has changed nothing: {listed}{advice}"
 
 
 def paused_past_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
@@ -545,28 +557,28 @@ def _lost_in_a_crash(experiment: Experiment, outcome: Outcome) -> str | None:
     return f"model: after a crash, train continued on rank {{}} with {state}"
 
 
-CHECKS_AFTER: Final[tuple[CheckAfter, ...]] = (
-    divergence,
-    has_not_learnt,
-    early_model,
-    _unused_codec,
-    _unused_codec_rate,
-    after_the_end,
-    skipped_faults,
-    long_links,
-    uncertain_time,
-    paused_past_the_end,
-    _arriving_together,
-    _renamed_columns,
-    _estimated_codec_time,
-    _guessed_redundancy,
-    _reset_programs,
-)
-"""Checks after a successful run. Each returns a warning or None."""
+CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
+    divergence: "diverged",
+    has_not_learnt: "not-learning",
+    early_model: "early-model",
+    _unused_codec: "no-effect",
+    _unused_codec_rate: "no-effect",
+    after_the_end: "late-events",
+    skipped_faults: "skipped-faults",
+    long_links: "long-links",
+    uncertain_time: "uncertain-time",
+    paused_past_the_end: "out-of-time",
+    _arriving_together: "constant-compute",
+    _renamed_columns: "renamed-columns",
+    _estimated_codec_time: "assumed-codec-time",
+    _guessed_redundancy: "undeclared-redundancy",
+    _reset_programs: "lost-state",
+}
+"""Checks after a successful run, with their codes. Each returns a warning or None."""
 
 
-def warnings_after(experiment: Experiment, outcome: Outcome) -> Iterator[str]:
+def warnings_after(experiment: Experiment, outcome: Outcome) -> Iterator[Diagnostic]:
     """Yield the warnings about a run that did not fail."""
-    for check in CHECKS_AFTER:
-        if outcome.error is None and (line := check(experiment, outcome)) is not None:
-            yield line
+    if outcome.error is None:
+        for check, code in CHECKS_AFTER.items():
+            yield from with_code(code, [check(experiment, outcome)])

@@ -7,6 +7,7 @@ from dataclasses import replace
 from time import monotonic
 from typing import Any, Final
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import Interrupted, RankFailed
 from psgdsim.base.log import logger
 from psgdsim.base.per_rank import Parted
@@ -38,9 +39,10 @@ PATIENCE: Final = 15.0
 LONG_MINUTES: Final = 3
 """After `PATIENCE` seconds, a run that will take at least this long says so."""
 
-ESTIMATED: Final = (
+ESTIMATED: Final = Diagnostic(
+    "estimated-time",
     "the times of collectives that meet other traffic, slow starts, changes or faults are estimates: mostly within "
-    "2 %, but 6 % of test runs were off by more than 5 %; execution: exact simulates their messages, but is slower"
+    "2 %, but 6 % of test runs were off by more than 5 %; execution: exact simulates their messages, but is slower",
 )
 
 

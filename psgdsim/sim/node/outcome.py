@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params
 from psgdsim.core.trace import Outcome, RankReport
@@ -18,7 +19,9 @@ from psgdsim.sim.values.ahead import Ahead, are_ready
 from psgdsim.sim.values.evaluations import Evaluations
 from psgdsim.sim.values.side_by_side import SideBySide
 
-RUN_OUT: Final = "max_time has passed while the run waited for workers, so its result is the last checkpoint"
+RUN_OUT: Final = Diagnostic(
+    "out-of-time", "max_time has passed while the run waited for workers, so its result is the last checkpoint"
+)
 
 
 class _Run(Run, Protocol):

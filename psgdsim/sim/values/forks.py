@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.home_thread import at_home, serving
 from psgdsim.base.lazy import jax
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.base.system.budget import own_cores, own_memory
 from psgdsim.base.system.memory import resident_nbytes
 from psgdsim.models.host import PROCESSES_VARIABLE, Call, Host, StartProcess
@@ -174,7 +174,7 @@ class Forks:
             f"model: a call works in this process, but not in a fork of it ({failure}). The run continues on one "
             f"core, as with {PROCESSES_VARIABLE}=1"
         )
-        self._context.run(logger.warning, message)
+        self._context.run(warn, "reduced-parallelism", message)
 
     def _take(self, function: str) -> Fork:
         """Return an idle fork or a new one, once the memory allows another call of a function."""

@@ -13,7 +13,9 @@ from psgdsim.strategies import Strategy, register_strategy
 
 def test_a_remark_is_announced_logged_and_in_the_summary(tiny, tmp_path, monkeypatch):
     monkeypatch.setattr(
-        warnings, "CHECKS_BEFORE", (lambda experiment: f"{experiment.scenario.name}: mind this", lambda _: None)
+        warnings,
+        "CHECKS_BEFORE",
+        dict.fromkeys([lambda experiment: f"{experiment.scenario.name}: mind this", lambda _: None], "no-effect"),
     )
     said: list[str] = []
     run = psgdsim.run(tiny, out=tmp_path / "run", announce=said.append)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.base.log import logger
+from psgdsim.base.log import warn
 from psgdsim.models import hub
 from psgdsim.models.base import Problem
 from psgdsim.models.pytorch.tensors import Tensor, channels_first, to_tensor, torch
@@ -80,14 +80,17 @@ class Images:
         shift, scale = problem.pixel_moments
         pixels = np.round(255 * (np.asarray(problem.inputs, np.float32) * scale + shift))
         if pixels.min() < 0 or pixels.max() > 255:
-            logger.warning("the image processor scales pixels to [0, 1], unlike the run's data; scale images yourself")
+            warn(
+                "export-differs",
+                "the image processor scales pixels to [0, 1], unlike the run's data; scale images yourself",
+            )
             return False
         try:
             from PIL import Image
 
             processor = load()
         except ImportError as error:
-            logger.warning(f"the image processor is not checked: {' '.join(str(error).split())}")
+            warn("export-differs", f"the image processor is not checked: {' '.join(str(error).split())}")
             return False
         files = [
             Image.fromarray(each.squeeze(-1) if each.shape[2:] == (1,) else each) for each in pixels.astype(np.uint8)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base import meaning
+from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.wording import for_caller
 from psgdsim.models import weights
 from psgdsim.models.base import STATE, Problem
@@ -66,8 +67,11 @@ class Pretrained(Network):
             self._fit_head()
         if checkpoint.task.is_generative and 2 * problem.num_outputs < self.output_shape[-1]:
             self.notes.append(
-                f"warning: it has {self.output_shape[-1]:,} tokens, the data {problem.num_outputs:,}; set "
-                "data.tokenizer to the model's"
+                Diagnostic(
+                    "weights-mismatch",
+                    f"warning: it has {self.output_shape[-1]:,} tokens, the data {problem.num_outputs:,}; set "
+                    "data.tokenizer to the model's",
+                )
             )
 
     def _module(self, problem: Problem, warnings: list[str]) -> tuple[Any, set[str]]:

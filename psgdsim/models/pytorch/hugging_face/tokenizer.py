@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.lazy import LazyModule
-from psgdsim.base.log import logger
+from psgdsim.base.log import logger, warn
 from psgdsim.models.base import Problem
 from psgdsim.models.pytorch.hugging_face.loading import transformers
 
@@ -96,7 +96,8 @@ def _of_transformers(name: str | None) -> Any:
         return transformers.AutoTokenizer.from_pretrained(name, trust_remote_code=False)
     except Exception as error:
         reason = str(error).strip().partition("\n")[0]
-        logger.warning(
-            f"the tokenizer's settings and chat template are not used; transformers cannot load {name}: {reason}"
+        warn(
+            "export-differs",
+            f"the tokenizer's settings and chat template are not used; transformers cannot load {name}: {reason}",
         )
         return None

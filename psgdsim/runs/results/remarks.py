@@ -1,0 +1,24 @@
+"""The warnings and notes in a run's summary: their texts in `remarks`, and their codes in `remark_codes`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from psgdsim.base.diagnostics import Diagnostic, from_label
+from psgdsim.compat.summaries import former_remark_code
+
+
+def remark_entries(diagnostics: Iterable[Diagnostic]) -> dict[str, list[str]]:
+    """Return the summary's entries, with each text once."""
+    labels = {str(diagnostic): diagnostic.label for diagnostic in diagnostics}
+    return {"remarks": list(labels), "remark_codes": list(labels.values())} if labels else {}
+
+
+def read_remarks(summary: Mapping[str, Any], code: str | None = None) -> list[Diagnostic]:
+    """Return all remarks of a summary, or only those with the given code."""
+    texts = summary.get("remarks", ())
+    labels = summary.get("remark_codes", ())
+    if len(labels) != len(texts):
+        labels = map(former_remark_code, texts)
+    return [remark for remark in map(from_label, labels, texts) if code in (None, remark.code)]
