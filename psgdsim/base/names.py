@@ -187,7 +187,9 @@ def plain(name: object) -> str:
 
 def key_of(meaning: Meaning | None) -> str | None:
     """Return the standard key of a name that only renames it; None for any other."""
-    return meaning.key if isinstance(meaning, In) else meaning if isinstance(meaning, str) else None
+    if isinstance(meaning, In):
+        return meaning.key
+    return meaning if isinstance(meaning, str) else None
 
 
 def as_list(key: str) -> Translation:

@@ -140,8 +140,9 @@ def _bytes(found: Comparison) -> str:
 
 def _print_comparison(found: Comparison) -> None:
     num = len(found.quantities["time"].measurements)
-    rows = [(name, *_cells(each), _bytes(found) * (name == "bytes")) for name, each in found.quantities.items()]
-    show(f"a simulation beside {num} real run{'s' * (num > 1)}, {_HOW[found.emulation]}", "")
+    verdicts = {"bytes": _bytes(found)}
+    rows = [(name, *_cells(quantity), verdicts.get(name, "")) for name, quantity in found.quantities.items()]
+    show(f"a simulation beside {num} real run{'s' if num > 1 else ''}, {_HOW[found.emulation]}", "")
     show(_numbers(("", "simulated", "real", "error", "spread", ""), rows))
     if _bytes(found) != "equal" and not found.is_lock_step:
         show("ranks run freely here: how many messages there are depends on who comes first")

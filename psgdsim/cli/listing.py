@@ -58,9 +58,10 @@ def index() -> list[Block]:
     counts |= {SCENARIOS: len(examples()), KEYS: len(_top_keys())}
     rows = [(name, str(counts[name]), usual) for name, usual in USUAL.items()]
     own = [part.name for family in FAMILIES.values() for part in family if not part.is_built_in]
+    plugin_lines = [f"from plugins: {', '.join(own)}"] if own else []
     return [
         Table(("list", "entries", "for example"), rows, right=(1,)),
-        *[f"from plugins: {', '.join(own)}"] * bool(own),
+        *plugin_lines,
         "to show a list: psgdsim list codecs",
         "to explain an entry, by any of its names: psgdsim list top_k",
     ]
@@ -106,11 +107,13 @@ def _part(row: PartRow, names: Sequence[str], width: int) -> Iterator[Block]:
     asked = [each for each in presets if any(each.preset is family.meaning_of(name) for name in names)]
     for each in asked:
         yield from _lines(f"{each.names[0]} is short for {each.spec}", width)
-    yield from [""] * bool(asked)
+    if asked:
+        yield ""
     yield Styled(f"{row.kind} ({row.family})", "head")
     for paragraph in filter(None, [row.summary, *row.description.split("\n\n"), _also(other_kinds(part), presets)]):
         yield from ["", *_paragraph(paragraph, width)]
-    yield from [""] * bool(row.parameters)
+    if row.parameters:
+        yield ""
     yield from _parameters(row.parameters, other_names(family, part), width)
 
 
@@ -122,7 +125,11 @@ def _also(kinds: Sequence[str], presets: Sequence[PresetRow]) -> str:
 def _parameters(rows: Sequence[ParameterRow], others: dict[str, list[str]], width: int) -> Iterator[Block]:
     for row in rows:
         is_section = any(other.name.startswith(f"{row.name}.") for other in rows) and row.default is not None
-        default = ", required" if row.is_required else "" if is_section else f" = {_yaml(row.default)}"
+        default = ""
+        if row.is_required:
+            default = ", required"
+        elif not is_section:
+            default = f" = {_yaml(row.default)}"
         yield from (Styled(line, "head") for line in wrap(f"{row.name}: {row.type}{default}", width, _INDENT * 2))
         also = f"Also called {', '.join(others[row.name])}." if row.name in others else ""
         for text in filter(None, [row.help, also]):
@@ -132,7 +139,7 @@ def _parameters(rows: Sequence[ParameterRow], others: dict[str, list[str]], widt
 def _paragraph(text: str, width: int) -> Iterator[Block]:
     """Wrap a paragraph of a docstring anew; each item of a list begins a line."""
     for item in re.split(r"\n(?=- |\d+\. )", text):
-        yield from _lines(" ".join(item.split()), width, "  " * item.startswith("- "))
+        yield from _lines(" ".join(item.split()), width, "  " if item.startswith("- ") else "")
 
 
 def _lines(text: str, width: int, indent: str = "") -> Iterator[Block]:

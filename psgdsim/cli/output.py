@@ -85,7 +85,7 @@ def finish(result: StoredRun, *, is_json: bool, is_named: bool = True) -> None:
     if result.error is not None:
         result.error.add_note(f"partial results are in {result.folder}")
         if steps := saved_steps(result.folder):
-            later = " or a later one" * (result.summary["mode"] == "real")  # ranks may have saved by themselves
+            later = " or a later one" if result.summary["mode"] == "real" else ""  # ranks may have saved by themselves
             command = f"psgdsim resume {shell.quote(result.folder)}"
             result.error.add_note(f"to continue after step {steps[-1]}{later}: {command}")
         raise result.error

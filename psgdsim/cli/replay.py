@@ -47,8 +47,10 @@ def _print_facts(found: Replay) -> None:
         "messages": f"{found.num_messages}, all with equal checksums",
         "lost": ", ".join(lost) if found.is_complete else "",
         "train loss": ", ".join(f"{row['train_loss']:.6g}" for row in found.metrics if row["train_loss"] is not None),
-        "parameters": f"sha256 {found.params_sha256[:16]}" + ", those of the run, bit for bit" * found.is_complete,
+        "parameters": f"sha256 {found.params_sha256[:16]}",
     }
+    if found.is_complete:
+        rows["parameters"] += ", those of the run, bit for bit"
     output.show(Table((), [(name, value) for name, value in rows.items() if value]))
 
 

@@ -58,14 +58,16 @@ def run(
 
     In real mode, started by mpirun, srun or torchrun, each process is a rank.
     """
-    changes = ["real.record=order"] * record + (overrides or [])
+    changes = list(overrides or [])
+    if record:
+        changes.insert(0, "real.record=order")  # first, so that --set wins
     if emulate is not None:
         mode, changes = "real", [*changes, f"real.emulate={emulate}"]
     if record and mode != "real":
         raise ScenarioError("--record: a simulation is the same each time, and needs no record: add --mode real")
     if mode == "real":
         hosts = hosts or (hosts_of_job() if emulate is None else None)
-    seeds = [f"seed={seed}"] * (seed is not None)
+    seeds = [] if seed is None else [f"seed={seed}"]
     if not is_distributed and is_to_resume(out, file, changes + seeds):
         assert out is not None
         resume.resume(out, hosts=hosts, as_json=as_json)
@@ -113,7 +115,7 @@ def run_and_print(
             scenario,
             mode=mode,
             out=out,
-            overrides=[f"real.restarts={restarts}"] * bool(restarts) + overrides,
+            overrides=[f"real.restarts={restarts}", *overrides] if restarts else overrides,
             seed=seed,
             progress=progress,
             announce=output.print_message,

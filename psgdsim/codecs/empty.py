@@ -43,7 +43,9 @@ def passing_empty(codec: Codec) -> Codec:
 
 def _passing(function: Callable[[Any, Any], Any] | None) -> Callable[[Any, Any], Any] | None:
     """Wrap `pack` or `unpack` so that it accepts empty arrays."""
-    return None if function is None else lambda payload, like: () if _is_empty(like) else function(payload, like)
+    if function is None:
+        return None
+    return lambda payload, like: () if _is_empty(like) else function(payload, like)
 
 
 def _reduction(reduction: Reduction) -> Reduction:

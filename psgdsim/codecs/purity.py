@@ -70,7 +70,7 @@ def _fault(codec: Codec, like: PyTree, first: str, start: Reach) -> str | None:
 def _message(fault: str, *, is_on_host: bool) -> str:
     is_draw = fault.startswith("draws")
     if is_on_host:
-        advice = "draw from the global generators, as in np.random.rand(), or " * is_draw
+        advice = "draw from the global generators, as in np.random.rand(), or " if is_draw else ""
         return (
             f"it {fault}, so a simulation would differ from a real run; {advice}keep state in attributes of the "
             "object that on_host creates, as in self.residual"

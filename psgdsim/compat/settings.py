@@ -133,7 +133,9 @@ def _parts(data: Any, path: str = "") -> Iterator[tuple[str, Mapping[str, Any]]]
     """Yield each mapping in a scenario but its sweep, after its path with a final dot."""
     if isinstance(data, Mapping):
         yield path, data
-    items: Any = data.items() if isinstance(data, Mapping) else enumerate(data) if isinstance(data, list) else ()
+    elif not isinstance(data, list):
+        return
+    items: Any = data.items() if isinstance(data, Mapping) else enumerate(data)
     for key, each in items:
         if key != "sweep":
             yield from _parts(each, f"{path}{key}.")

@@ -48,8 +48,9 @@ def lines(dataset: Dataset) -> list[str]:
     )
     counts = _counts(dataset)
     is_open_ended = isinstance(dataset, StreamDataset) and dataset.order.num_samples is None
+    bound = "at least " if is_open_ended else ""
     found = [
-        f"train: {'at least ' * is_open_ended}{counts['train']:,} samples from {train}",
+        f"train: {bound}{counts['train']:,} samples from {train}",
         f"test: {counts['test']:,} samples from {test or 'the same data'}",
         *(() if dataset.has_batches else arrays),
         *(f"skipped, {reason}: {listed(names, 3)}" for reason, names in source.skipped.items()),

@@ -74,7 +74,8 @@ def cnn(
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         height, width, depth = image_shape("cnn", input_shape)
         window = (kernel_size, kernel_size)
-        lost, first_pool = 0 if padding == "same" else kernel_size - 1, 2 if pooling == "each" else 1
+        lost = 0 if padding == "same" else kernel_size - 1
+        first_pool = 2 if pooling == "each" else 1
         sides = [((side - lost) // first_pool - lost) // 2 for side in (height, width)]
         if min(sides) < 1:
             raise ScenarioError(

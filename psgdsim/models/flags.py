@@ -109,7 +109,7 @@ def review(
     ]
     warnings = [*(() if known else _unknown_flags(survey)), *_training_in_evaluation(call, params, state, inputs)]
     if unchanged:
-        arrays = unchanged[0] + f" and {len(unchanged) - 1} more" * (len(unchanged) > 1)
+        arrays = f"{unchanged[0]} and {len(unchanged) - 1} more" if len(unchanged) > 1 else unchanged[0]
         warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
     if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
         warnings.append(f"training never switches dropout on; {_ADVICE}")

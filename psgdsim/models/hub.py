@@ -37,7 +37,7 @@ def folder_of(name: str, revision: str | None = None) -> Path:
     """
     folder = _found(name, revision, (*FILES, GENERATION))
     if not (folder / CONFIG).is_file():
-        hint = "; an adapter goes into weights, and its base model into name" * any(folder.glob("adapter_*"))
+        hint = "; an adapter goes into weights, and its base model into name" if any(folder.glob("adapter_*")) else ""
         raise ValueError(f"{name}: expected a model of transformers, with a {CONFIG}{hint}")
     if not any(folder.glob(WEIGHTS)):
         raise ValueError(f"{name}: expected weights in model.safetensors; other formats can hold code and are not read")

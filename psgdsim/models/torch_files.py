@@ -44,7 +44,8 @@ def read(file: Path) -> tuple[dict[str, Any], list[str]]:
     arrays = {name: _array(name, each) for name, each in tensors.items() if isinstance(each, torch.Tensor)}
     others = [str(name) for name in saved if (name != key if key else name not in arrays)]
     ignored = f"; ignored: {listed(others)}" if others else ""
-    return arrays, [f"they are {'its tensors' if key is None else f'its entry {key!r}'}{ignored}"] * bool(key or others)
+    origin = "its tensors" if key is None else f"its entry {key!r}"
+    return arrays, [f"they are {origin}{ignored}"] if key or others else []
 
 
 def _load(file: Path) -> Any:

@@ -31,8 +31,10 @@ EVALUATED_ROWS: Final = 1000
 
 def read_budget(budget: str | float | None) -> float:
     """Return the limit on the wall-clock time [s]."""
+    if budget is None:
+        return math.inf
     try:
-        seconds = math.inf if budget is None else units.TIME.parse(budget) if isinstance(budget, str) else budget
+        seconds = units.TIME.parse(budget) if isinstance(budget, str) else budget
     except ValueError as error:
         raise ScenarioError(f"budget: {error}") from None
     if not seconds > 0:

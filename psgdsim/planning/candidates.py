@@ -143,7 +143,7 @@ class Candidates:
 
     def _has_required_keys(self, entry: PlanCandidate) -> bool:
         is_lost = any(fault.may_lose_ranks for fault in self._experiment.faults) and not self._experiment.may_restart
-        required = (*_REQUIRED, *["on_peer_loss"] * is_lost)
+        required = (*_REQUIRED, "on_peer_loss") if is_lost else _REQUIRED
         if lacking := [key for key in required if key in self._inherited and key not in _keys_of(entry)]:
             self.left_out[entry.method] = f"it has no strategy.{lacking[0]}"
         return not lacking

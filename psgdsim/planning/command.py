@@ -263,7 +263,8 @@ def _listing(found: Plan, trials: Trials) -> Listing:
         for method in found.methods(index):
             names = [folder.name for folder in found.point(method, index).folders]
             runs |= {name: {"method": method, **found.axis.setting(index)} for name in names}
-            best += names * (method in close)
+            if method in close:
+                best += names
     question = trials.criterion.metric, trials.target, found.axis.key
     return Listing(*question, text.winners(found), runs, best, found.objective)
 

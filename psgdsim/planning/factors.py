@@ -52,7 +52,7 @@ def caption(plan: Standings) -> str:
 
 def _cost(plan: Standings, method: str, index: int) -> str:
     text = time_text if plan.objective == "time" else bytes_text
-    even = f" ({plan.break_even(method, index):.3g})" * (method != plan.baseline)
+    even = "" if method == plan.baseline else f" ({plan.break_even(method, index):.3g})"
     return text(plan.point(method, index).per_step(plan.objective)) + even
 
 
@@ -65,7 +65,9 @@ def _steps(plan: Standings, method: str, indices: list[int]) -> str:
 
 def _rounds(plan: Standings, method: str, index: int) -> str:
     band = plan.point(method, index).band
-    return ", ".join(map(str, band.rounds)) if band else "short run" * (method != plan.baseline)
+    if band:
+        return ", ".join(map(str, band.rounds))
+    return "" if method == plan.baseline else "short run"
 
 
 def _span(low: float, high: float) -> str:
@@ -75,7 +77,8 @@ def _span(low: float, high: float) -> str:
 def sentences(plan: Standings) -> Iterator[str]:
     """Yield the break-even of the first method at the scenario's own value, what would decide, and the compression."""
     for index, points in enumerate(plan.points):
-        first, at = next(iter(points), ""), f"at {plan.axis.values[index]}, " * bool(plan.axis.key)
+        first = next(iter(points), "")
+        at = f"at {plan.axis.values[index]}, " if plan.axis.key else ""
         rivals = plan.undecided(index)[:1]
         if index == plan.own and plan.baseline in points and first != plan.baseline:
             rivals = [*dict.fromkeys([plan.baseline, *rivals])]

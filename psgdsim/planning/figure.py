@@ -128,9 +128,11 @@ def _draw_method(axes: Axes, plan: Standings, method: str, places: Sequence[floa
     """Draw a method's means; a marker is filled where it has several seeds, and an arrow where it has missed."""
     colour, found = style["color"], {i: points[method] for i, points in enumerate(plan.points) if method in points}
     means = [plan.mean(method, i) if i in found else math.nan for i in range(len(places))]
-    label = as_typed(method) + " (missed)" * (not found) if plan.axis.key else None
+    suffix = "" if found else " (missed)"
+    label = as_typed(method) + suffix if plan.axis.key else None
     has_one_seed = any(len(point.times) == 1 for point in found.values())
-    line: dict[str, Any] = {"markerfacecolor": "white" if has_one_seed else colour} if found else _MISSED
+    fill = "white" if has_one_seed else colour
+    line: dict[str, Any] = {"markerfacecolor": fill} if found else _MISSED
     axes.plot(places, means, label=label, **style | line)
     for index, point in found.items():
         if len(seeds := point.of(plan.objective)) > 1:
@@ -180,7 +182,12 @@ def _label_values(axes: Axes, plan: Standings) -> None:
     times = sorted(_ROUND_TIMES + _FINER_TIMES) if high < 1000 * low else _ROUND_TIMES
     ticks = [each for each in times if low <= each <= high] if plan.objective == "time" else []
     if len(ticks) < 3:
-        digits = (1, 2, 3, 5) if high < 60 * low else (1, 3) if high < 1e4 * low else (1,)
+        if high < 60 * low:
+            digits = [1, 2, 3, 5]
+        elif high < 1e4 * low:
+            digits = [1, 3]
+        else:
+            digits = [1]
         ticks = [m * 10.0**e for e in range(-6, 16) for m in digits if low <= m * 10.0**e <= high]
     if len(ticks) < 3:
         ticks = [float(f"{each:.2g}") for each in np.geomspace(low, high, 7)[1:-1]]

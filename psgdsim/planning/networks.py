@@ -56,7 +56,11 @@ def _algorithms(search: Search) -> Iterator[str]:
     for variant in _named(search):
         names = [trials.exchange(variant, index).name for index in search.indices]
         own = trials.scenario(variant, 0)
-        why = " (from the scenario)" if not is_open(variant, own) else ", to encode only once," * needs_broadcast(own)
+        why = ""
+        if not is_open(variant, own):
+            why = " (from the scenario)"
+        elif needs_broadcast(own):
+            why = ", to encode only once,"
         if all(names):
             choices.setdefault(variant.method, {})[variant.detail] = _over(trials.axis, names) + why
     users: dict[str, list[str]] = {}

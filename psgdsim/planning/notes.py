@@ -35,7 +35,10 @@ def own_method(plan: Plan, search: Search, own: Variant) -> Iterator[str]:
         ratio = Search.score(search, arm, plan.own) / max(Search.score(search, ranking[0], plan.own), 1e-300)
         result = f"needs {ratio:.3g} times the winner's {plan.objective}" if ratio < math.inf else "misses the target"
         exchange = search.trials.exchange(own, plan.own)
-        result = f"(but with {exchange.name}) " * bool(exchange.setting) + result + " in a short run" * plan.is_timed
+        if exchange.setting:
+            result = f"(but with {exchange.name}) {result}"
+        if plan.is_timed:
+            result += " in a short run"
         yield f"the scenario as written {result}{plan.axis.at([plan.own])}"
 
 
@@ -139,7 +142,8 @@ def omissions(plan: Plan, search: Search, candidates: Candidates) -> Iterator[st
     ahead = {trial.arm.variant.method: search.trials[trial].steps for trial in search.ahead()}
     ahead = {method: steps for method, steps in ahead.items() if search.was_late or method not in arrived}
     if slow := [method for method in ended if method not in arrived and method not in ahead]:
-        yield f"not at the target{' by the time of the winner' * bool(arrived)}: {', '.join(slow)}"
+        when = " by the time of the winner" if arrived else ""
+        yield f"not at the target{when}: {', '.join(slow)}"
     if ahead:
         why = "by the budget" if search.was_late else "for improving too slowly"
         names = ", ".join(f"{method} after {steps:,} steps" for method, steps in ahead.items())

@@ -99,11 +99,11 @@ def _winner(plan: Standings, index: int) -> str:
     if not plan.points[index]:
         return "no method reaches the target"
     method, point = next(iter(plan.points[index].items()))
-    return (
-        f"undecided: {' or '.join([method, *rivals[:2]])}{' or more' * (len(rivals) > 2)}"
-        if (rivals := plan.undecided(index))
-        else point.name
-    )
+    rivals = plan.undecided(index)
+    if not rivals:
+        return point.name
+    more = " or more" if len(rivals) > 2 else ""
+    return f"undecided: {' or '.join([method, *rivals[:2]])}{more}"
 
 
 def _spans(plan: Standings) -> dict[range, str]:

@@ -74,7 +74,8 @@ class Tuning:
         for knob in KNOBS:
             tuned = [group for group in groups if knob in dict(group[0].arm.knobs)]
             self._climb(tuned, partial(self._along_knob, knob), 2 * first_steps, MIN_ROUNDS)
-            self._climb(tuned * knob.is_local, self._along_rate, 2 * first_steps, MIN_ROUNDS)
+            if knob.is_local:
+                self._climb(tuned, self._along_rate, 2 * first_steps, MIN_ROUNDS)
         return [self.best(group)[0] for group in groups]
 
     def longer(self, variant: Variant, length: int) -> int:

@@ -176,7 +176,9 @@ def middle_run(results: Sequence[StoredRun], metric: str) -> StoredRun:
 
     def merit(result: StoredRun) -> float:
         value = value_of(result, metric)
-        return -math.inf if math.isnan(value) else -value if is_minimised(results, metric) else value
+        if math.isnan(value):
+            return -math.inf
+        return -value if is_minimised(results, metric) else value
 
     return sorted(results, key=merit)[len(results) // 2]
 

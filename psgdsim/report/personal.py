@@ -40,6 +40,5 @@ def personal_warnings(results: Collection[StoredRun], metric: str | None) -> Ite
         yield "runs with local_parameters have only the scores of the server's untrained copy: set evaluate.per_worker"
     if own and metric in OF_CLIENTS.values():
         shared = any(column_of(each, str(metric)) != metric for each in results)
-        yield f"personal models are judged by {metric}, the mean of the clients' scores" + shared * (
-            "; runs without evaluate.per_worker have their one model's score there"
-        )
+        suffix = "; runs without evaluate.per_worker have their one model's score there" if shared else ""
+        yield f"personal models are judged by {metric}, the mean of the clients' scores{suffix}"

@@ -39,7 +39,8 @@ def method_name(strategy: Spec, codec: Spec) -> str:
     """
     coding = "no codec" if codec["kind"] == "identity" else f"codec {_part_name(codec)}"
     titles = " and ".join(titles_of(strategies, strategy))
-    return f"{titles}{': ' * bool(titles)}{_part_name(strategy)}, {coding}"
+    prefix = f"{titles}: " if titles else ""
+    return f"{prefix}{_part_name(strategy)}, {coding}"
 
 
 def _part_name(spec: Spec) -> str:

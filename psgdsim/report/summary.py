@@ -124,7 +124,10 @@ def _workers(summary: Mapping[str, Any]) -> str | None:
     if "world_size" not in summary:
         return None
     num = summary.get("num_servers", 0)
-    return f"{summary['world_size']:,}" + f", and {num} server{'s' * (num > 1)}" * bool(num)
+    workers = f"{summary['world_size']:,}"
+    if not num:
+        return workers
+    return f"{workers}, and {num} server{'s' if num > 1 else ''}"
 
 
 def _network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own_clock: bool) -> str | None:
@@ -133,7 +136,8 @@ def _network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own
     if not has_own_clock:
         kinds = (scenario.get("hosts") or {}).get("kinds", ())
         has_own_links = any(kind.get("uplink") or kind.get("downlink") for kind in kinds)
-        return network_name(scenario["topology"]) + ", and the links of hosts.kinds" * has_own_links
+        name = network_name(scenario["topology"])
+        return f"{name}, and the links of hosts.kinds" if has_own_links else name
     is_local = len({machine.partition(", process ")[0] for machine in summary.get("machines", ())}) == 1
     return f"{'loopback on one machine' if is_local else 'that of the machines'}, not the scenario's topology"
 
@@ -222,16 +226,17 @@ def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
         first, *others = group
         spans.setdefault(name, []).append(f"{first}-{others[-1]}" if others else str(first))
     if is_by_rank and sum(map(len, spans.values())) <= MAX_SPANS:
-        return "; ".join(f"{name}: rank{'s' * (names.count(name) > 1)} {', '.join(spans[name])}" for name in spans)
+        nouns = {name: "ranks" if names.count(name) > 1 else "rank" for name in spans}
+        return "; ".join(f"{name}: {nouns[name]} {', '.join(spans[name])}" for name in spans)
     models = Counter(re.sub(r" \S+ \(", " (", name, count=1) for name in names)
     unit = "rank" if is_by_rank else "device"
-    return "; ".join(f"{model}: {num} {unit}{'s' * (num > 1)}" for model, num in models.items())
+    return "; ".join(f"{model}: {num} {unit}{'s' if num > 1 else ''}" for model, num in models.items())
 
 
 def _privacy(found: Mapping[str, Any] | None) -> dict[str, str]:
     if found is None or found.get("epsilon") is None:
         return {}
-    earlier = "; it was {earlier_epsilon:.4g} for the initial weights" * ("earlier_epsilon" in found)
+    earlier = "; it was {earlier_epsilon:.4g} for the initial weights" if "earlier_epsilon" in found else ""
     return {"epsilon": ("{epsilon:.4g} at delta {delta:g}, with noise {noise:g}" + earlier).format(**found)}
 
 

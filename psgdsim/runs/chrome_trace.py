@@ -56,7 +56,11 @@ def chrome_trace(
     arrows = _Arrows(reports)
     for report in reports:
         is_server = world_size is not None and report.rank >= world_size
-        name = f"rank {report.rank}{' (server)' * is_server}{f' on {report.host}' if report.host else ''}"
+        name = f"rank {report.rank}"
+        if is_server:
+            name += " (server)"
+        if report.host:
+            name += f" on {report.host}"
         rows += _rows(report.rank, name, report.events, arrows)
         rows += _counters(report) if report.events else ()
     if network:
@@ -71,7 +75,8 @@ def json_pieces(trace: Mapping[str, Any]) -> Iterator[str]:
     yield json.dumps({**trace, "traceEvents": []}).removesuffix("]}")
     events = trace["traceEvents"]
     for start in range(0, len(events), _PIECE):
-        yield ", " * (start > 0) + json.dumps(events[start : start + _PIECE])[1:-1]
+        separator = ", " if start > 0 else ""
+        yield separator + json.dumps(events[start : start + _PIECE])[1:-1]
     yield "]}"
 
 

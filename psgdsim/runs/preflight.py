@@ -65,11 +65,10 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
         if ends_at_epsilon(resolved) and limit_key(resolved, schedule) == "target":
             spent = f"{folder}: the run has spent its epsilon by step {saved.step}"
             raise ScenarioError(f"{spent}; {to_continue} a higher target.value or target=null")
-        both = f"; the earlier of epochs={resolved.epochs} and max_steps={resolved.max_steps} ends it"
-        raise ScenarioError(
-            f"{folder}: the run has ended after step {saved.step}; {to_continue} epochs or max_steps"
-            + both * (None not in (resolved.epochs, resolved.max_steps))
-        )
+        message = f"{folder}: the run has ended after step {saved.step}; {to_continue} epochs or max_steps"
+        if None not in (resolved.epochs, resolved.max_steps):
+            message += f"; the earlier of epochs={resolved.epochs} and max_steps={resolved.max_steps} ends it"
+        raise ScenarioError(message)
     if saved is not None and schedule.is_target_met(saved.evals):
         reached, advice = f"target_accuracy={resolved.target_accuracy}", "a higher one or target_accuracy=null"
         if resolved.target is not None:

@@ -82,9 +82,12 @@ class Attempts:
 
     def summary(self) -> dict[str, Any]:
         """Return the summary's entries about interruptions, if there were any."""
-        lost = {"resumed": self._losses, "lost_steps": sum(each["lost_steps"] for each in self._losses)}
-        restarts = {"restarts": [each._asdict() for each in self._restarts]}
-        return (lost if self._losses else {}) | (restarts if self._restarts else {})
+        entries: dict[str, Any] = {}
+        if self._losses:
+            entries = {"resumed": self._losses, "lost_steps": sum(each["lost_steps"] for each in self._losses)}
+        if self._restarts:
+            entries["restarts"] = [each._asdict() for each in self._restarts]
+        return entries
 
     def _earlier_history(self) -> History | None:
         """Return the views up to the checkpoint of an elastic run that is resumed."""
@@ -120,7 +123,8 @@ class Attempts:
         loss = describe_loss("failed", state, max(reached, experiment.num_steps(outcome.rows)), experiment.num_ranks)
         where = "from the beginning" if state is None else f"after step {state.step}"
         is_counted = restarts.left < experiment.scenario.real.restarts
-        logger.info(f"{outcome.error}\nthe run restarts {where}" + f"; restarts left: {restarts.left}" * is_counted)
+        remaining = f"; restarts left: {restarts.left}" if is_counted else ""
+        logger.info(f"{outcome.error}\nthe run restarts {where}{remaining}")
         self._experiment = replace(experiment, resumed=state)
         restarts.on_training = partial(self._begin, loss, restarts)
 

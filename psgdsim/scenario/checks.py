@@ -96,7 +96,7 @@ def misfits_of_optimizer(scenario: ScenarioFields, optimizer: Optimizer, name: s
 def misfits_of_evaluation(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
     """Yield the problems of the metrics and criteria; those of a model's own loss show once it is built."""
     if scenario.target_accuracy is not None and not model.has_accuracy:
-        hint = "; its loss may return 'accuracy'" * (model.own_loss is not None)
+        hint = "" if model.own_loss is None else "; its loss may return 'accuracy'"
         yield (
             ("target_accuracy",),
             f"needs test samples and a model that classifies; got model {scenario.model.kind!r}{hint}",

@@ -217,7 +217,9 @@ class Experiment:
         num_used = num_listed and len(
             hosts.layout(self.num_ranks, self.strategy.num_servers, self.topology.multicast).kinds
         )
-        return [f"hosts.kinds: the run needs only {num_used} of the {num_listed} hosts"] * (num_used < num_listed)
+        if num_used < num_listed:
+            return [f"hosts.kinds: the run needs only {num_used} of the {num_listed} hosts"]
+        return []
 
     def _trace_lines(self) -> list[str]:
         if self.scenario.trace is None and self.is_too_long_to_trace:
@@ -496,7 +498,8 @@ def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     of_test = ("test_loss", "test_accuracy", *(name for name in measures.of_loss if name.startswith("test_")))
     on_test = [each.metric for each in criteria if each and each.metric in of_test]
     on_test += [name for name, metric in measures.metrics.items() if metric.score is not None]
-    on_test += ["evaluate.per_worker"] * bool(measures.of_workers)
+    if measures.of_workers:
+        on_test.append("evaluate.per_worker")
     if on_test and not len(task.dataset.test_inputs):
         got = f"data {scenario.data.kind!r} has none"
         raise ScenarioError(f"scenario {scenario.name!r}: {on_test[0]} needs test samples; {got}")

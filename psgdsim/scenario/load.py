@@ -275,7 +275,9 @@ def _include(document: Document, folder: Path, count: Iterator[int] | None = Non
         return
     count, keys = count or itertools.count(1), list(document.data)
     later, named = keys[keys.index(INCLUDE) + 1 :], document.data.pop(INCLUDE)
-    for name in named if isinstance(named, list) else [named] * (named is not None):
+    if named is None:
+        return
+    for name in named if isinstance(named, list) else [named]:
         try:
             text = _read_included(name, folder, next(count))
         except ScenarioError as error:

@@ -84,7 +84,9 @@ def _interval(section: str, never: dict[str, Any]) -> Translation:
 def _sharding(given: Given) -> dict[str, Any]:
     """Refuse it, and give the `strategy` with the same stage."""
     stages = [stage for name, stage in _STAGES.items() if name in plain(given.value)]
-    stage = stages[0] if stages else _inner(given.value, "stage") if isinstance(given.value, dict) else given.value
+    stage = stages[0] if stages else given.value
+    if isinstance(stage, dict):
+        stage = stage.get("stage")
     if stage in (0, "no_shard", "NO_SHARD"):
         return {}
     is_known = type(stage) is int and 1 <= stage <= 3

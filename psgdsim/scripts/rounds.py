@@ -54,6 +54,7 @@ def _pad(own: RankRecord, rounds: list[list[Step]], lengths: list[int]) -> None:
         time = own.steps[-1].time if own.steps else 0.0
         own.steps += [Step(own.patterns.index(()), time, []) for _ in range(length - len(steps))]
         own.steps += steps[-1:]
-        numbers += [len(own.steps)] * bool(steps)
+        if steps:
+            numbers.append(len(own.steps))
     for logged in own.logged:
         logged.step = numbers[min(logged.step, len(numbers) - 1)]

@@ -108,8 +108,9 @@ class _Jitted:
 
     def encode(self, update: Any = None, state: Any = None, seed: int = 0) -> tuple[Any, Any]:
         """Encode the update, or another with the same shapes; the state defaults to the initial one."""
-        given = self.update if update is None else update, self.start if state is None else state
-        return self._encode(*given, jax.random.key(seed))  # type: ignore[no-any-return]
+        update = self.update if update is None else update
+        state = self.start if state is None else state
+        return self._encode(update, state, jax.random.key(seed))  # type: ignore[no-any-return]
 
     def decode(self, payload: Any, state: Any = None) -> tuple[Any, Any]:
         """Decode a payload; the state defaults to the initial one."""

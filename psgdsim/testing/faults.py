@@ -114,11 +114,14 @@ class _Subject:
 
     def _draw(self, event: Event, now: float) -> Draw:
         experiment, size = self._experiment, self._experiment.world_size
-        ranks = [event.rank % size, *[(event.rank + 1) % size] * (event.is_pair and size > 2)]
+        ranks = [event.rank % size]
+        if event.is_pair and size > 2:
+            ranks.append((event.rank + 1) % size)
         length = silence = None
         if event.length is not None:
             seconds, timeout = event.length * self._tick, experiment.scenario.real.heartbeat_timeout
-            length, silence = f"{seconds:.4g} s", f"{seconds + (event.length % 2 == 0) * timeout:.4g} s"
+            silent_seconds = seconds + timeout if event.length % 2 == 0 else seconds
+            length, silence = f"{seconds:.4g} s", f"{silent_seconds:.4g} s"
         is_elastic = experiment.strategy.recovery.elasticity is not None
         return Draw(ranks, f"{now:.6g} s", length, silence, f"{TICKS * self._tick:.4g} s", is_elastic)
 

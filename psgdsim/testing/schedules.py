@@ -169,9 +169,8 @@ def _tiny_task(world_size: int) -> Task:
 def _build(num_hosts: int, multicast: Multicast) -> Topology:
     """Build a network of one link with infinite bandwidth, so that only message delays take time."""
     hosts = tuple(f"host{i}" for i in range(num_hosts))
-    return Topology(
-        hosts, (Link("net", math.inf, 0.0),), lambda src, dst: (0,) * (src != dst), multicast, lambda _host, _up: (0,)
-    )
+    links = (Link("net", math.inf, 0.0),)
+    return Topology(hosts, links, lambda src, dst: () if src == dst else (0,), multicast, lambda _host, _up: (0,))
 
 
 def _times(generator: np.random.Generator, num_ranks: int) -> ComputeTime:
@@ -195,6 +194,6 @@ def _delays(generator: np.random.Generator) -> Draw | None:
         None,
         lambda _: scale,
         lambda stream: scale * float(stream.exponential()),
-        lambda stream: 100.0 * (stream.random() < 1 / 8),
+        lambda stream: 100.0 if stream.random() < 1 / 8 else 0.0,
     )
     return draws[generator.integers(len(draws))]

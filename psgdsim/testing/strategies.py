@@ -136,7 +136,8 @@ def _check_faults(strategy: Spec, world_size: int, num_scripts: int) -> None:
     scenarios = [churn_scenario(strategy, world_size)]
     with suppress(ScenarioError):  # fewer events bring out a flaw with two workers, if the strategy allows so few
         from_dict(smallest := churn_scenario(strategy, 2))
-        scenarios[:0] = [smallest] * (world_size > 2)
+        if world_size > 2:
+            scenarios.insert(0, smallest)
     find = search_faults(scenarios, num_scripts)
     _law(find is None, "faults leave it consistent", find)
 

@@ -89,7 +89,8 @@ class Hosts(Section):
     def _lack_of_room(self, layout: HostLayout, num_servers: int, room: int) -> str:
         num_workers = len(layout.homes) - num_servers
         beside = " beside them" if self.servers == "beside" else ""
-        others = f" and {num_servers} server{'s' if num_servers > 1 else ''}{beside}" if num_servers else ""
+        noun = "servers" if num_servers > 1 else "server"
+        others = f" and {num_servers} {noun}{beside}" if num_servers else ""
         others += "" if layout.relay is None else " and the relay"
         need = f"{len(layout.kinds)} hosts ({num_workers} ranks, {self.ranks_per_host} per host{others})"
         would_fit = num_servers and self.num_hosts(num_workers) <= room

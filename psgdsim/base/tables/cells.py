@@ -197,7 +197,8 @@ def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[t
     with contextlib.suppress(OverflowError):
         if is_numeric and not has_long_ids(numbers := np.array(values, float)):
             return iter([(name, numbers)])
-    return iter([(name, ["" if each is None else str(int(each) if type(each) is bool else each) for each in values])])
+    without_bools = (int(each) if type(each) is bool else each for each in values)
+    return iter([(name, ["" if each is None else str(each) for each in without_bools])])
 
 
 def _shape_of_numbers(value: Any) -> tuple[int, ...]:

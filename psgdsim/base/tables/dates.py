@@ -79,5 +79,7 @@ def _moment(parts: dict[str, str]) -> datetime:
     month = int(name) if name.isdigit() else 1 + _MONTHS.index(name[:3])
     hour, minute, second = (int(parts.get(key, 0)) for key in ("hour", "minute", "second"))
     if "half" in parts:
-        hour = hour % 12 + 12 * (parts["half"] == "pm")
+        hour %= 12
+        if parts["half"] == "pm":
+            hour += 12
     return datetime(int(parts["year"]), month, int(parts.get("day", 1)), hour, minute, second, tzinfo=UTC)

@@ -156,7 +156,10 @@ def split_rows(
             if len(line) > MAX_COLUMNS and not read:
                 _check_width(number, line, separator)
             read.append(line)
-            yield "\n" if is_comment else _without_comment(line) if is_typed else line
+            if is_comment:
+                yield "\n"
+            else:
+                yield _without_comment(line) if is_typed else line
 
     quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
     reader = csv.reader(

@@ -84,7 +84,9 @@ def _sign(cell: str) -> str:
     if '"' not in cell:
         return "bare" if " " in cell else ""
     if _QUOTED.fullmatch(cell):
-        return "doubled" if '""' in cell[1:-1] else "needless" if _NEEDS_NO_QUOTES.fullmatch(cell) else "quoted"
+        if '""' in cell[1:-1]:
+            return "doubled"
+        return "needless" if _NEEDS_NO_QUOTES.fullmatch(cell) else "quoted"
     if cell.startswith('"'):
         return "doubled" if '""' in cell[1:] and _QUOTED.fullmatch(f'{cell}"') else "open"
     return "inside" if '"' in cell[:-1].replace('""', "") else ""  # no writer that quotes leaves such a cell

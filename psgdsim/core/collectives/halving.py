@@ -171,5 +171,6 @@ async def _halve(core: _Core, vector: Array, bounds: Sequence[int], tag: str) ->
         is_upper = bool(core.index & distance)
         received = await core.exchange(distance, halves[not is_upper], f"{tag} rh{distance}")
         vector = await core.node.compute(ADD, halves[is_upper], received)
-        low += distance * is_upper
+        if is_upper:
+            low += distance
     return vector

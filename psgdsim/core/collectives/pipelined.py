@@ -110,5 +110,5 @@ def _tree(place: int, size: int) -> Tree:
     above, below = bit >> 1, bit >> 1
     while place + above >= size:
         above >>= 1
-    children = (*((place - below,) if below else ()), *((place + above,) if above else ()))
+    children = tuple(place + offset for offset in (-below, above) if offset)
     return Tree(parent, children)

@@ -61,11 +61,13 @@ def flops(
         raise ValueError("expected a rate, such as 50 TFLOP/s, or a device, such as h100")
     sheet = None if device is None else DATA_SHEETS[device]
     is_gpu = device is not None and not device.startswith("tpu")
+    if launch_time is None:
+        launch_time = LAUNCH_TIME if is_gpu else 0.0
     accelerator = Accelerator.model_construct(
         rate=speed,
         memory_bandwidth=memory_bandwidth or (sheet.memory_bandwidth if sheet else speed / FLOPS_PER_BYTE),
         memory=memory or (sheet.memory if sheet else None),
-        launch_time=LAUNCH_TIME * is_gpu if launch_time is None else launch_time,
+        launch_time=launch_time,
     )
     model = unknown(lambda machine: machine.flops() / speed)
     return replace(model, flop_rate=speed, tokens=tokens, context=context, device=accelerator)

@@ -63,7 +63,7 @@ class Arrays:
             return optax.add_decayed_weights(weight_decay, mask)
 
         def decayed(name: str, update: Array, leaf: Array, has_default: bool = True) -> Any:  # noqa: FBT001
-            factor = self.value("weight_decay", name, leaf, weight_decay * has_default)
+            factor = self.value("weight_decay", name, leaf, weight_decay if has_default else 0.0)
             return update + factor * leaf if factor else update
 
         masks = [] if mask is None else [mask]

@@ -261,7 +261,8 @@ def _num_lacking(state: QuorumState, step: int, now: float) -> int:
 
 def named(ranks: Collection[int]) -> str:
     """Return ranks as they are named in messages."""
-    return f"rank{'s' * (len(ranks) > 1)} {listed(ranks)}"
+    noun = "ranks" if len(ranks) > 1 else "rank"
+    return f"{noun} {listed(ranks)}"
 
 
 def listed(ranks: Collection[int]) -> str:

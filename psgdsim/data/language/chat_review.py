@@ -77,4 +77,4 @@ class Review:
             text = text if len(text) < 2 * _SHOWN + 20 else f"{text[:_SHOWN]} … {text[-_SHOWN:]}"
             text = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
             texts.append(f"«{text}»" if is_learnt else text)
-        return "".join(texts[:_NUM_SHOWN]) + " …" * (len(texts) > _NUM_SHOWN)
+        return "".join(texts[:_NUM_SHOWN]) + (" …" if len(texts) > _NUM_SHOWN else "")

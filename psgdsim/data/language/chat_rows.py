@@ -84,7 +84,8 @@ def chosen(file: TableFile, given: Columns, source: Source) -> Columns:
     has_history = "history" in free and all(
         not each or isinstance(parsed(each, ANY_LIST), list) for each in cells[free["history"]]
     )
-    history, system = "".join(first(["history"] * has_history)), "".join(first(_SYSTEMS))
+    history = "".join(first(["history"])) if has_history else ""
+    system = "".join(first(_SYSTEMS))
     _warn_of_others(free, source)
     return given._replace(prompt=prompt, completion=completion, system=system or None, history=history or None)
 
@@ -135,7 +136,8 @@ def _records(file: TableFile, columns: Columns, source: Source) -> Iterator[Reco
     needed = [*filter(None, (*columns.prompt[:1], columns.completion, columns.group))]
     wanted = {*needed, *columns.inputs, "tools"}
     for piece in read_pieces(file.path, wanted.__contains__, options):
-        for name in needed + [*columns.prompt] * (str(file) == source.files["train"][0]):
+        is_first_file = str(file) == source.files["train"][0]
+        for name in [*needed, *columns.prompt] if is_first_file else needed:
             check_column(file.path, piece, name)
         cells = {name: as_texts(each) for name, each in piece.columns.items() if name in wanted}
         yield from (dict(zip(cells, values, strict=True)) for values in zip(*cells.values(), strict=True))

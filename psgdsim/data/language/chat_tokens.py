@@ -196,7 +196,7 @@ class Encoder:
         is_cut = draft.is_cut
         for place, (part, encoding) in enumerate(zip(draft.parts, encodings, strict=True)):
             is_whole = len(part.text) <= self._limit
-            own = encoding.ids + [self._end] * (part.has_end and is_whole)
+            own: list[Any] = [*encoding.ids, self._end] if part.has_end and is_whole else encoding.ids
             tokens += own
             flags.append(_learnt(part, encoding, len(own)))
             if not is_whole:

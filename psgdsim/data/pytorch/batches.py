@@ -38,7 +38,9 @@ def guess_size(batch: Any) -> int | None:
         return num
     if getattr(batch, "ndim", 0):
         return len(batch)
-    parts = batch.values() if isinstance(batch, Mapping) else batch if isinstance(batch, list | tuple) else ()
+    if not isinstance(batch, Mapping | list | tuple):
+        return None
+    parts = batch.values() if isinstance(batch, Mapping) else batch
     return next(filter(None, map(guess_size, parts)), None)
 
 

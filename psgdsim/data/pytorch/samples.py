@@ -164,7 +164,7 @@ class Samples:
         if not keys and not (isinstance(sample, tuple | list) and len(sample) == 2):
             raise Misfit(_NO_LABEL + f"; got {shown(sample)}")
         guess = f"the partition's classes are item {keys[0] if keys else 1!r} of a sample; targets= gives others"
-        self.source.guesses += [guess] * (guess not in self.source.guesses)
+        self.source.guess(guess)
         return sample[keys[0] if keys else 1]
 
 

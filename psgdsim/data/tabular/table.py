@@ -245,7 +245,8 @@ def _by_time(found: Table, rows: np.ndarray, *, may_sort: bool) -> np.ndarray:
         )
         return rows
     found.source.guesses.append(f"rows are sorted by {shown(column.name)}, from early to late")
-    return rows[np.lexsort((-rows if falling else rows, times if is_complete else -rows, is_held_out))]
+    tie_breaker = -rows if falling else rows
+    return rows[np.lexsort((tie_breaker, times if is_complete else -rows, is_held_out))]
 
 
 def _groups(found: Table) -> np.ndarray:

@@ -55,7 +55,8 @@ def watching_labels(network: Network) -> Iterator[None]:
         labels = keywords.get("labels")
         if torch.is_tensor(labels) and "shift_labels" not in keywords and SHIFTED not in network.warnings:
             are_ours = np.array_equal(to_numpy(labels).clip(min=-1), targets)
-            network.warnings += [SHIFTED] * are_ours
+            if are_ours:
+                network.warnings.append(SHIFTED)
 
     with contextlib.ExitStack() as hooks:
         is_next_token = network.problem.reader is None and inputs.shape == targets.shape

@@ -197,7 +197,7 @@ class WithOwnLoss(Network):
     @property
     def names(self) -> list[str]:
         """The names of an evaluation's values."""
-        return [*["loss"] * self.reports_loss, *self.goals]
+        return ["loss", *self.goals] if self.reports_loss else [*self.goals]
 
     def _values(self, inputs: Tensor, targets: Tensor, *, is_training: bool, has_metrics: bool = False) -> Tensors:
         self.set_mode(is_training=is_training)

@@ -87,8 +87,10 @@ class WithOwnTraining(WithOwnLoss):
         with swapped(trained, torch.clone), lent(self.module):
             self._train(self.module, batches, worker)
             is_same = all(torch.equal(each, before[id(each)]) for each in trained)
-            doubts = [NO_BATCH] * (not batches.taken) + [NO_CHANGE] * is_same
-            self.warnings += [doubt for doubt in doubts if doubt not in self.warnings]
+            if not batches.taken and NO_BATCH not in self.warnings:
+                self.warnings.append(NO_BATCH)
+            if is_same and NO_CHANGE not in self.warnings:
+                self.warnings.append(NO_CHANGE)
             starts = torch.cat([each.detach().flatten()[:1024].float() for each in trained])
             return starts, worker_state.packed(worker.state)
 

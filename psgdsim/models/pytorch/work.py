@@ -58,7 +58,9 @@ def _calls(module: Any, forward: Callable[[], object]) -> dict[int, list[tuple[A
 def _first_shape(value: Any) -> tuple[int, ...]:
     if isinstance(value, torch.Tensor):
         return tuple(value.shape)
-    inner = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple) else ()
+    if not isinstance(value, Mapping | list | tuple):
+        return ()
+    inner = value.values() if isinstance(value, Mapping) else value
     return next(filter(None, map(_first_shape, inner)), ())
 
 

@@ -110,7 +110,7 @@ class Cluster:
 
     def assumptions(self) -> dict[str, str]:
         """Return what it assumes, by the key of the scenario."""
-        inner = f", each with {self._inner} to the others" * (self.per_machine > 1)
+        inner = f", each with {self._inner} to the others" if self.per_machine > 1 else ""
         return {
             "hosts": f"{self.per_machine} {self.device} per machine{inner} ({option('gpus_per_machine')}).",
             "topology": self._of_sites() + self._of_machines(),

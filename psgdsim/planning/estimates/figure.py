@@ -37,7 +37,7 @@ def draw(title: str, rows: Sequence[Row], axis: Axis, ax: Axes | None) -> Axes:
     styles = method_styles(row.method for row in rows)
     for row in sorted(rows, key=lambda row: -sum(row.over.values())):
         is_too_large = row.fits is False
-        label = row.method + " (out of memory)" * is_too_large
+        label = f"{row.method} (out of memory)" if is_too_large else row.method
         shares = [100 * each for each in row.over.values()]
         axes.plot(places, shares, label=label, alpha=0.5 if is_too_large else 1, **styles[row.method])
     axes.axhline(100 * GOAL, color="0.4", linewidth=0.8, linestyle=":", label=f"{100 * GOAL:g} % utilisation")

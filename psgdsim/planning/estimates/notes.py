@@ -54,8 +54,10 @@ def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
     is_limited = any(row.max_utilisation is not None for row in rows)
     if links is None or not (is_limited or any(row.bandwidth_for_90 is not None for row in rows)):
         return ""
-    never = ' "Never" means that latency, other links or the codec keep it below that.'
-    return f"The second table has the {next(iter(links.keys))} at which it reaches 90 %." + never * is_limited
+    note = f"The second table has the {next(iter(links.keys))} at which it reaches 90 %."
+    if is_limited:
+        note += ' "Never" means that latency, other links or the codec keep it below that.'
+    return note
 
 
 def omissions(reasons: Mapping[str, str]) -> Iterator[str]:

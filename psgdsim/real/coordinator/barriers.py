@@ -157,10 +157,10 @@ class Training:
         if settings.replicas == "exact":
             raise StrategyError(f"{unlike}; use machines that are alike, or real.replicas: close")
         self._is_mixed, self._are_unlike = can_adopt(self._experiment), True
-        rule = f", and adopt those of rank 0 every {settings.adopt_every} steps (real.adopt_every)" * self._is_mixed
-        self._membership.warnings.append(
-            Diagnostic("different-replicas", f"{unlike}; replicas of the parameters differ in their last digits{rule}")
-        )
+        text = f"{unlike}; replicas of the parameters differ in their last digits"
+        if self._is_mixed:
+            text += f", and adopt those of rank 0 every {settings.adopt_every} steps (real.adopt_every)"
+        self._membership.warnings.append(Diagnostic("different-replicas", text))
 
     def _compare_newcomer(self, member: Member, arithmetic: str) -> None:
         """Record a replacement that rounds differently, if it holds a replica."""

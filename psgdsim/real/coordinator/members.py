@@ -31,7 +31,8 @@ ABSENT = "absent"
 
 def name_of(rank: int, *, is_server: bool, host: str = "") -> str:
     """Return a rank's name for messages, including its host if that is remote."""
-    return f"rank {rank}{' (server)' * is_server}{f' on {host}' if host else ''}"
+    name = f"rank {rank} (server)" if is_server else f"rank {rank}"
+    return f"{name} on {host}" if host else name
 
 
 @dataclass(eq=False)

@@ -202,7 +202,9 @@ class Rendezvous:
             membership.relay = Member(Role.RELAY, layout.num_ranks, channel, address, _place(hello, address))
             return membership.relay
         rank = self._choose_rank(claim, hello)
-        host = layout.placement[rank].name if layout.placement else "" if is_loopback(address[0]) else hello.machine
+        host = "" if is_loopback(address[0]) else hello.machine
+        if layout.placement:
+            host = layout.placement[rank].name
         member = Member(Role.WORKER, rank, channel, address, _place(hello, address, host), host)
         member.is_server, member.has_models = rank >= layout.world_size, rank == layout.model_rank
         member.has_launcher = hello.has_launcher

@@ -136,7 +136,9 @@ def _layout(experiment: Experiment, hosts: Hosts | None, restarts: Restarts | No
     is_manual, elasticity = settings.processes == "manual" and not placement, recovery.elasticity
     address = {"host": address_of(settings.host), **({"port": port} if is_manual and port else {})}
     is_replaced = experiment.server_takes_workers_back
-    needed = None if elasticity is None else experiment.world_size if elasticity.waits else elasticity.min_workers
+    needed = None
+    if elasticity is not None:
+        needed = experiment.world_size if elasticity.waits else elasticity.min_workers
     return Layout(
         experiment.world_size,
         settings if address == {"host": settings.host} else settings.model_copy(update=address),
@@ -162,7 +164,8 @@ def _max_message(experiment: Experiment) -> int:
 
 def _paused(num_needed: int, missing: Sequence[int]) -> str:
     """Return the stage of a run that waits for some of its missing ranks."""
-    return f"{PAUSED}: waiting for {f'{num_needed} of ' * (0 < num_needed < len(missing))}{named(missing)}"
+    quantity = f"{num_needed} of " if 0 < num_needed < len(missing) else ""
+    return f"{PAUSED}: waiting for {quantity}{named(missing)}"
 
 
 def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
@@ -299,7 +302,8 @@ class Coordinator:
         self._enter("training")
         self._rows.begin()
         outage = None if restarts is None else restarts.outage
-        await self._training.run(None if restarts is None else restarts.begin(), outage.down if outage else ())
+        start_time = None if restarts is None else restarts.begin()
+        await self._training.run(start_time, outage.down if outage else ())
 
     def _enter(self, stage: str) -> None:
         if self._journal is not None and stage != self._stage:

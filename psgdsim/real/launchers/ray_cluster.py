@@ -71,7 +71,8 @@ def hosts_of(nodes: Sequence[Mapping[str, Any]]) -> Hosts:
     for node in (node for node in alive if node["Resources"].get(unit, 0) >= 1):
         name = node["NodeManagerHostname"]
         names[name] += 1
-        name += f"-{names[name]}" * (names[name] > 1)
+        if names[name] > 1:
+            name += f"-{names[name]}"
         ranks = int(node["Resources"][unit])
         hosts.append(Host(name=name, address=node["NodeManagerAddress"], ranks=ranks, ray_node=node["NodeID"]))
     if not hosts:

@@ -265,7 +265,7 @@ class Machine(AgentConnection):
         self._head = {
             **host.environment,
             TOKEN_VARIABLE: token,
-            PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" * (len(ports) > 1),
+            PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" if len(ports) > 1 else "",
         }
         self.forks = {
             number: children.AsyncProcess(0, asyncio.StreamReader(), partial(self._send_signal, number))
@@ -526,7 +526,9 @@ def shell_script(host: Host, module: str) -> str:
 def _path(path: str) -> str:
     """Quote a path for the shell of another machine, which expands a leading `~` or `~user`."""
     home, slash, rest = path.partition("/")
-    return f"{home}{slash}{quote(rest) if rest else ''}" if re.fullmatch(r"~[\w.-]*", home) else quote(path)
+    if not re.fullmatch(r"~[\w.-]*", home):
+        return quote(path)
+    return f"{home}{slash}{quote(rest) if rest else ''}"
 
 
 def _fail(message: str) -> str:

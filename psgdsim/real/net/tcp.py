@@ -262,11 +262,11 @@ async def connect(host: str, port: int, secret: bytes, claim: Claim) -> Connecti
     except TimeoutError:
         reason = f"no answer; a firewall may keep others from port {port} of that machine"
         raise NoAnswer(f"cannot connect to {where}: {reason}") from None
+    except ConnectionRefusedError:
+        raise Refused(f"cannot connect to {where}: nothing is listening there") from None
     except OSError as error:
-        is_refused = isinstance(error, ConnectionRefusedError)
-        reason = "nothing is listening there" if is_refused else error.strerror or str(error)
-        failure = UnknownName if isinstance(error, socket.gaierror) else Refused if is_refused else NotThere
-        raise failure(f"cannot connect to {where}: {reason}") from None
+        failure = UnknownName if isinstance(error, socket.gaierror) else NotThere
+        raise failure(f"cannot connect to {where}: {error.strerror or error}") from None
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
             await _prove(connection, Initiator(secret, claim, _protection(connection, context)), context)

@@ -260,7 +260,8 @@ class RealNode(Node):
                 write = self._mesh.send_group(frame.parts, self.phase)
             else:
                 write = self._mesh.send(dst, frame.parts, self.phase)
-                self.log.remote_nbytes += frame.nbytes * self._mesh.is_remote(dst)
+                if self._mesh.is_remote(dst):
+                    self.log.remote_nbytes += frame.nbytes
         except ConnectionEnded as error:
             raise PeerLost(self.rank, dst, str(error)) from None
         self.log.count_sent(frame.nbytes, frame.payload_nbytes, copies=copies)

@@ -264,8 +264,8 @@ def _circumstances(results: Sequence[StoredRun], identities: Sequence[Identity |
         inputs = {} if identity is None else identity.inputs
         changed = [f"{name} {_short(digest)}" for name, digest in inputs.items() if len(versions[name]) > 1]
         settings = {
-            MODE: result.summary[MODE] * has_modes,
-            "device": "" if identity is None else identity.device * has_devices,
+            MODE: result.summary[MODE] if has_modes else "",
+            "device": identity.device if identity is not None and has_devices else "",
             "inputs": ", ".join(changed),
         }
         found.append({key: value for key, value in settings.items() if value})

@@ -123,7 +123,7 @@ def as_cells(found: RankedTable, width: int | None = None, *, has_units_in_heade
     chances = [
         "" if math.isnan(row.chance) or i in firsts else _p_value(row.chance) for i, row in enumerate(found.rows)
     ]
-    right = [["p-value", *chances]] * any(chances)
+    right = [["p-value", *chances]] if any(chances) else []
     middle = [_column(name, found, has_unit_in_header=has_units_in_header) for name in _names(found)]
     middle = [column for i, column in enumerate(middle) if not i or _is_new(column, middle[:i])]
     while width and len(middle) > 1 and _length([max(map(len, each)) for each in (*left, *middle, *right)]) > width:
@@ -143,7 +143,8 @@ def _column(name: str, found: RankedTable, *, has_unit_in_header: bool) -> list[
         return [_header(name, found), *(_cell(name, row, found) for row in found.rows)]
     means = [each.mean for row in found.rows if (each := row.measures.get(name)) and each.num]
     unit, size = _unit(name, median(means or [1.0]))
-    return [_header(name, found) + f" [{unit}]" * bool(unit), *(_cell(name, row, found, size) for row in found.rows)]
+    suffix = f" [{unit}]" if unit else ""
+    return [_header(name, found) + suffix, *(_cell(name, row, found, size) for row in found.rows)]
 
 
 def _is_new(column: Sequence[str], earlier: Cells) -> bool:
@@ -172,7 +173,7 @@ def _names(found: RankedTable) -> list[str]:
 
 def _header(name: str, found: RankedTable) -> str:
     text = _HEADERS.get(name, re.sub("^MB to ", "sent to ", name.removesuffix(" [s]")))
-    return text + "*" * bool(found.metrics_of and name not in _NO_METRICS)
+    return f"{text}*" if found.metrics_of and name not in _NO_METRICS else text
 
 
 def _cell(name: str, row: Row, found: RankedTable, size: float | None = None) -> str:
@@ -180,7 +181,7 @@ def _cell(name: str, row: Row, found: RankedTable, size: float | None = None) ->
     if value is not None and value.num:
         return measure_text(name, value, size) + (f" ({value.num} of {row.num})" if value.num < row.num else "")
     if name != found.by or CLOSEST not in row.measures:
-        return "inf" * (name == "epsilon")
+        return "inf" if name == "epsilon" else ""
     closest = row.measures[CLOSEST]
     return f"never (best {mean_text(str(found.metric).replace('_', ' '), closest)})" if closest.num else "never"
 
@@ -247,7 +248,8 @@ def _markdown(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[st
 
     for row in (head, ["---"] * len(head), *itertools.chain(*parts)):
         yield f"| {' | '.join(map(escaped, row))} |"
-    yield from ["", escaped(note)] * bool(note)
+    if note:
+        yield from ("", escaped(note))
 
 
 def _latex(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:

@@ -292,8 +292,11 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
     yield from with_code("personal-models", personal_warnings([run.result for run in runs], ranking.metric))
     yield from model_warnings(run.result.summary for run in runs)
     if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
-        flags = f"--metric {own[0]} " * (own[0] != "test_accuracy") + f"--target {own[1]:g}"
-        arguments = f"metric={own[0]!r}, " * (own[0] != "test_accuracy") + f"target={own[1]:g}"
+        metric, target = own
+        flags, arguments = f"--target {target:g}", f"target={target:g}"
+        if metric != "test_accuracy":
+            flags = f"--metric {metric} {flags}"
+            arguments = f"metric={metric!r}, {arguments}"
         options = for_caller(flags, arguments)
         yield Diagnostic(
             "comparison-method",

@@ -263,7 +263,9 @@ class Explanation(Displayed):
         found = max(alike.values(), key=lambda bounds: sum(bound.part for bound in bounds), default=None)
         if found is None or not found[0].advice:
             return None
-        what = "; ".join([bound.what for bound in found[:FEW]] + ["others"] * (len(found) > FEW))
+        what = "; ".join(bound.what for bound in found[:FEW])
+        if len(found) > FEW:
+            what += "; others"
         return Bound(what, sum(each.part for each in found), sum(each.rounds for each in found), found[0].advice)
 
 
@@ -437,9 +439,10 @@ def _name(kind: str, owners: Sequence[str]) -> str:
         return f"{what} on {owners[0]}"
     if kind == LINK:
         names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
-        return f"{what}{'s' * (len(names) > 1)} {_listed(names)}"
+        return f"{what}{'s' if len(names) > 1 else ''} {_listed(names)}"
     ranks = sorted((owner.removeprefix("rank ") for owner in owners), key=int)
-    who = f"rank{'s' * (len(ranks) > 1)} {_listed(ranks)}" if len(ranks) <= FEW else f"{len(ranks)} ranks {IN_TURN}"
+    noun = "ranks" if len(ranks) > 1 else "rank"
+    who = f"{noun} {_listed(ranks)}" if len(ranks) <= FEW else f"{len(ranks)} ranks {IN_TURN}"
     return f"{what} {'from' if kind == MESSAGES else 'of'} {who}"
 
 

@@ -227,10 +227,9 @@ def _skip_stragglers(setup: _Setup) -> Iterator[Remedy]:
         yield from _variant(setup, "a backup worker", "parameter_server", sync="backup", backup=1)
         yield from _variant(setup, "an asynchronous server", "parameter_server", sync="async")
     if parameters.get("sync") == "ssp":  # any bound ties the others to a rank that is always slow
-        unset = [
-            "strategy.staleness_bound=null",
-            *["strategy.cached_reads=false"] * bool(parameters.get("cached_reads")),
-        ]
+        unset = ["strategy.staleness_bound=null"]
+        if parameters.get("cached_reads"):
+            unset.append("strategy.cached_reads=false")
         yield from setup.accepted("an asynchronous server", "strategy.sync=async", *unset)
     if setup.is_replaceable:
         yield from setup.accepted("asynchronous gossip", "strategy={kind: ad_psgd}")

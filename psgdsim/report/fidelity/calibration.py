@@ -299,7 +299,8 @@ def fit(
         np.concatenate([each * speed for each, speed in zip(times, speeds, strict=True)])
         for times in (per_batch, per_byte)
     )
-    return Spread.of(batches), Spread.of(1 / coded) if len(coded) else None, [] if are_alike else speeds
+    codec_rate = Spread.of(1 / coded) if len(coded) else None
+    return Spread.of(batches), codec_rate, [] if are_alike else speeds
 
 
 def fit_servers(resolved: Scenario, real: StoredRun, speed: float = 1.0) -> Spread | None:

@@ -93,7 +93,8 @@ def _collective(row: Mapping[str, str], source: str) -> Measurement:
     topology = {"kind": "star", "bandwidth": f"{rate or STREAM} Gbit/s", "latency": latency}
     scenario = one_step(name, nodes, size * 2**20 // 4, topology, LIBRARIES[operation, library])
     what = f"{name}, {nodes} nodes, {size} MiB, {latency}, {f'{rate} Gbit/s' if rate else 'no limit'}"
-    what += ", second series" * (source == LONG_LINKS)
+    if source == LONG_LINKS:
+        what += ", second series"
     return Measurement(what, float(row["seconds"]), source, scenario)
 
 

@@ -45,7 +45,8 @@ class Cell(NamedTuple):
     @property
     def name(self) -> str:
         """The name of the cell's scenario and folder."""
-        return f"{self.strategy}-{self.workers}-{self.network}{'-stragglers' * self.has_stragglers}"
+        name = f"{self.strategy}-{self.workers}-{self.network}"
+        return f"{name}-stragglers" if self.has_stragglers else name
 
     @property
     def group(self) -> str:
@@ -58,7 +59,8 @@ class Cell(NamedTuple):
     def scenario(self, emulate: Emulation = "user") -> dict[str, Any]:
         """Return the cell's scenario as plain data."""
         is_raw, is_coded = self.network == "loopback", self.strategy == "ccdc"
-        rows, redundancy = 128 if is_raw else 16, self.workers - 1 if is_coded else 1
+        rows = 128 if is_raw else 16
+        redundancy = self.workers - 1 if is_coded else 1
         return {
             "name": self.name,
             "seed": 1,
@@ -99,7 +101,9 @@ def cells(emulate: Emulation | None = None) -> list[Cell]:
         *(Cell(name, SIZES[0], "loopback") for name in STRATEGIES),
         *(Cell("ring", num, "loopback") for num in SIZES[1:]),
     ]
-    return (star + wan) * (emulate != "none") + raw * (emulate in {None, "none"})
+    if emulate is None:
+        return star + wan + raw
+    return raw if emulate == "none" else star + wan
 
 
 def compare_cells(

@@ -38,7 +38,8 @@ def of_run(summary: Mapping[str, Any], *, is_personal: bool = False) -> Iterator
     if metric is not None:
         of_clients = summary["final"].get(OF_CLIENTS.get(metric)) if is_personal else None
         value = summary["final"][metric] if of_clients is None else of_clients
-        label = METRICS[metric] + " of the personal models" * (of_clients is not None) + owner
+        scope = "" if of_clients is None else " of the personal models"
+        label = METRICS[metric] + scope + owner
         yield Answer(f"{100 * value:.1f} %" if metric == "test_accuracy" else f"{value:.4g}", label)
     for name in summary.get("metrics", ()):
         if not name.endswith(SUFFIXES) and summary["final"].get(name) is not None:

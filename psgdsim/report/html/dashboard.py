@@ -79,7 +79,8 @@ class Dashboard:
             except PsgdsimError:
                 empty.append(name)
         content = ["<nav><a href='/'>All runs</a></nav><h1>Overlay</h1>"]
-        content += [f"<p>No results so far: {html.escape('; '.join(empty))}</p>"] * bool(empty)
+        if empty:
+            content.append(f"<p>No results so far: {html.escape('; '.join(empty))}</p>")
         return whole("Overlay", [*content, *(sections.of_overlay(curves) if curves else ())], _PLOTLY + _HEAD)
 
     def _curves(self, name: str, place: Path) -> list[Group]:
@@ -149,7 +150,9 @@ def _table(folders: Mapping[str, Path], prefix: str, words: Sequence[str]) -> It
     yield "</table>"
     if len(ranked) > MAX_ROWS:
         yield f"<p>{len(ranked) - MAX_ROWS} more are not shown.</p>"
-    yield f"<p>{len(ranked)} of {len(states)} match the filter.</p>" * bool(words) + "</div>"
+    if words:
+        yield f"<p>{len(ranked)} of {len(states)} match the filter.</p>"
+    yield "</div>"
 
 
 def _cells(name: str, prefix: str, now: State, settings: str) -> Iterator[str]:

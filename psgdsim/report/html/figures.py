@@ -138,7 +138,8 @@ def against_epsilon(found: Sequence[Group], metric: str | None) -> Iterator[Plot
     if metric in (None, EPSILON) or not is_trade_off(epsilon_of(group.runs[0]) for group in found):
         return
     label, factor = in_words(label_of(str(metric))), 100 if str(metric).startswith("test_accuracy") else 1
-    figure = new_figure("epsilon", as_text(label) + " [%]" * (factor > 1), showlegend=False)
+    unit = " [%]" if factor > 1 else ""
+    figure = new_figure("epsilon", as_text(label) + unit, showlegend=False)
     methods = groups(runs_of(found), *BUDGET_KEYS)[:MAX_CURVES]
     styles = styles_of(methods)
     spent = sorted(filter(math.isfinite, (epsilon_of(group.runs[0]) for group in found)))

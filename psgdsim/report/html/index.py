@@ -112,7 +112,7 @@ def _state_of_run(folder: Path, changed: float) -> State:
     how, stage = "simulated" if summary["mode"] == "sim" else "over TCP", summary.get("stage", "")
     return State(
         status,
-        what=f"{summary['world_size']} worker{'s' * (summary['world_size'] > 1)}, {how}",
+        what=f"{summary['world_size']} worker{'s' if summary['world_size'] > 1 else ''}, {how}",
         detail=str(
             summary.get("error", {}).get("message") or (stage if not part or stage.startswith("paused") else "")
         ),

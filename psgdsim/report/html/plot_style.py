@@ -80,7 +80,7 @@ def curve(style: Style, name: str) -> dict[str, Any]:
         "legendgroup": name,
         "mode": "lines+markers",
         "line": {"color": style["color"], "dash": _LINES[style["linestyle"]][0]},
-        "marker": {"symbol": _symbol(style) + "-open" * _is_hollow(style), "size": 7},
+        "marker": {"symbol": f"{_symbol(style)}-open" if _is_hollow(style) else _symbol(style), "size": 7},
     }
 
 

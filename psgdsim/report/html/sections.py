@@ -61,11 +61,12 @@ def of_run(run: StoredRun, warnings: Sequence[str] = ()) -> Iterator[str]:
 def _kind(summary: dict[str, Any]) -> str:
     how = "Simulated" if summary["mode"] == "sim" else "Run over TCP"
     num = summary.get("num_servers", 0)
-    servers = f" and {num} server{'s' * (num > 1)}" if num else ""
+    noun = "servers" if num > 1 else "server"
+    servers = f" and {num} {noun}" if num else ""
     state = {"completed": "", "running": "; still running"} | {
         status: f"; {status} before its end" for status in ("stopped", "killed")
     }
-    workers = f"{summary['world_size']} worker{'s' * (summary['world_size'] > 1)}"
+    workers = f"{summary['world_size']} worker{'s' if summary['world_size'] > 1 else ''}"
     return f"{how} with {workers}{servers}{state.get(summary['status'], '; failed')}."
 
 

@@ -165,7 +165,10 @@ def _kinds(part: Any) -> list[str]:
     """Return the words of a part that name a method: its kind, `async`, and the kinds of the codecs that it wraps."""
     if not isinstance(part, dict) or part.get("kind") in (None, "identity"):
         return []
-    return [part["kind"], *["async"] * (part.get("sync") == "async"), *_kinds(part.get("codec"))]
+    words = [part["kind"]]
+    if part.get("sync") == "async":
+        words.append("async")
+    return words + _kinds(part.get("codec"))
 
 
 def _places(methods: Collection[str]) -> dict[str, int]:

@@ -271,9 +271,10 @@ def _draw_events(
     num_workers, num_servers = summary["world_size"], summary.get("num_servers", 0)
     num_ranks = num_workers + num_servers
     rows = [f"rank {i}" for i in range(num_workers)] + [f"rank {num_workers + i} (server)" for i in range(num_servers)]
-    rows += ["network"] * any(event["pid"] == num_ranks for event in bars)
+    if any(event["pid"] == num_ranks for event in bars):
+        rows.append("network")
     for kind, colour in _KINDS.items():
-        top = 0.0 if kind in ("compute", "encode") else 0.28 if kind == "send" else 0.56
+        top = {"send": 0.28, "receive": 0.56}.get(kind, 0.0)
         for rank in sorted({event["pid"] for event in bars}):
             spans = [
                 (event["ts"] / micros, event["dur"] / micros)

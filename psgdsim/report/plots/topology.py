@@ -132,7 +132,7 @@ def _draw_cables(axes: Axes, topology: Topology, points: Mapping[str, Point]) ->
         if len(group) == 1 and len(points) <= MAX_LABELLED:
             _label_cable(axes, group[0], points, style["color"])
         elif i < _MAX_KINDS:
-            links = f"{len(group)} link{'s' * (len(group) > 1)}"
+            links = f"{len(group)} link{'s' if len(group) > 1 else ''}"
             axes.plot([], [], linewidth=1.8, label=f"{links}: {_link_text(*kind)}", **style)
         bent = [cable for cable in group if cable.is_one_way or cable.lane or _hides(points, cable)]
         straight = [(points[cable.src], points[cable.dst]) for cable in group if cable not in bent]
@@ -233,12 +233,13 @@ def _label_switch(axes: Axes, topology: Topology, name: str, points: Mapping[str
     x, y = points[name]
     ends = [points[cable.src] for cable in cables(topology) if cable.dst == name and cable.src in topology.hosts]
     right, up = (sum(end[axis] - here for end in ends) / max(1, len(ends)) for axis, here in ((0, x), (1, y)))
+    side = "left" if right < 0 else "right"
     axes.annotate(
         as_typed(name),
         (x, y),
         (0, 11 if up < 0.2 else -11),
         textcoords="offset points",
-        ha="center" if abs(right) < 0.3 else "left" if right < 0 else "right",
+        ha="center" if abs(right) < 0.3 else side,
         va="bottom" if up < 0.2 else "top",
         fontsize=_font(points),
         color=_GREY,
@@ -258,9 +259,9 @@ def _draw_hosts(axes: Axes, topology: Topology, points: Mapping[str, Point], num
     is_labelled = len(points) <= MAX_LABELLED
     for i, (speed, hosts) in enumerate(sorted(by_speed.items(), reverse=True)):
         across, up = zip(*(points[name] for name in hosts), strict=True)
-        label = (
-            "host" + " (the number is its rank)" * (is_labelled and i == 0) + f", speed {speed:g}" * (len(by_speed) > 1)
-        )
+        label = "host (the number is its rank)" if is_labelled and i == 0 else "host"
+        if len(by_speed) > 1:
+            label += f", speed {speed:g}"
         colour = _HOST if i == 0 else str(max(0.45, 0.95 - 0.15 * i))
         size = 33 * _font(points) if is_labelled else 12
         axes.scatter(
@@ -268,10 +269,11 @@ def _draw_hosts(axes: Axes, topology: Topology, points: Mapping[str, Point], num
         )
     for i, host in enumerate(topology.hosts if is_labelled else ()):
         text = _span(ranks[i])
-        axes.annotate(
-            text, points[host], ha="center", va="center", fontsize=_font(points) - 2 * (len(text) > 3), zorder=3
-        )
+        fontsize = _font(points) - 2 if len(text) > 3 else _font(points)
+        axes.annotate(text, points[host], ha="center", va="center", fontsize=fontsize, zorder=3)
 
 
 def _span(ranks: Sequence[int]) -> str:
-    return "" if not ranks else str(ranks[0]) if len(ranks) == 1 else f"{ranks[0]}-{ranks[-1]}"
+    if not ranks:
+        return ""
+    return str(ranks[0]) if len(ranks) == 1 else f"{ranks[0]}-{ranks[-1]}"

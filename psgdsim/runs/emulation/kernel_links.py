@@ -73,7 +73,9 @@ def routing(topology: Topology, routes: Routes) -> Iterator[str]:
     """Yield the `ip` commands that send packets along their routes; the main table then delivers them."""
     tables: dict[tuple[int, str], int] = {}
     for (src, dst), route in routes.items():
-        hops = [(f"in{link}", f"out{link}") for link in route] + [(_DELAY, _DELAY)] * (topology.latency(route) > 0)
+        hops = [(f"in{link}", f"out{link}") for link in route]
+        if topology.latency(route) > 0:
+            hops.append((_DELAY, _DELAY))
         came_by = f"rank{src}"
         for entrance, exit_ in hops:
             if (src, came_by) not in tables:

@@ -84,7 +84,8 @@ def _name(trial: Trial) -> str:
     if not trial.trains:
         return f"all collectives on {trial.engine}"
     mode = "simulation" if trial.mode == "sim" else "real mode"
-    return f"{trial.library}, {mode}" + f" on {trial.engine}" * (trial.engine != "tcp")
+    suffix = "" if trial.engine == "tcp" else f" on {trial.engine}"
+    return f"{trial.library}, {mode}{suffix}"
 
 
 def _skipped(trial: Trial, num_gpus: int) -> Verdict | None:

@@ -86,7 +86,8 @@ def _on_ranks(record: Record) -> Iterator[str]:
         yield f"script: its ranks made {record.num_steps} to {longest} steps; the run has those that all have made"
     if len(record.ranks) < record.world_size:
         ranks = listed([str(own.rank) for own in record.ranks])
-        yield f"script.values: the other ranks are taken for copies of rank{'s' * (len(record.ranks) > 1)} {ranks}"
+        noun = "ranks" if len(record.ranks) > 1 else "rank"
+        yield f"script.values: the other ranks are taken for copies of {noun} {ranks}"
     alone = not any(own.groups for own in record.ranks)
     if alone and record.world_size > 1:
         yield f"script: its {record.world_size} ranks never communicate, so each trains alone"

@@ -201,7 +201,9 @@ def _earlier_record(resolved: Scenario, start: Start) -> _RecordResult | None:
 
 def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Live) -> _RecordResult:
     script = script_of(resolved)
-    engine: Engine = "own" if mode == "real" else "gloo" if script.values else "fake"
+    engine: Engine = "own"
+    if mode != "real":
+        engine = "gloo" if script.values else "fake"
     job = Job(script.name, script.path is None, script.args, engine, resolved.max_steps, resolved.seed)
     follow = _Follower(resolved, mode, live)
     live.enter(f"running {script.name}")

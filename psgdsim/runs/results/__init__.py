@@ -15,6 +15,9 @@ personal.npz    the clients' final local parameters and `worker.state`
 meaning.json    the names of classes and clients, the scales of a table, and the privacy spent
 log.txt         the messages of the run
 live/           partial results while the run is active
+
+During a run, `live` appends partial results. At the end, `summary` condenses the driver's outcome, and `write_outcome`
+writes the files. `read` opens a folder again as a `StoredRun`. Read `summary` first.
 """
 
 from __future__ import annotations

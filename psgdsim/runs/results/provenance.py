@@ -67,7 +67,7 @@ def _label(run: StoredRun) -> str:
 def count_versions(runs: Iterable[StoredRun]) -> str:
     """Return the number of runs of each version, such as `0.1.0 (2 runs), 0.2.0 (1 run)`."""
     counts = Counter(filter(None, map(_label, runs)))
-    return ", ".join(f"{label} ({num} run{'s' * (num > 1)})" for label, num in sorted(counts.items()))
+    return ", ".join(f"{label} ({num} run{'s' if num > 1 else ''})" for label, num in sorted(counts.items()))
 
 
 def version_mix(runs: Iterable[StoredRun]) -> str | None:

@@ -266,7 +266,9 @@ def _merit(row: dict[str, Any]) -> tuple[float, float]:
     """Rank a model by its test accuracy, then by its training loss; one that diverged comes last."""
     accuracy, loss = row["test_accuracy"], row["train_loss"]
     has_loss = loss is not None and math.isfinite(loss)
-    return -1.0 if accuracy is None else accuracy, -loss if has_loss else -math.inf
+    if accuracy is None:
+        accuracy = -1.0
+    return accuracy, -loss if has_loss else -math.inf
 
 
 def finite(value: Any) -> Any:

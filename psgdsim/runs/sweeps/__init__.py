@@ -4,6 +4,9 @@ sweep.csv       a row for each run: its settings and its results
 SETTING,.../    its run folder
 baseline/       the runs on one worker that it has added for speed-ups
 outdated/       the runs that `recompute_old` has replaced
+
+`plan` expands the settings into jobs, `reuse` finds the finished jobs, and `workers` run the rest on one of the
+`executors`. `table` writes the results, and `result` reads them back. Read `run` first.
 """
 
 from psgdsim.runs.sweeps.result import StoredSweep as StoredSweep

@@ -45,7 +45,8 @@ def refused_names(valid: Iterable[Setting], refused: Sequence[Refused]) -> list[
 
 def left_out(names: Sequence[str]) -> str:
     """Return the line that counts and names the invalid combinations of a sweep."""
-    return f"left out {len(names)} invalid setting{'s' * (len(names) > 1)}: {listed(names, separator='; ')}"
+    noun = "settings" if len(names) > 1 else "setting"
+    return f"left out {len(names)} invalid {noun}: {listed(names, separator='; ')}"
 
 
 def failures(result: StoredSweep) -> Iterator[str]:

@@ -71,8 +71,9 @@ def _part(key: str, variant: Variant) -> tuple[dict[str, Any], dict[str, Any]]:
 def _note(names: list[str], key: str, lost: tuple[str, ...]) -> str:
     keys = " and ".join(filter(None, [", ".join(lost[:-1]), lost[-1]]))
     verb, them = ("does", "it") if len(lost) == 1 else ("do", "them")
+    replaces = "replaces" if len(names) == 1 else "replace"
     return Diagnostic(
         "replaced-setting",
-        f"note: {listed(names, MAX_NAMED, '; ')} replace{'s' * (len(names) == 1)} the whole {key}, so the scenario's "
+        f"note: {listed(names, MAX_NAMED, '; ')} {replaces} the whole {key}, so the scenario's "
         f"{keys} {verb} not apply; to keep {them}, repeat {them}, or set single keys such as {key}.kind",
     )

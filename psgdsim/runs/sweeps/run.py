@@ -193,14 +193,16 @@ def session(
 
     The folder stays locked, and the workers keep their compiled programs, from one call to the next.
     """
-    num = num or (len(hosts.hosts) if hosts else 1 if mode == "real" else place.num_cores)
+    num_without_hosts = 1 if mode == "real" else place.num_cores
+    num = num or (len(hosts.hosts) if hosts else num_without_hosts)
     is_here = place.is_here and hosts is None
 
     def run(planned: Sequence[Job], below: Path | None = None) -> list[Job]:
         is_silent = is_quiet or below is not None
         found = _reuse(below or folder, mode, planned, is_here=is_here, is_quiet=is_silent, recompute_old=recompute_old)
         missing = [job for job in found.jobs if job.name not in found.kept]
-        active = with_shares(workers, missing, mode, logger.debug if is_silent else logger.info) if is_here else workers
+        log = logger.debug if is_silent else logger.info
+        active = with_shares(workers, missing, mode, log) if is_here else workers
         return _run_missing(mode, below or folder, active, hosts, found, is_quiet=is_silent, on_done=on_done)
 
     with locked(folder) as lock, signals_to(_end):
@@ -310,7 +312,8 @@ def _run_missing(
         say(f"{len(kept)} of {len(jobs)} runs are there already")
     if num_others := sum(each.error is None and each.folder.name not in kept for each in read_records(folder)):
         why = "with other settings, code, data, mode or device"
-        say(f"{TABLE} leaves out {num_others} earlier run{'s' * (num_others > 1)} {why}; nothing is deleted")
+        noun = "runs" if num_others > 1 else "run"
+        say(f"{TABLE} leaves out {num_others} earlier {noun} {why}; nothing is deleted")
     for name in [RUNNING, *(job.name for job in missing)]:
         if (folder / name).is_dir():  # `find` gives a job no folder that holds anything of value
             shutil.rmtree(folder / name, ignore_errors=name == RUNNING)

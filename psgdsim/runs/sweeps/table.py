@@ -167,7 +167,8 @@ def text_columns(columns: Iterable[str]) -> list[str]:
     """Return the columns that hold names, which stay text even if they look like numbers."""
     names = list(columns)
     settings = takewhile(lambda name: name != RESULTS[0], names)  # metrics follow the results
-    return [name for name in settings if is_label(name) and name not in RESULTS] + ["folder"] * ("folder" in names)
+    labels = [name for name in settings if is_label(name) and name not in RESULTS]
+    return [*labels, "folder"] if "folder" in names else labels
 
 
 def read_text(folder: Path) -> str:

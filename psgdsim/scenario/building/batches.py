@@ -32,8 +32,9 @@ def _check_single_samples(task: Task, sizes: Sequence[Sequence[int]]) -> None:
         is_left_over = not any(_has_single_sample(task, max(sizes[rank])) for rank in ranks)
         batch = "batch" if task.accumulation == 1 else "micro-batch"
         advice = "set strategy.drop_last: true" if is_left_over else f"expected at least 2 samples per {batch}"
+        last = "last " if is_left_over else ""
         raise ValueError(
-            f"{len(ranks)} of {len(sizes)} workers get a {'last ' * is_left_over}{batch} of one sample (ranks "
+            f"{len(ranks)} of {len(sizes)} workers get a {last}{batch} of one sample (ranks "
             f"{listed(ranks, 5)}), which the model cannot take: {advice} ({error})"
         )
 

@@ -64,7 +64,7 @@ def privacy_lines(task: Task) -> Iterator[str]:
     accountant, last = task.measures.accountant, task.schedule.last_step
     if accountant is not None:
         rounds = 1 if math.isinf(last) else int(last)
-        earlier = f", with the {accountant.epsilon(0):.4g} of the initial weights" * bool(accountant.earlier)
+        earlier = f", with the {accountant.epsilon(0):.4g} of the initial weights" if accountant.earlier else ""
         yield (
             f"privacy: noise {accountant.noise:g} gives epsilon {accountant.epsilon(rounds):.4g} at delta "
             f"{accountant.delta:g} after round {rounds}{earlier}; the noise is seeded, so it protects no real data"

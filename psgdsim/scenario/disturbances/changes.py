@@ -51,8 +51,9 @@ class Effect(NamedTuple):
         parts = [
             "" if self.bandwidth is None else BANDWIDTH.format(self.bandwidth),
             "" if self.latency is None else f"latency {TIME.format(self.latency)}",
-            "" if self.factor == 1 else "down" if self.factor == 0 else f"x {self.factor:.3g}",
         ]
+        if self.factor != 1:
+            parts.append("down" if self.factor == 0 else f"x {self.factor:.3g}")
         return ", ".join(filter(None, parts)) or "as usual"
 
 

@@ -246,7 +246,9 @@ class Fault:
 
     @property
     def _who(self) -> str:
-        return f"rank{'s' if len(self.ranks) > 1 else ''} {', '.join(map(str, self.ranks))}" if self.ranks else "ranks"
+        if not self.ranks:
+            return "ranks"
+        return f"rank{'s' if len(self.ranks) > 1 else ''} {', '.join(map(str, self.ranks))}"
 
     def __str__(self) -> str:
         return f"{self.kind} of {', '.join(self.links) or self._who} {self.when}"

@@ -38,13 +38,13 @@ _WRAPPERS: Final = ("params", "args", "kwargs", "config", "options")
 
 def refusal(differs: Differs, value: Any) -> str:
     """Return the message for a key that is refused."""
-    lines = [
-        *[f"`{differs.write}` instead"] * bool(differs.write),
-        *[f"`{differs.at_top}` at the top level"] * bool(differs.at_top),
-    ]
+    lines = [f"`{differs.write}` instead"] if differs.write else []
+    if differs.at_top:
+        lines.append(f"`{differs.at_top}` at the top level")
     is_example = not differs.is_exact and _NUMBER.search(differs.write + differs.at_top)
     verb = "write something like" if is_example else "write"
-    advice = f"{';' * (not differs.why.endswith(','))} {verb} {', and '.join(lines)}" if lines else ""
+    separator = "" if differs.why.endswith(",") else ";"
+    advice = f"{separator} {verb} {', and '.join(lines)}" if lines else ""
     return Template(differs.why + advice).safe_substitute(value=in_advice(value))
 
 

@@ -125,11 +125,14 @@ def _slot(info: FieldInfo) -> Slot:
     words = (word for each in inside if get_origin(each) is Literal for word in get_args(each))
     bounds = {getattr(each, name, None) for each in inside for name in ("le", "lt")}
     schemas = (each.json_schema or {} for each in inside if isinstance(each, WithJsonSchema))
+    collection: type | None = dict if dict in origins else None
+    if origins & {list, tuple}:
+        collection = list
     return Slot(
         info,
         family,
         section,
-        list if origins & {list, tuple} else dict if dict in origins else None,
+        collection,
         tuple(word for word in words if isinstance(word, str)),
         is_share=1 in bounds and str not in inside,
         is_mixed=_is_mixed(inside),
@@ -198,7 +201,9 @@ def part_at(path: Path, data: Any) -> Part | None:
 def part_called(family: Family, kind: object) -> Part | None:
     """Return the part that a kind names, also as a preset; otherwise None."""
     found = family.meaning_of(kind) if isinstance(kind, str) else None
-    return family[found.kind] if isinstance(found, Preset) else found if isinstance(found, Part) else None
+    if isinstance(found, Preset):
+        return family[found.kind]
+    return found if isinstance(found, Part) else None
 
 
 def _written_kind(slot: Slot, value: Any) -> object:
@@ -228,7 +233,8 @@ def child(value: Any, part: str | int) -> Any:
 
 def names_at(path: Path, data: Any) -> list[str]:
     """Return the standard keys of the mapping at a path."""
-    return [KIND] * (family_at(path, data) is not None) + list(keys_at(path, data).slots)
+    names = list(keys_at(path, data).slots)
+    return names if family_at(path, data) is None else [KIND, *names]
 
 
 def suggested_names_at(path: Path, data: Any) -> list[str]:

@@ -323,7 +323,10 @@ def _parent(data: dict[Any, Any], key: Path) -> dict[Any, Any] | None:
     """Return the mapping that holds the end of a key; absent ones are made, and a bare kind becomes one."""
     for part in key[:-1]:
         inner = data.get(part)
-        inner = inner.document() if isinstance(inner, PartSpec) else {KIND: inner} if isinstance(inner, str) else inner
+        if isinstance(inner, PartSpec):
+            inner = inner.document()
+        elif isinstance(inner, str):
+            inner = {KIND: inner}
         if not isinstance(inner, dict | None):
             return None
         data[part] = inner or {}

@@ -447,7 +447,9 @@ def after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
     ]
     if not late or not outcome.engine:  # real mode ignores all of these
         return None
-    listed = "; ".join([*late[:MAX_LISTED], *["..."] * (len(late) > MAX_LISTED)])
+    listed = "; ".join(late[:MAX_LISTED])
+    if len(late) > MAX_LISTED:
+        listed += "; ..."
     advice = "; a trace with the times of a clock needs from_first_row: true" if "trace" in listed else ""
     return f"the run ended at {outcome.time:.6g} s, so this has changed nothing: {listed}{advice}"
 
@@ -538,7 +540,9 @@ def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
         restarted.update(range(experiment.counting_ranks[0]))
     if not restarted:
         return None
-    ranks = ", ".join(map(str, sorted(restarted)[:MAX_LISTED])) + ", ..." * (len(restarted) > MAX_LISTED)
+    ranks = ", ".join(map(str, sorted(restarted)[:MAX_LISTED]))
+    if len(restarted) > MAX_LISTED:
+        ranks += ", ..."
     return lost.format(ranks)
 
 

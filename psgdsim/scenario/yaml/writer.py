@@ -92,9 +92,11 @@ def _quoted(text: str) -> str:
 def _scalars(data: Any) -> Iterator[Any]:
     if isinstance(data, dict):
         yield from data
-    for value in data.values() if isinstance(data, dict) else data if isinstance(data, list) else ():
-        yield from _scalars(value)
-    if not isinstance(data, dict | list):
+        data = list(data.values())
+    if isinstance(data, list):
+        for value in data:
+            yield from _scalars(value)
+    else:
         yield data
 
 

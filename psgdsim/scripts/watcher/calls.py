@@ -86,7 +86,8 @@ def describe(op: Op, given: Arguments, result: Any) -> Iterator[Seen]:
     nbytes = 0 if op == "barrier" else sum(map(nbytes_of, whole))
     if op in ("gather", "scatter"):
         nbytes *= len(group.ranks)
-    seen = Seen(op, group, nbytes, whole[0].element_size() if whole else 1, [] if op == "send" else outputs)
+    itemsize = whole[0].element_size() if whole else 1
+    seen = Seen(op, group, nbytes, itemsize, [] if op == "send" else outputs)
     if op == "all_to_all":
         yield seen._replace(parts=_parts(given, inputs, len(group.ranks)))
     elif op == "all_reduce" and inputs[0].is_sparse:  # each member needs the rows of all others
@@ -99,7 +100,8 @@ def describe(op: Op, given: Arguments, result: Any) -> Iterator[Seen]:
 def _batch(group: Group, given: Arguments) -> Iterator[Seen]:
     for name, peer, tag, tensor in zip(*(given[key] for key in _OF_BATCH), strict=True):
         op = op_of(name)
-        yield Seen(op, group, nbytes_of(tensor), tensor.element_size(), [tensor] * (op == "recv"), peer, tag)
+        written = [tensor] if op == "recv" else []
+        yield Seen(op, group, nbytes_of(tensor), tensor.element_size(), written, peer, tag)
 
 
 _OF_BATCH: Final = ("op_list", "peer_list", "tag_list", "tensors")

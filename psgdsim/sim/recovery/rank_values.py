@@ -118,7 +118,8 @@ class RankValues:
 
     def read(self, value: Any) -> Any:
         """Return the numbers behind a value."""
-        self._num_large_reads += _is_large(value)
+        if _is_large(value):
+            self._num_large_reads += 1
         if self._num_large_reads > MAX_LARGE_READS and not self.obstacle:
             self.obstacle = "the strategy reads whole arrays, which a simulation's checkpoints do not keep"
         noted = self._decisions.recall()

@@ -73,7 +73,9 @@ def coded_shuffle(
 
     def jobs(world_size: int) -> list[tuple[int, float | None]]:
         num = scheme(world_size).placement.num_jobs
-        offsets = seeds if seeds is not None else ([0] * num if learning_rates is not None else list(range(num)))
+        offsets = seeds
+        if offsets is None:
+            offsets = [0] * num if learning_rates is not None else list(range(num))
         rates: Sequence[float | None] = learning_rates or [None] * num
         return list(zip(offsets, rates, strict=True))
 

@@ -121,7 +121,8 @@ class Clients:
         def sizes(batch: int, samples: int) -> list[int]:
             num_full, rest = divmod(samples, batch)
             reaches_rest = rest > 0 and (self.local_steps is None or self.local_steps > num_full)
-            return [batch] * (num_full > 0) + [rest] * reaches_rest
+            full = [batch] if num_full > 0 else []
+            return [*full, rest] if reaches_rest else full
 
         return [sizes(*self.epoch(task, world_size, client)) for client in range(world_size)]
 
@@ -187,5 +188,7 @@ def _sizes_in_stream(streams: StreamOrder, client: int) -> list[int]:
     length = streams.lengths[client]
     if length is None:
         return [streams.batch_size]
-    sizes = [streams.batch_size] * (length.batches > 1) + [length.last] * (length.batches > 0)
+    sizes = [streams.batch_size] if length.batches > 1 else []
+    if length.batches > 0:
+        sizes.append(length.last)
     return list(dict.fromkeys(sizes))

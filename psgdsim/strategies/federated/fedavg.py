@@ -211,7 +211,11 @@ def _steps(
         drop_rate = clients.stragglers if drops_stragglers else 0.0
         return world_size / num_active * sum(drop_rate**power for power in range(num_active))
 
-    correction = "control_variates" if has_controls else "proximal" if clients.proximal else None
+    correction: str | None = None
+    if has_controls:
+        correction = "control_variates"
+    elif clients.proximal:
+        correction = "proximal"
     return Steps(
         depends_on_time=depends_on_time,
         has_epochs=True,

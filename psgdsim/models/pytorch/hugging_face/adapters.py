@@ -90,12 +90,14 @@ class SavedAdapter:
         is_other = bool(name) and Path(name).name != Path(checkpoint.name).resolve().name
         if not is_other and revision in (None, checkpoint.revision, checkpoint.folder.name):
             return []
-        return [f"weights: the adapter was trained on {name}{f' at the revision {revision}' if revision else ''}"]
+        suffix = f" at the revision {revision}" if revision else ""
+        return [f"weights: the adapter was trained on {name}{suffix}"]
 
 
 def own_name(name: str) -> str:
     """Return the model's name for an array of an adapter's file."""
-    return name.removeprefix(_PREFIX).replace(".base_layer.", ".") + ".weight" * name.endswith(_MAGNITUDE)
+    suffix = ".weight" if name.endswith(_MAGNITUDE) else ""
+    return name.removeprefix(_PREFIX).replace(".base_layer.", ".") + suffix
 
 
 def name_in_file(name: str, targets: Collection[str]) -> str:
@@ -141,7 +143,9 @@ def _is_inner_and_linear(module: Any, weight: str) -> bool:
 def adapted(module: Any, lora: Lora, targets: list[str], saved: SavedAdapter | None) -> Any:
     """Add adapters to a module, and return peft's model around it."""
     is_transposed = all(isinstance(module.get_submodule(name), transformers.pytorch_utils.Conv1D) for name in targets)
-    settings = ({} if saved is None else saved.settings) | ({"lora_dropout": lora.dropout} if lora.dropout else {})
+    settings: dict[str, Any] = {} if saved is None else dict(saved.settings)
+    if lora.dropout:
+        settings["lora_dropout"] = lora.dropout
     config = peft.LoraConfig(
         r=lora.rank, lora_alpha=lora.alpha, target_modules=targets, fan_in_fan_out=is_transposed, **settings
     )

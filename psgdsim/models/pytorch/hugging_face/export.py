@@ -130,7 +130,9 @@ def _base_keywords(network: Pretrained) -> dict[str, Any]:
     """Return the arguments of `from_pretrained` that turn the checkpoint into the adapter's base model."""
     checkpoint, config = network.checkpoint, network.module.config
     own = checkpoint.own_config()
-    keys = [*checkpoint.changes, "pad_token_id", "id2label", *["problem_type"] * (checkpoint.task.predict == "number")]
+    keys = [*checkpoint.changes, "pad_token_id", "id2label"]
+    if checkpoint.task.predict == "number":
+        keys.append("problem_type")
     keywords = {key: getattr(config, key) for key in keys if getattr(config, key, None) != getattr(own, key, None)}
     if not checkpoint.task.is_generative and own.num_labels != config.num_labels:
         keywords["ignore_mismatched_sizes"] = True
@@ -236,4 +238,4 @@ def _check_inputs(network: Pretrained, folder: Path) -> str:
         check_tokenizer(folder, network.problem)
         return "; AutoTokenizer gives the same tokens"
     is_checked = network.images.check(lambda: transformers.AutoImageProcessor.from_pretrained(folder), network.problem)
-    return "; AutoImageProcessor gives the same pixels" * is_checked
+    return "; AutoImageProcessor gives the same pixels" if is_checked else ""

@@ -32,7 +32,8 @@ class Images:
             stored[key] for key in ("image_mean", "image_std") if key in stored and stored.get("do_normalize", True)
         ]
         steps = [f"resized to {self._size[0]} x {self._size[1]}"] if self._size else []
-        steps += ["normalised from [0, 1]"] * (len(self._moments) == 2)
+        if len(self._moments) == 2:
+            steps.append("normalised from [0, 1]")
         self.notes = [f"images are {' and '.join(steps)}; preprocess: false leaves them as they are"] if steps else []
 
     def prepared(self, images: Tensor) -> Tensor:

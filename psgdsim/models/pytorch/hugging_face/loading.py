@@ -113,7 +113,8 @@ def _name_outputs(config: Any, names: Sequence[str], order: list[int], *, is_reg
     """Give a configuration the data's classes; `pipeline` chooses its softmax by `problem_type`."""
     config.id2label = dict(sorted(zip(order, map(str, names), strict=True)))
     config.label2id = {name: number for number, name in config.id2label.items()}
-    config.problem_type = "regression" if is_regression else "single_label_classification" if len(names) > 1 else None
+    classification = "single_label_classification" if len(names) > 1 else None
+    config.problem_type = "regression" if is_regression else classification
 
 
 def sees_later_tokens(module: Any) -> bool:

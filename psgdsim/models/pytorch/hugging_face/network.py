@@ -121,7 +121,7 @@ class Pretrained(Network):
         checkpoint, problem = self.checkpoint, self.problem
         if checkpoint.task.predict == "number":
             can_scale = problem.target_scale is not None and heads.last_layer(self.module) is not None
-            self.formats_with_units = ("hugging_face", "peft") * can_scale
+            self.formats_with_units = ("hugging_face", "peft") if can_scale else ()
             return
         order, names = checkpoint.order(problem), self.module.config.id2label
         self.classes = tuple(names.values()) if problem.class_names else ()

@@ -91,7 +91,7 @@ def _of_rows(given: Scenario, times: Mapping[int, Sequence[float]], rows: Sequen
     for fewer, more in itertools.pairwise(rows):
         if more.measured < (1 - NOISE) * fewer.measured and more.fitted >= fewer.fitted:
             is_split = more is rows[-1] and more.measured < rows[0].measured and not given.global_batch_size
-            hint = " If the job divides one batch among its workers, set global_batch_size." * is_split
+            hint = " If the job divides one batch among its workers, set global_batch_size." if is_split else ""
             yield f"Steps get shorter from {fewer.workers} to {more.workers} workers, but not in the simulation.{hint}"
     if abs((worst := max(rows, key=lambda row: abs(row.error))).error) > POOR:
         yield f"The fit misses workers={worst.workers} by {abs(worst.error):.0%}: check that row, strategy and hosts."

@@ -28,7 +28,7 @@ class Throughput(NamedTuple):
     @property
     def name(self) -> str:
         """Its name in messages."""
-        return f"{self.noun}_per_s" + "_per_gpu" * self.is_per_worker
+        return f"{self.noun}_per_s_per_gpu" if self.is_per_worker else f"{self.noun}_per_s"
 
     def titles_in(self, text: str) -> tuple[str, ...]:
         """Return its titles that occur in a text, as `Column` spells them: in lower case, with spaces between words."""

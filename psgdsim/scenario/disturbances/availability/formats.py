@@ -83,7 +83,9 @@ def _any_table(text: str, path: str, unit: str | None, selection: Selection) -> 
         try:
             return _table(text, path, unit)
         except ValueError as error:
-            problem = str(error) + _OTHER_HEADERS * ("expected the header" in str(error))
+            problem = str(error)
+            if "expected the header" in problem:
+                problem += _OTHER_HEADERS
     records = titled.find_records(text, path, selection)
     if records is None:
         raise ValueError(problem)

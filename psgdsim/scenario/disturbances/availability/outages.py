@@ -105,7 +105,8 @@ def _as_numbered(rows: Sequence[Row], numbers: Mapping[str, int], size: int) -> 
     """Run on the machines with the lowest numbers, which include those that never fail and so have no rows."""
     unused = {number for number in numbers.values() if number >= size}
     rule = f"the run has the machines with the numbers 0 to {size - 1} (assumed; see replace_after)"
-    rule += f"; {len(unused)} of the {len(set(numbers.values()))} in the file are not used" * bool(unused)
+    if unused:
+        rule += f"; {len(unused)} of the {len(set(numbers.values()))} in the file are not used"
     return slots.of_machines([row for row in rows if numbers[row.machine] < size], numbers, size), rule
 
 
@@ -122,7 +123,8 @@ def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -
     for time, until in zip(times, [*times[1:], length], strict=True):
         up += steps[time]
         work += up * (until - time)
-        gaps += [until - time] * (up == 0)
+        if up == 0:
+            gaps.append(until - time)
     empty = f"periods with none up: {len(gaps)}" + (f", {time_text(sum(gaps))} in all" if gaps else "")
     mean = work / length if length else up
     lines = [f"{mean:.4g} of {len(spans)} workers are up on average; {empty}; up for good after the trace's end: {up}"]

@@ -89,7 +89,8 @@ def plain(cell: str) -> str:
 def some(cells: Sequence[str]) -> str:
     """List the first different values of a column."""
     values = list(dict.fromkeys(cells))
-    return ", ".join(map(shown, values[:5])) + f" and {len(values) - 5} more" * (len(values) > 5)
+    rest = f" and {len(values) - 5} more" if len(values) > 5 else ""
+    return ", ".join(map(shown, values[:5])) + rest
 
 
 def of_table(text: str, path: str, fit: Callable[[Sequence[str]], int]) -> Records | None:

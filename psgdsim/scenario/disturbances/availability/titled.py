@@ -117,8 +117,12 @@ def read_records(records: Records, path: str, unit: str | None, selection: Selec
     ]
     units = " and ".join(dict.fromkeys(each.unit or unit or "s" for each in times))
     said = unit_text(units, is_assumed=unit is None and not all(each.unit for each in times))
-    read = _outages if "start" in chosen else _counts if "count" in chosen else _events
-    trace = read(records, choices, said)
+    if "start" in chosen:
+        trace = _outages(records, choices, said)
+    elif "count" in chosen:
+        trace = _counts(records, choices, said)
+    else:
+        trace = _events(records, choices, said)
     return trace._replace(notes=[_describe(records, chosen, selection), *left_out, *trace.notes])
 
 
@@ -181,7 +185,7 @@ def _describe(records: Records, chosen: Mapping[Role, Sequence[Choice]], selecti
     titles = {role: " + ".join(records.titles[each.position] for each in own) for role, own in chosen.items()}
     line = "columns: " + ", ".join(f"{role}: {title}" for role, title in titles.items())
     conditions = " and ".join(f"{title} is {value}" for title, value in selection.where)
-    return line + f"; rows where {conditions}: {len(records.rows)}" * bool(conditions)
+    return f"{line}; rows where {conditions}: {len(records.rows)}" if conditions else line
 
 
 # --- rows -----------------------------------------------------------------------------------------------------
@@ -203,7 +207,8 @@ def _counts(records: Records, choices: Sequence[Choice], unit: str) -> Trace:
     has_pools = bool(_pools(titles))
     if not has_pools and "gpus" not in map(words, titles):
         return timed(cells, "a table of counts", unit)
-    notes = ["each GPU counts as one machine" + "; the trace begins at its first row" * has_pools]
+    start = "; the trace begins at its first row" if has_pools else ""
+    notes = [f"each GPU counts as one machine{start}"]
     return timed(cells, "Sailor's counts of GPUs", unit)._replace(has_epoch=has_pools, notes=notes)
 
 
@@ -213,13 +218,13 @@ def _outages(records: Records, choices: Sequence[Choice], unit: str) -> Trace:
     for place, (node, start, end) in found:
         edges = {"fault_start": start} if end is None else {"fault_start": start, "fault_end": end}
         cells += [{"place": place, "time": time, "machine": node, "event": event} for event, time in edges.items()]
-    is_of_lanl = _is_of_lanl(records)
-    trace = timed(
-        cells, "LANL's outages" if is_of_lanl else "a table of outages", unit, "month first" if is_of_lanl else None
-    )
+    if _is_of_lanl(records):
+        trace = timed(cells, "LANL's outages", unit, "month first")
+    else:
+        trace = timed(cells, "a table of outages", unit)
     _check_order(trace.rows, records, choices)
     num_open = sum(end is None for _, (*_, end) in found)
-    notes = [f"outages without an end, which last for good: {num_open}"] * bool(num_open)
+    notes = [f"outages without an end, which last for good: {num_open}"] if num_open else []
     return trace._replace(has_intervals=True, notes=notes)
 
 

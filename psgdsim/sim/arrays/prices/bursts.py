@@ -41,7 +41,8 @@ class Burst:
         self.sent = sent
         self._weight = weight
         self._alone = nbits * flows.pace_alone
-        self._queue_on(flows.link, weight * flows.has_sharing * flows.cost * nbits[flows.flow])
+        work = weight * flows.cost * nbits[flows.flow] if flows.has_sharing else np.zeros_like(flows.cost)
+        self._queue_on(flows.link, work)
 
     def _queue_on(self, queue: Ints, work: Floats) -> None:
         """Give each entry of the flows' matrix a queue, and its time there [s]."""

@@ -94,7 +94,8 @@ class QueuedMessages(Messages):
     @staticmethod
     def on_links(flows: Flows, nbits: Floats) -> QueuedMessages:
         """Return single messages whose queues are their links."""
-        return QueuedMessages(flows, nbits, 1.0, flows.link, flows.has_sharing * flows.cost * nbits[flows.flow])
+        work = flows.cost * nbits[flows.flow] if flows.has_sharing else np.zeros_like(flows.cost)
+        return QueuedMessages(flows, nbits, 1.0, flows.link, work)
 
     def _find_seconds(self, state: LinkState) -> Floats:
         return self.flows.seconds_in(state, self.flows.work_in(state, self._nbits, self._weight))

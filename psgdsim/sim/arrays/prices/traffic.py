@@ -160,9 +160,10 @@ class Traffic:
         flows = self.flows
         entry, owner = self._entries.of(self.flow[messages])
         link = flows.link[entry]
-        busy = np.bincount(link, flows.cost[entry] * self.nbits[messages][owner]) * flows.has_sharing
         seconds: Floats = self.nbits[messages] * flows.pace_alone[self.flow[messages]]
-        np.maximum.at(seconds, owner, busy[link])
+        if flows.has_sharing:
+            busy = np.bincount(link, flows.cost[entry] * self.nbits[messages][owner])
+            np.maximum.at(seconds, owner, busy[link])
         return seconds
 
     def on_links(self, messages: Ints) -> Ints:
