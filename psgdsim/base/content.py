@@ -123,7 +123,7 @@ def _digest(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
 
 
 def _parts(value: Any) -> list[Any]:
-    """Return the values that determine an object; for one that does not reveal its state, its attributes."""
+    """Return the values that determine an object, or its attributes if the object hides its state."""
     with suppress(Exception):  # the object's own code may raise anything
         return _of_code(value) or _of_array(value) or _of_values(value)
     with suppress(Exception):
@@ -214,7 +214,7 @@ def _of_own_function(function: FunctionType) -> list[Any]:
 
 
 def _operands(code: CodeType, *operations: str) -> list[str]:
-    """Return the names that some operations use in a function and in those within it."""
+    """Return the names that the bytecode `operations` use in a function and its nested functions."""
     instructions = (instruction for inner in nested_code(code) for instruction in dis.get_instructions(inner))
     return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))
 
@@ -227,7 +227,7 @@ def _imported(name: str) -> ModuleType | None:
 
 
 def _attributes(values: list[Any], names: list[str]) -> list[Any]:
-    """Return the attributes with some names of the user's modules among some values, and of their submodules."""
+    """Return the attributes `names` of the user's modules in `values`, including their submodules."""
     found, seen, todo = [], set(), list(values)
     while todo:
         module = todo.pop()
@@ -282,6 +282,6 @@ def _rows(array: Any) -> Any:
 
 
 def _state(value: Any) -> list[Any]:
-    """Return what `copy.copy` would make a copy from."""
+    """Return the state from which `copy.copy` would build a copy."""
     state = value.__reduce_ex__(4)
     return [state] if isinstance(state, str) else [list(each) if isinstance(each, Iterator) else each for each in state]

@@ -27,7 +27,7 @@ _UNKNOWN: Final = ""
 
 @dataclass(frozen=True)
 class _Record:
-    """One import of a top-level module, the hashes of its files at that time, and the homes of its factories."""
+    """One import of a top-level module: its file hashes at that time, and its factories' modules."""
 
     spec: ModuleSpec
     hashes: dict[Path, str]
@@ -49,11 +49,11 @@ def is_gone(module: str) -> bool:
 
 
 def watch(top: str, uses: str = "") -> None:
-    """Record the present content of an imported module and its siblings, unless an earlier one is recorded.
+    """Record the current content of an imported module and its siblings, unless a record exists.
 
     Args:
         top: the module; nothing is recorded for a library.
-        uses: another top-level module whose edits count for this one, wherever its file is.
+        uses: another top-level module whose edits count as edits of `top`, wherever its file is.
     """
     if spec_of(top) is None or not is_users(top):
         return
@@ -66,7 +66,7 @@ def watch(top: str, uses: str = "") -> None:
 
 
 def edited(top: str) -> set[str]:
-    """Return the top-level modules that must be imported again for this one to match its files."""
+    """Return the top-level modules that must be imported again for `top` to match its files."""
     if not is_users(top):
         return set()
     watch(top)
@@ -112,7 +112,7 @@ def remove_old_bytecode(top: str) -> None:
 
 
 def _record(top: str) -> _Record | None:
-    """Return the record of a module, unless that is of an earlier import."""
+    """Return the record of a module's current import, or None."""
     record = _records.get(top)
     return record if record is not None and record.spec is spec_of(top) else None
 
@@ -159,7 +159,7 @@ def _hash(file: Path) -> str | None:
 
 
 def _units(top: str) -> set[str]:
-    """Return the user's imported top-level modules that have a file among those of this one."""
+    """Return the user's imported top-level modules that share a source file with `top`."""
     names = {top}
     for each in _used(top):
         names |= {name.partition("/")[0].removesuffix(".py") for name in source_files(each)}
@@ -167,7 +167,7 @@ def _units(top: str) -> set[str]:
 
 
 def _executed(top: str) -> dict[Path, str]:
-    """Return the hashes of a module's files; for those that are imported already, as they were then."""
+    """Return the hashes of a module's files; an imported file has its hash from the time of import."""
     hashes = _hashes(top)
     units = _units(top)
     for module in _modules_of(unit for unit in units if _record(unit) is None):

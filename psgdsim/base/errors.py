@@ -27,7 +27,7 @@ MAX_NAME: Final = 200
 _PACKAGE = str(Path(__file__).parents[1])
 
 _IN_CALLBACK: Final = re.compile(r"callback: Traceback.*\n(?:Psgdsim|Dataset)Error: ([^\n]+)", re.DOTALL)
-"""One of these errors at the end of the traceback that jax reports for a callback."""
+"""A psgdsim error at the end of the traceback that jax reports for a callback."""
 
 
 class PsgdsimError(Exception):
@@ -36,7 +36,7 @@ class PsgdsimError(Exception):
     exit_code = 1
 
     def _render_traceback_(self) -> list[str]:
-        """Return what IPython shows: the message, below the user's own lines that led to it."""
+        """Return the traceback for IPython: the message, below the user's own lines that led to it."""
         frames = _own_frames(self)
         if self.__cause__ is not None:
             frames += _own_frames(self.__cause__)
@@ -194,7 +194,7 @@ def nearest(name: object, valid: Iterable[str]) -> str:
 
 
 def closest(name: object, valid: Iterable[str]) -> str | None:
-    """Return the valid name that was probably meant, or None: a misspelt one, or the only one that has its words.
+    """Return the valid name that was probably meant, or None; `name` may be misspelt or abridged.
 
     Example:
         >>> [closest(name, ["learning_rate", "top_k"]) for name in ("TopK", "rate", "lerning_rate", "momentum")]
@@ -235,7 +235,7 @@ def _allowed_typos(a: str, b: str) -> int:
 
 
 def _is_abridged(short: object, long: str) -> bool:
-    """Whether each word of a name is a word of another, or at least three letters of its beginning."""
+    """Return whether each word of `short` is a word of `long`, or a prefix of at least three letters."""
     words, others = (re.findall(r"[^\W_]+", str(name).lower()) for name in (short, long))
     beginnings = {other[:length] for other in others for length in range(3, len(other))} | set(others)
     return bool(words) and beginnings.issuperset(words)

@@ -1,4 +1,4 @@
-"""The extras: the versions that they need, and the command that installs one, however psgdsim was installed."""
+"""Optional dependencies (extras): their minimum versions, and the command that installs them."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ _GENERATORS: Final = {
 def seeded_if_imported(seed: int, purpose: str) -> Iterator[None]:
     """Seed the generators of Python, numpy and PyTorch (CPU) for a block, and restore them afterwards.
 
-    A library that the block itself imports is seeded as soon as it is there.
+    A library that the block itself imports is seeded right after the import.
     """
     with LOCK, contextlib.ExitStack() as stack:
 
@@ -50,7 +50,7 @@ class _ImportWatch:
         self._on_import = on_import
 
     def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
-        """Return the spec that the other finders give, with a loader that reports its end."""
+        """Return the spec that the other finders give, with a loader that calls `on_import` after loading."""
         if name not in _GENERATORS:
             return None
         later = sys.meta_path[sys.meta_path.index(self) + 1 :]

@@ -37,7 +37,7 @@ def states() -> tuple[Any, ...]:
 
 
 def continue_from(saved: tuple[Any, ...]) -> None:
-    """Give the generators a result of `states`."""
+    """Restore the generators from a result of `get_states`."""
     import torch
 
     torch.set_rng_state(saved[0])

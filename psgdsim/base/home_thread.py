@@ -22,7 +22,7 @@ _Job = tuple[Callable[[], Any], "Future[Any]"]
 
 
 class _Home:
-    """The thread that takes calls, if there is one."""
+    """The thread that started the run and now serves calls, if any, and its queue."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -36,7 +36,7 @@ after_fork(partial(_Home.__init__, _home))
 
 
 def at_home(function: Callable[[], T]) -> T:
-    """Call a function in the thread that is `serving`; without one, in this thread."""
+    """Call a function in the thread that is in `run_serving_calls`, or in this thread if there is none."""
     result: Future[T] = Future()
     with _home.lock:
         is_away = _home.thread not in (None, threading.current_thread())
@@ -46,7 +46,7 @@ def at_home(function: Callable[[], T]) -> T:
 
 
 def serving(run: Callable[[], T]) -> T:
-    """Call `run` in a new thread, and make the calls of `at_home` in this one until it returns."""
+    """Call `run` in a new thread; until it returns, serve `call_in_home_thread` in this thread."""
     with _home.lock:
         is_taken = _home.thread is not None
         if not is_taken:

@@ -1,4 +1,4 @@
-"""Parts that are a function which returns a matrix with a row for each worker, such as codes and block assignments."""
+"""Parts whose function returns a matrix with a row per worker, such as codes and block assignments."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class MatrixPart:
     """A registered function, with the parameters that the scenario gives it.
 
     Attributes:
-        key: the strategy's parameter that names the part; its errors begin with that.
+        key: the strategy's parameter that names the part; error messages begin with this key.
         about_randomness: the advice for a function that returns another matrix at each call.
     """
 

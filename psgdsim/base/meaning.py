@@ -1,4 +1,7 @@
-"""What a trained model's numbers mean. Runs and exports keep it, and a run that starts from one of them reads it."""
+"""The metadata of a trained model: class names, clients, column scales and training history.
+
+Runs and exports store the metadata, and a run that starts from a stored model reads it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ FORMAT: Final = 1
 
 
 class Scale(NamedTuple):
-    """Some columns of a table, which a model has as `(value - mean) / spread`."""
+    """The standardization of table columns: the model sees `(value - mean) / spread`."""
 
     names: tuple[str, ...]
     means: tuple[float, ...]
@@ -23,7 +26,7 @@ class Scale(NamedTuple):
 
 
 class Stage(NamedTuple):
-    """A run that has led to a model, as its privacy accountant sees it; `noise` is 0 if it was not private."""
+    """One run in a model's training history, for privacy accounting; `noise` is 0 if it was not private."""
 
     rounds: int
     sampling_rate: float = 1.0
@@ -43,10 +46,10 @@ class Meaning:
     Attributes:
         classes: the name of each output.
         clients: for each rank the names of its groups of samples, if each group is on one rank.
-        inputs: the scale of a table's inputs; one for a word of a column is called `column=word`.
+        inputs: the scale of a table's inputs; the one-hot input for a category is called `column=word`.
         target: the scale of its target.
         has_units: whether the model undoes that scale itself, as an export may.
-        stages: the runs that have trained the model, the first one first.
+        stages: the runs that have trained the model, oldest first.
     """
 
     classes: tuple[str, ...] = ()
@@ -58,12 +61,12 @@ class Meaning:
 
     @property
     def is_plain(self) -> bool:
-        """Whether it says no more than a run's summary does."""
+        """Whether the metadata adds nothing to a run's summary."""
         return replace(self, stages=()) == Meaning() and not any(stage.noise for stage in self.stages)
 
     @property
     def client_names(self) -> list[str]:
-        """The name of each rank's client; those of its groups if it has several."""
+        """The name of each rank's client; a rank with several groups lists their names."""
         return [names[0] if len(names) == 1 else listed(names, 3) for names in self.clients]
 
     @property
@@ -72,7 +75,7 @@ class Meaning:
         return {name: rank for rank, names in enumerate(self.clients) for name in names}
 
     def after(self, stage: Stage) -> Meaning:
-        """Return the meaning after another run."""
+        """Return the metadata with a run appended to the history, unless the run had no rounds."""
         return replace(self, stages=(*self.stages, stage)) if stage.rounds else self
 
     def as_json(self) -> str:
@@ -83,10 +86,10 @@ class Meaning:
 
 
 def from_json(text: str | bytes, place: object) -> Meaning:
-    """Return the reverse of `Meaning.as_json`.
+    """Parse the output of `ModelMetadata.as_json`.
 
     Raises:
-        ValueError: it is no such text; the message begins with `place`.
+        ValueError: the text is not valid metadata; the message begins with `place`.
     """
     try:
         data = json.loads(text)
@@ -113,10 +116,10 @@ def _scale(data: Mapping[str, Any] | None) -> Scale | None:
 
 
 def in_folder(folder: Path) -> Meaning | None:
-    """Return the meaning that a run or an export has kept, if any.
+    """Read the metadata in the folder of a run or an export; None if there is no such file.
 
     Raises:
-        ValueError: it cannot be read; the message begins with its path.
+        ValueError: the file cannot be read; the message begins with its path.
     """
     try:
         return from_json((folder / FILE).read_bytes(), folder / FILE)
@@ -127,7 +130,7 @@ def in_folder(folder: Path) -> Meaning | None:
 
 
 def order_of(classes: Sequence[str], outputs: Sequence[str]) -> list[int]:
-    """Return for each class of the data its place among a model's outputs: that of its name, or else the next free one.
+    """Return each class's index among a model's outputs: the output of its name, or the next free one.
 
     Example:
         >>> order_of(["bad", "good", "mixed"], ["GOOD", "BAD", "NEUTRAL"])
@@ -150,6 +153,6 @@ def _loosely(name: str) -> str:
 
 
 def renamed(old: Sequence[str], new: Sequence[str]) -> list[str]:
-    """Return `old → new` for each output whose own name gives way to another; a number is no name."""
+    """Return `old → new` for each output whose name changes, except outputs that were only numbered."""
     pairs = zip(old, new, strict=True) if len(old) == len(new) else ()
     return [f"{a} → {b}" for a, b in pairs if _loosely(a) != _loosely(b) and not a.removeprefix("LABEL_").isdigit()]

@@ -1,4 +1,4 @@
-"""The names that libraries and papers have for parts and keys, and what each of them means in psgdsim.
+"""Aliases: the names that libraries and papers use for parts and keys, and their meaning in psgdsim.
 
 A name that can mean only one thing is accepted. One that means something slightly different is refused, with the line
 to write instead. Names are compared without regard to letter case, dashes and underscores.
@@ -77,7 +77,7 @@ Translation = Callable[[Given], Mapping[str, Any]]
 """Returns the keys, perhaps dotted, that a value stands for; or raises `Refusal`. The manual has its docstring."""
 
 Meaning = str | In | Differs | Translation
-"""What a key stands for. A text is the standard key, with dots if it lies deeper."""
+"""The target of an alias. A string is the standard key, dotted if it is nested."""
 
 
 @dataclass(frozen=True)
@@ -98,17 +98,17 @@ class Preset:
 
     @property
     def keys(self) -> set[str]:
-        """The parameters of the part that it sets."""
+        """The part's parameters that the preset sets."""
         return {key.partition(".")[0] for key in (*self.fixed, *self.defaults)}
 
 
 @dataclass(frozen=True)
 class Names:
-    """The other names of a part or a section. In all tables, one entry may have several names, between spaces.
+    """The aliases of a part or a section. One entry of a table may list several, separated by spaces.
 
     Attributes:
         kinds: the other names of a part itself.
-        keys: the meanings of other keys. A `Translation` may also be given for a key of its own.
+        keys: the target of each alias of a key. A standard key may have a `Translation`, too.
         unlike: for parameters whose default differs from a library's, the library and its default.
     """
 
@@ -119,11 +119,11 @@ class Names:
 
 @dataclass(frozen=True)
 class FamilyNames:
-    """The names that belong to no single part of a family.
+    """The aliases of a family that belong to no single part.
 
     Attributes:
         kinds: its presets, and the methods that it lacks.
-        keys: other keys for every part, also a user's, that has the key which they stand for.
+        keys: aliases of keys. They apply to every part that has the standard key, including users' parts.
         values: other spellings of choices, such as `fp16`, wherever the standard one is a choice.
         bare: reads a value that is neither a kind nor a mapping, such as a time; None if it cannot.
         line: how a scenario names the spec `$value`, for the advice on a kind in the wrong place.
@@ -164,12 +164,12 @@ def also_called(
 
 
 def names_of(named: object) -> Names:
-    """Return what `also_called` has declared for a factory or a class."""
+    """Return the aliases that `also_called` has declared for a factory or a class."""
     return getattr(named, _ATTRIBUTE, Names())
 
 
 def each_name(table: Mapping[str, Value]) -> Iterator[tuple[str, Value]]:
-    """Yield each single name of a table, with its entry."""
+    """Yield `(alias, entry)` for each of the space-separated aliases in a table's keys."""
     for names, entry in table.items():
         for name in names.split():
             yield name, entry
@@ -186,14 +186,14 @@ def plain(name: object) -> str:
 
 
 def key_of(meaning: Meaning | None) -> str | None:
-    """Return the standard key of a name that only renames it; None for any other."""
+    """Return the standard key if an alias only renames a key; otherwise None."""
     if isinstance(meaning, In):
         return meaning.key
     return meaning if isinstance(meaning, str) else None
 
 
 def as_list(key: str) -> Translation:
-    """Return the translation for a list of integers of which one may stand alone: `hidden: 32` is `hidden: [32]`."""
+    """Return a translation that accepts one integer for a list: `hidden: 32` is `hidden: [32]`."""
 
     def translate(given: Given) -> dict[str, Any]:
         """Read a single number as a list of one."""

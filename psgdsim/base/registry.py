@@ -60,9 +60,9 @@ class Part:
 
     Attributes:
         finish: post-processes the factory's product.
-        origin: the spec of the module whose import has registered it; None if no import has.
+        origin: the spec of the module whose import has registered the part; None if no import has.
         is_of_main: whether a notebook cell or the running script has defined or registered it.
-        hidden: the part of a module whose name such a part has taken.
+        hidden: the imported part whose name this part from a cell or script has taken.
         supplied: as in `Family`.
     """
 
@@ -191,7 +191,7 @@ def _origin(frame: FrameType | None) -> ModuleSpec | None:
 
 
 def _check_replacement(old: Part, new: Part) -> None:
-    """Raise `PsgdsimError` unless a part is a later version of the one that has its name."""
+    """Raise `PsgdsimError` unless the part `new` may take the name of the part `old`."""
     first, second = (f"{part.module}.{part.factory.__qualname__}" for part in (old, new))
     is_reloaded = old.home == new.home and old.origin is not new.origin
     if first == second or is_reloaded or (old.is_of_main and new.is_of_main):
@@ -202,7 +202,7 @@ def _check_replacement(old: Part, new: Part) -> None:
 
 
 class Family:
-    """All parts of one kind, by name.
+    """The registry of one family of parts, such as all codecs, by name.
 
     Args:
         name: the family's name in the singular, such as `"codec"`.
@@ -275,7 +275,7 @@ class Family:
         return self._parts.get(name)
 
     def meaning_of(self, kind: str) -> Part | Preset | Differs | None:
-        """Return what a kind stands for in any spelling, or None. A part's own name comes before all others."""
+        """Return the part, preset or rejected alias for any spelling of a kind, or None. Part names win."""
         if kind in self:
             return self[kind]
         parts = list(self._parts.values())
@@ -293,7 +293,7 @@ class Family:
         return [part.name for part in self if all(parameter.default is not REQUIRED for parameter in part.parameters)]
 
     def restore(self, part: Part) -> None:
-        """Give a hidden part its name back."""
+        """Register a shadowed part under its name again."""
         _check_replacement(self._parts[part.name], part)
         self._parts[part.name] = part
 
@@ -303,7 +303,7 @@ class Family:
 
     @contextmanager
     def lend(self, name: str, factory: Callable[..., Any]) -> Iterator[None]:
-        """Make a factory known by a name for a block, in this context only; it is not listed."""
+        """Register a factory for a `with` block, in this context only; iteration does not list it."""
         token = self._lent.set(Part(self.name, name, factory, self.product, self._finish))
         try:
             yield

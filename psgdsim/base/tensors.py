@@ -14,7 +14,7 @@ _NOT_IN_NUMPY: Final = ("bfloat", "float8")
 
 
 def is_of(value: object, module: str, *kinds: str) -> bool:
-    """Return whether a value is of a class of a module, which this does not import."""
+    """Return whether a value is an instance of the named classes of a module, without importing it."""
     found = sys.modules.get(module)
     return found is not None and isinstance(value, tuple(getattr(found, kind) for kind in kinds))
 

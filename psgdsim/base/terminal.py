@@ -1,4 +1,4 @@
-"""The width and the colours of the place that text is written to."""
+"""The width and the colour support of an output stream."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Page(NamedTuple):
     has_colour: bool = False
 
     def painted(self, text: str, style: Style | None) -> str:
-        """Return a text with the escape codes of a style, if this page has colour."""
+        """Return a text with the escape codes of a style, if the layout has colour."""
         return f"\x1b[{_CODES[style]}m{text}\x1b[0m" if self.has_colour and style and text else text
 
 

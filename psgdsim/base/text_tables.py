@@ -1,4 +1,4 @@
-"""Tables of text that fit a width: first their heads wrap, then their long cells, and then they are split.
+"""Text tables that fit a width: headers wrap first, then long cells, and then the table is split.
 
 This module chooses the widths and the line breaks, because rich would break a quantity, crop a path and never split a
 table. rich draws the result; it is imported on first use, so that `--help` stays quick.
@@ -107,7 +107,7 @@ def _column(place: int, head: str, cells: Sequence[str]) -> _Column:
 
 
 def _in_two_lines(head: str) -> int:
-    """Return the least width at which a head has at most two lines."""
+    """Return the smallest width at which a header takes at most two lines."""
     return next(width for width in itertools.count(narrowest(head)) if len(wrap(head, width)) <= 2)
 
 
@@ -116,7 +116,7 @@ def _length(widths: Sequence[int]) -> int:
 
 
 def _stacked(table: Table, width: int) -> list[list[_Column]]:
-    """Return the columns of each of the tables that show a table; wrap its cells only if that saves one of them."""
+    """Return the columns of each subtable; wrap cells only if that saves a subtable."""
     if table.widths:
         return [[_Column(place, each, each, each) for place, each in enumerate(table.widths)]]
     columns = _columns(table)

@@ -13,7 +13,7 @@ def is_before(release: tuple[int, int]) -> bool:
 
 
 def unmet_requirement() -> str | None:
-    """Return the rest of a refusal, after the feature's name, if PyTorch is missing or too old."""
+    """Return `needs ...`, to follow a feature's name in an error, if PyTorch is missing or too old."""
     if importlib.util.find_spec("torch") is None:
         return f"needs PyTorch: {install_command('torch')}"
     try:

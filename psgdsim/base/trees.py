@@ -159,5 +159,5 @@ def digest(tree: Any) -> str:
 
 
 def heading(name: str, dtype: Any, shape: tuple[int, ...]) -> bytes:
-    """Return what `digest` puts before the bits of a leaf."""
+    """Return the bytes that `digest` hashes before the data of a leaf."""
     return f"{name} {dtype} {shape}\n".encode()

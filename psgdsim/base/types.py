@@ -26,7 +26,7 @@ Payload: TypeAlias = Any
 
 
 class Reader(NamedTuple):
-    """How a data set of PyTorch's is read in training, where its transforms draw anew each time.
+    """The functions that read a PyTorch data set in training, with fresh random transforms each time.
 
     Attributes:
         read: draws from the global generators. With `redraw`, it returns the arrays `(inputs, targets)` for ids of
@@ -52,4 +52,4 @@ Personal: TypeAlias = "dict[int, dict[str, Any]]"
 """The parameters that workers keep for themselves: by rank, and then by name."""
 
 WORKER_STATE: Final = ".state"
-"""Among those, the name of the bytes that a model's own training code keeps between rounds."""
+"""The key in `PersonalParams` of the bytes that a model's own training code keeps between rounds."""

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Final
 
 _VARIABLE: Final = "PSGDSIM_COMMAND_LINE"
-"""In the environment, because the threads and the processes of a command give advice too."""
+"""Set while a command runs. It is in the environment because the command's threads and processes give advice too."""
 
 
 def for_caller(command: str, python: str) -> str:

@@ -30,7 +30,7 @@ def is_to_resume(out: Path | None, file: Path | None = None, changes: Sequence[s
     Args:
         out: the run folder.
         file: the command's scenario.
-        changes: its overrides.
+        changes: the command's overrides.
     """
     from psgdsim.real.launchers.external import find_group
 

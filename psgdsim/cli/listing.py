@@ -71,7 +71,7 @@ def pages(names: Sequence[str], width: int) -> list[list[Block]]:
     """Return the pages of lists, parts or keys; a part that has several of the names gets one page.
 
     Raises:
-        ScenarioError: nothing has one of the names.
+        ScenarioError: a name is unknown.
     """
     found = [page for name in names for page in _pages(name, names, width)]
     return [page for i, page in enumerate(found) if page not in found[:i]]

@@ -59,7 +59,7 @@ def show_result(result: Displayed) -> None:
 
 
 class GrowingTable:
-    """A table whose rows take long to come, so that each is printed at once. The head is printed first."""
+    """A table that prints its header at once, and each row as soon as the row is added."""
 
     def __init__(
         self, head: Sequence[str], widths: Sequence[int], right: Sequence[int] = (), *, err: bool = False

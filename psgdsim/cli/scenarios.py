@@ -118,7 +118,7 @@ def _check(file: Path, overrides: Sequence[str]) -> Scenario:
 
 
 def _check_sweep(file: Path, overrides: Sequence[str]) -> str:
-    """Print what `psgdsim sweep` would say about the settings, and return the end of the verdict."""
+    """Print the sweep's notes and invalid settings, and return the suffix for the `ok` line."""
     from psgdsim.runs.sweeps.outcome import refusals
     from psgdsim.runs.sweeps.plan import validate
     from psgdsim.runs.sweeps.replacements import replacement_notes

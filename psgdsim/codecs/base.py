@@ -41,7 +41,7 @@ T = TypeVar("T", bound=type)
 
 
 class Carried(NamedTuple):
-    """The arguments of `carry_over`, which a state's class has as its attribute `_carried`."""
+    """The arguments of `carry_over`, stored in the attribute `_carried` of the state's class."""
 
     private: Sequence[str] = ()
     counters: Sequence[str] = ()
@@ -122,7 +122,7 @@ class Reduction:
 
 @dataclass(frozen=True, kw_only=True)
 class CodecFacts:
-    """What a codec declares about its method; checks, warnings and plans rely on this.
+    """The properties that a codec declares about its method, for checks, warnings and plans.
 
     A factory declares only what it adds itself. psgdsim asks the codecs among its parameters separately.
 
@@ -166,7 +166,7 @@ class Codec:
         is_oriented: whether the codec takes the last axis of an array for its outputs. Arrays that a model's `Layout`
             declares otherwise then reach it as matrices `(inputs, outputs)`. A codec that contains another one passes
             this on.
-        facts: what it declares about its method; see `CodecFacts`.
+        facts: the declared properties of the codec's method; see `CodecFacts`.
         is_on_host: whether it contains a codec from `on_host`. Its functions then run uncompiled, and the shapes of its
             payloads and states may vary. A codec that contains another one passes this on.
     """
@@ -191,7 +191,7 @@ class Codec:
         return self.pack is None and not self.is_on_host
 
     def declaring(self, **facts: Any) -> Codec:
-        """Return this codec with some fields of `CodecFacts` set, as in `codec.declaring(has_feedback=True)`."""
+        """Return this codec with fields of `CodecFacts` replaced, as in `codec.declaring(has_feedback=True)`."""
         return replace(self, facts=replace(self.facts, **facts))
 
 

@@ -81,7 +81,7 @@ def _nbytes(leaf: Array) -> int:
 
 
 def _checked(payload: Payload) -> tuple[Any, Any]:
-    """Return the shapes and the frame of a payload."""
+    """Validate a packed payload, and return its shapes and its Zstandard frame."""
     if not isinstance(payload, dict) or set(payload) != {"frame", "shapes"}:
         raise CodecError(f"payload: expected a dict of frame and shapes; got {payload!r:.80}")
     frame, shapes = payload["frame"], payload["shapes"]

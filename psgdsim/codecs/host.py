@@ -70,7 +70,7 @@ def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "num
 
 
 class HostFunctions:
-    """The three functions of a codec on the host."""
+    """An adapter that gives a user's numpy or PyTorch class the functions `init`, `encode` and `decode`."""
 
     def __init__(self, make: Callable[[], Any], *, is_torch: bool) -> None:
         self.make, self._is_torch = make, is_torch
@@ -102,7 +102,7 @@ class HostFunctions:
         return self._call("encode", state, seed, _sendable, given)
 
     def decode(self, payload: Payload, state: Array, like: PyTree) -> tuple[PyTree, Array]:
-        """Decode a payload, with generators that are seeded from it."""
+        """Decode a payload, with generators that are seeded from the payload's checksum."""
         zeros = jax.tree.map(lambda leaf: np.zeros(leaf.shape, leaf.dtype), like)
         given = self._copied(payload), self._copied(zeros)
         update, state = self._call("decode", state, _checksum(payload), lambda got: _shaped(got, like), *given)
@@ -193,7 +193,7 @@ def uncompiled(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function of a codec that `is_on_host`, ready to be called in place of a compiled one.
 
     The codecs around and beside the one on the host get jax's arrays, as they would if they were compiled. Arrays of 64
-    bits stay numpy's, because jax would cut them.
+    bits stay numpy's, because jax would truncate them to 32 bits.
     """
 
     def converted(leaf: Any) -> Any:

@@ -26,7 +26,7 @@ WARMUP_RATIOS: Final = (0.25, 0.0625, 0.015625, 0.004)
 @has_momentum("velocity")
 @carry_over(private=["velocity", "waiting"])
 class Memory(NamedTuple):
-    """The sender's state.
+    """The sender's state in `momentum_correction`.
 
     Attributes:
         velocity: u, the momentum.
@@ -196,7 +196,7 @@ def dgc(
     codec = momentum_correction(inner, momentum, masking, nesterov)
 
     def encode(update: PyTree, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
-        is_mean = state.velocity is None  # of updates that were clipped already
+        is_mean = state.velocity is None  # a mean of updates that were clipped already
         return codec.encode(update if clip is None or is_mean else _clipped(update, clip), state, key)
 
     return replace(codec, init=lambda like: _DgcMemory(*codec.init(like)), encode=encode)

@@ -20,7 +20,7 @@ def for_layout(codec: Codec, layout: Layout) -> Codec:
 
 @functools.lru_cache(maxsize=256)
 def _oriented(codec: Codec, layout: Layout) -> Codec:
-    """Convert outside the outermost codec, so that those nested in it need no names of arrays."""
+    """Reorient arrays around the outermost codec, so that nested codecs need no array names."""
 
     def decode(payload: Payload, state: State, like: PyTree) -> tuple[PyTree, State]:
         update, state = codec.decode(payload, state, layout.oriented(like))

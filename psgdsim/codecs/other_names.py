@@ -1,4 +1,4 @@
-"""The codecs' presets, the names that several codecs share, and the methods that psgdsim lacks."""
+"""Codec presets, key aliases that several codecs share, and hints for methods that psgdsim lacks."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from psgdsim.codecs.base import Codec, State
 
 @dataclass(frozen=True)
 class Parts:
-    """A way to cut updates into `num` parts.
+    """A splitter that cuts updates into `num_parts` parts of equal shapes, and joins the parts again.
 
     Args:
         is_by_array: whether each array is cut along its longest axis, and keeps its name; otherwise, the arrays of each
@@ -70,7 +70,7 @@ class Parts:
         return jnp.moveaxis(jnp.concatenate(pieces), 0, axis)
 
     def padded(self, part: PyTree, index: Any, like: PyTree) -> Any:
-        """Return one part of an update shaped as `like` with zeros as its padding, which a codec may have changed."""
+        """Zero the padding of part `index` of an update shaped as `like`; a codec may have changed it."""
 
         def pad(array: Any, whole: Any) -> Any:
             axis = _longest(whole)
@@ -82,7 +82,7 @@ class Parts:
 
 
 def parts_of(codec: Codec, world_size: int) -> Parts:
-    """Return how the updates of a codec are cut."""
+    """Return the splitter that cuts a codec's updates into one part per rank."""
     return Parts(world_size, codec.is_structured or codec.is_oriented)
 
 
@@ -147,7 +147,7 @@ def _checked(payloads: Any, like: PyTree) -> list[Any]:
 
 @functools.lru_cache(maxsize=256)
 def in_parts(codec: Codec, parts: Parts) -> Codec:
-    """Return a codec of whole updates whose payloads are those of `stacked` for their parts."""
+    """Return a codec that cuts a whole update into parts and encodes the parts with `stacked`."""
     inner = stacked(codec)
 
     def decode(payload: Payload, state: State, like: PyTree) -> tuple[PyTree, State]:

@@ -31,7 +31,7 @@ def check_purity(codec: Codec, like: PyTree) -> None:
     if not start.has_own_code:
         return
     draws, first = start.draws(), _behaviour(codec, like)
-    if first is None:  # `check_functions` explains that
+    if first is None:  # `check_functions` reports the failure
         return
     if start.draws() != draws or any(start.changes()):
         _forget_traces()
@@ -47,7 +47,7 @@ def _forget_traces() -> None:
 
 
 def _fault(codec: Codec, like: PyTree, first: str, start: Reach) -> str | None:
-    """Compute a second message; return what the codec does wrong, or None."""
+    """Compute a second message; return a description of the codec's impurity, or None if it is pure."""
 
     def is_read(count: Variable, other: int) -> bool:
         with count.set_to(other):
@@ -82,7 +82,7 @@ def _message(fault: str, *, is_on_host: bool) -> str:
 
 
 def _behaviour(codec: Codec, like: PyTree) -> str | None:
-    """Return a hash of the program that computes a first message, or on the host of its results; None if it fails."""
+    """Hash the jaxpr of a first message, or the results of a codec on the host; return None on failure."""
 
     def message(update: PyTree, key: Any) -> Any:
         state = codec.init(update)
@@ -108,7 +108,7 @@ def _reduced(codec: Codec, update: PyTree, state: Any, key: Any) -> Any:
 
 
 def _described(value: Any) -> Any:
-    """Return a program, or a part of one, as nested tuples of text and bytes."""
+    """Return a jaxpr, or a part of a jaxpr, as nested tuples of text and bytes."""
     from jax.extend.core import Literal
 
     if hasattr(value, "eqns"):

@@ -36,17 +36,17 @@ class Variable(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Its name in the user's code, or that of its container."""
+        """The variable's name in the user's code, or the name of its container."""
         return self.holder.name or str(self.key)
 
     @property
     def value(self) -> Any:
-        """Its present value, or None."""
+        """The variable's current value, or None."""
         return _contents(self.holder.value).get(self.key)
 
     @contextmanager
     def set_to(self, value: Any) -> Iterator[None]:
-        """Give it another value for a block."""
+        """Set the variable to `value` for the duration of a `with` block."""
         before = self.value
         _put(self.holder.value, self.key, value)
         try:
@@ -56,7 +56,7 @@ class Variable(NamedTuple):
 
 
 class Reach:
-    """The variables and random generators that a codec's functions can reach, as they were when this was made.
+    """A snapshot of the variables and random generators that a codec's functions can reach.
 
     Attributes:
         has_own_code: whether any of the functions is not psgdsim's.
@@ -152,7 +152,7 @@ class Reach:
 
 
 def _is_near(value: Any, home: str) -> bool:
-    """Whether a global is worth searching: no function of another library, which reaches all of that library."""
+    """Return whether to search a global; another library's function would lead into all of that library."""
     other = value.__globals__.get("__name__", "") if isinstance(value, FunctionType) else home
     return other.partition(".")[0] == home.partition(".")[0] or not is_library(other)
 

@@ -99,7 +99,7 @@ def returned(codec: Codec, like: PyTree) -> Returned:
 
 
 def check_functions(codec: Codec, like: PyTree) -> None:
-    """Check, as `returned` calls it, that a codec supports updates shaped as `like`.
+    """Check with `trace_codec` that a codec supports updates shaped as `like`.
 
     Raises:
         CodecError: a function fails or returns the wrong structure; the message names it.

@@ -116,7 +116,7 @@ def count_sketch(rows: Rows = 5, columns: Columns = 1000, ratio: Share = 0.01, s
 
 @has_momentum("velocity")
 class _Sketches(NamedTuple):
-    """The state of `fetch_sgd`, U and E."""
+    """The state of `fetch_sgd`: the momentum sketch U and the error sketch E."""
 
     velocity: Any
     error: Any

@@ -11,5 +11,6 @@
 | `summaries` | summaries that lack keys | up to 0.8 |
 | `sweeps` | the reuse of runs by their old lookup key | `bba5c55` |
 
-These modules import only from `base`. Their callers pass in whatever a higher layer knows.
+These modules import only from `base`. A caller passes in the stored data and any facts from higher layers, and gets the
+current form back. Read `settings` first.
 """

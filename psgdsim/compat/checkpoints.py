@@ -60,12 +60,12 @@ def has_former_collectives(first_rank: Mapping[str, Any]) -> bool:
 
 
 def has_former_calls(first_state: Mapping[str, Any]) -> bool:
-    """Return whether the simulation that saved this state of its first rank made other calls than it would now."""
+    """Return whether the first rank's saved state is from a simulation with the old call numbering."""
     return not first_state.get(PRESENT_CALLS)
 
 
 def with_present_keys(state: Any, like: Any) -> Any:
-    """Return a plain state with the types of the template `like`, and with its keys where the state has former ones.
+    """Return a plain state with the container types of the template `like`, and format-1 keys renamed.
 
     Example:
         >>> with_present_keys([{"_base": 1}, {"_base": 2}], [{"base": 0}, {"_base": 0}])
@@ -89,7 +89,7 @@ def _upgraded(state: Any, like: Any) -> Any:
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:
     """Return a component's state under the keys with which it is copied to a new member.
 
-    They are its former keys, because the size of a frame and its checksum in a record depend on them.
+    These are the keys of format 1, because the size of a frame and its checksum in a record depend on them.
     """
     former = {new: old for old, new in FORMER_KEYS.items()}
     return {former.get(key, key): value for key, value in entries.items()}

@@ -24,7 +24,7 @@ def input_warnings(folder: Path, inputs: Inputs) -> Iterator[str]:
 
 
 def is_killed_without_status(folder: Path) -> bool:
-    """Whether a folder that does not open as a run is such a release's killed run; a user's own has other files."""
+    """Whether a folder that does not open as a run holds only the files of these releases' killed runs."""
     names = {path.name for path in folder.glob("[!.]*")}
     is_ours = "scenario.yaml" in names and all(name.startswith(("scenario.", "live", "log.")) for name in names)
     return is_ours and not (folder / "live" / "status.json").exists()

@@ -20,7 +20,7 @@ _UNSUGGESTED: Final = "doNotSuggest"
 
 @dataclass(frozen=True)
 class _OfOldRuns:
-    """Marks the annotation of such a key."""
+    """Marks the annotation of a legacy key."""
 
     def __get_pydantic_json_schema__(self, schema: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
         # The key stays in the schema, or editors would mark it as an error in every `scenario.yaml`.
@@ -28,14 +28,14 @@ class _OfOldRuns:
 
 
 OldFlag = Annotated[bool, _OfOldRuns()]
-"""The type of such a key in a factory's signature."""
+"""The type of a legacy key in a factory's signature."""
 
 
 def is_old_field(field: FieldInfo) -> bool:
-    """Whether a field of a part's parameters is such a key."""
+    """Whether a field of a part's parameters is a legacy key."""
     return _OfOldRuns() in field.metadata
 
 
 def is_old_property(schema: Mapping[str, Any]) -> bool:
-    """Whether a property in the JSON schema of a part is such a key."""
+    """Whether a property in the JSON schema of a part is a legacy key."""
     return _UNSUGGESTED in schema

@@ -11,7 +11,7 @@ from typing import Any
 
 
 def as_recorded(task: Any, header: Sequence[Any]) -> Any:
-    """Return the `Task` with which programs make the calls of a record, given the answer in its first entry."""
+    """Return a `Task` whose programs make the same calls as a record; `header` is the record's first answer."""
     # After the format and the first step, each change of the calls has appended one flag.
     flags = header[2:]
     task = replace(task, has_former_views=not any(flags[1:2]))

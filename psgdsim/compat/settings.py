@@ -1,6 +1,6 @@
-"""The settings with which a stored run of an earlier release computes as it began, and so fits its saved state.
+"""Overrides that keep the original behaviour of an earlier release's run, so that its saved state fits.
 
-Its `scenario.yaml` lacks their keys, which all later runs write. The list is closed: a correction adds no key.
+Such a run's `scenario.yaml` lacks these keys, which all later runs write. The list is closed: a correction adds no key.
 
 | runs up to | get |
 |---|---|
@@ -122,7 +122,7 @@ def _of_parts(data: Mapping[str, Any], folder: Path) -> _Meanings:
 
 
 def _read_data(folder: Path) -> Mapping[str, Any]:
-    """Return what a run has recorded of its data; nothing if it was killed."""
+    """Return the `data` entry of a run's summary; empty if the run was killed."""
     try:
         return {"classes": {"count": 0}, **json.loads((folder / "summary.json").read_bytes())["data"]}
     except (OSError, ValueError, LookupError, TypeError):
@@ -130,7 +130,7 @@ def _read_data(folder: Path) -> Mapping[str, Any]:
 
 
 def _parts(data: Any, path: str = "") -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield each mapping in a scenario but its sweep, after its path with a final dot."""
+    """Yield `(path, mapping)` for each mapping in a scenario except the sweep; nested paths end with a dot."""
     if isinstance(data, Mapping):
         yield path, data
     elif not isinstance(data, list):

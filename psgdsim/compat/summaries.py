@@ -44,7 +44,7 @@ def engine_of(summary: Summary) -> Any:
 
 
 def is_of_early_release(summary: Summary) -> bool:
-    """Whether a release before 7c463f5 ended a run; they have the same version as that one, but count no samples."""
+    """Whether a summary is from before 7c463f5: it has that release's version, but no `samples`."""
     return summary.get("versions", {}).get("psgdsim") == FIRST_VERSION and "samples" not in summary
 
 

@@ -22,12 +22,12 @@ _LATER_KEYS: Final = frozenset(
 
 @dataclass(frozen=True)
 class OldRun:
-    """A run of that release.
+    """A run in a sweep of release `bba5c55`.
 
     Attributes:
-        folder: its folder.
+        folder: the run folder.
         key: the lookup key in its record.
-        stored: its `scenario.yaml`.
+        stored: the content of the run's `scenario.yaml`.
         version: the version in its summary.
         file_hash: returns the SHA-256 of a file.
     """
@@ -39,10 +39,10 @@ class OldRun:
     file_hash: Callable[[Path], str]
 
     def requested(self, computes: Iterable[Document], mode: str) -> tuple[Document, str] | None:
-        """Return the scenario and the mode that give its key; None if none does, as after a change of its files.
+        """Return the scenario and mode that hash to the run's key; None if none does, as after a file change.
 
         Args:
-            computes: the compute models that it may have had. `stored` has a constant in place of a time that was
+            computes: the compute models that the run may have had. `stored` has a constant in place of a time that was
                 measured or counted.
             mode: `sim` or `real`.
         """

@@ -50,7 +50,7 @@ class Backward:
         """The parts of the model, from inputs to outputs; at least one.
 
         Raises:
-            ScenarioError: there are none (see `has_stages`).
+            ScenarioError: the model has no stages (see `has_stages`).
         """
         if not self.has_stages:
             raise ScenarioError(
@@ -247,7 +247,7 @@ def _share_of_rows(params: Params, ids: np.ndarray, whole: Any, *_: Any) -> Any:
 def _contribution(
     model: Model, params: Params, inputs: Array, targets: Array, ids: Array, whole: Any, draws: Sequence[Any] = ()
 ) -> tuple[Any, Any]:
-    """Return the loss and the gradient of some samples, weighted by their part in those of `whole`."""
+    """Return the loss and the gradient of the samples `ids`, weighted by their share of the whole batch."""
     share = _share_of_rows(params, ids, whole)
 
     def weighted(params: Params) -> tuple[Any, Any]:

@@ -40,7 +40,7 @@ DOWNLINK: Final = "downlink codec"
 
 @dataclass(frozen=True)
 class Coding:
-    """The kernels of one direction.
+    """The kernels that encode and decode the updates of one direction, uplink or downlink.
 
     Args:
         purpose: the name of the random stream that supplies the codec's keys.

@@ -23,7 +23,7 @@ _KNOWN: Final[WeakKeyDictionary[Kernel, dict[Any, float | None]]] = WeakKeyDicti
 
 @dataclass(frozen=True, eq=False)
 class CountedAs:
-    """A kernel's function, and another whose operations take its time; that gets the arguments from `first` on."""
+    """A kernel's function, timed by the operations of `timing_proxy` on the arguments from `first` on."""
 
     function: Callable[..., Any]
     counted: Callable[..., Any]

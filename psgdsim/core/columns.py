@@ -22,9 +22,9 @@ class Step(NamedTuple):
     Attributes:
         rank: the rank.
         step: the step.
-        time: its end [s].
+        time: the end of the step [s].
         nbytes: the bytes that the rank has sent by then.
-        seconds: its time in each of `ACTIVITIES`.
+        seconds: the step's time in each of `ACTIVITIES`.
         samples: the samples that it computed gradients on.
         staleness: its staleness, unless the program records it.
     """
@@ -43,7 +43,7 @@ class Column(NamedTuple):
 
     Attributes:
         name: its name.
-        value: computes it for each row; None if only some rows have it.
+        value: computes the column's value for each row; None if not every row has a value.
         if_recorded: what happens when a program records this name. `moved`, under `RECORDED`, breaks no program.
         is_leading: whether it is in the header from the start, before all columns that are not.
         is_metric: whether its mean over ranks means something, so that it can be plotted.

@@ -23,7 +23,7 @@ SEED: Final = lazy_jit(_seed)
 """`(ids, *draw) -> seed`, as `Model.train_loss` gives it to PyTorch."""
 
 SEEDS: Final = lazy_jit(_seeds)
-"""The same for each row of the arguments."""
+"""`BATCH_SEED` for each row of the arguments."""
 
 
 def is_traced(*trees: PyTree) -> bool:
@@ -32,7 +32,7 @@ def is_traced(*trees: PyTree) -> bool:
 
 
 def direct_gradient(direct: Direct, compiled: Callable[..., Any]) -> Callable[..., Any]:
-    """Return `(params, inputs, targets, ids, *draw) -> (loss, gradient)`, given that function for jax."""
+    """Return `(params, inputs, targets, ids, *draw) -> (loss, gradient)`, which calls `compiled` if traced."""
 
     def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> Any:
         seed = SEED(ids, *draw)

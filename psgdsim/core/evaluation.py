@@ -66,8 +66,8 @@ class Evaluator:
 
         Args:
             params: the parameters.
-            replicas: those of each worker, by rank, if the measures need them; empty if all workers have `params`, and
-                None if they are not known.
+            replicas: each worker's parameters, by rank, if the measures need them; empty if all workers have `params`,
+                and None if they are not known.
         """
         with blaming_params("the model to evaluate", params, self.model, self.dataset):
             whole = self.with_state(params)
@@ -284,7 +284,7 @@ class Evaluator:
         return [shard[is_evaluated[shard]] for shard in self.measures.test_shards]
 
     def _predict(self, params: Params, ids: np.ndarray) -> Predictions:
-        """Return the predictions for some test samples, at least one."""
+        """Return the predictions for the test samples `ids`, which must not be empty."""
         inputs, targets = self.dataset.test_inputs, self.dataset.test_targets
         batches = []
         for part, padded in in_parts(ids, self._rows_per_call(params, inputs, targets)):

@@ -15,12 +15,12 @@ class EvaluationLog:
     """The rows of `evals.csv` so far, and how much of the patience they have used.
 
     Args:
-        schedule: has the patience.
+        schedule: the run's schedule, with the patience of early stopping.
         file: takes the older rows; without one, they stay in memory.
         earlier: the rows of the checkpoint that the run continues.
 
     Attributes:
-        rows: in the order of their steps.
+        rows: the evaluations, in the order of their steps.
         since_best: their `Schedule.since_best`.
     """
 
@@ -30,7 +30,7 @@ class EvaluationLog:
         self.since_best = schedule.since_best(self.rows)
 
     def add(self, rows: Sequence[Row]) -> None:
-        """Take the rows of one evaluation, which may have been overtaken by later ones."""
+        """Insert the rows of one evaluation in step order; later evaluations may have arrived first."""
         if not rows:
             return
         if later := self.rows[self._num_until(rows[0]["step"]) :]:

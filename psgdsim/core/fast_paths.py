@@ -40,7 +40,7 @@ class Exchange(NamedTuple):
     """One collective of a group.
 
     Attributes:
-        pattern: its messages.
+        pattern: the collective's pattern of messages.
         ranks: its members in their order, a root first. It is a range where possible, and otherwise a tuple.
         chunk: for a ring in chunks, the amount that each member forwards at once [byte].
         group_size: for leaders, the number of members that each one leads, itself included.
@@ -86,6 +86,6 @@ class FastPaths:
     async def as_one(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine whose operations, all on `unpaired`, may differ between the two models of `timed_as`.
 
-        With the large model it must end only after all ranks have begun it that the small model needs.
+        With the large model, the coroutine must not end before every rank that the small model needs has begun it.
         """
         return await coroutine

@@ -21,7 +21,7 @@ _SAMPLE: Final = ".sample"
 
 @dataclass(frozen=True)
 class MaskedEvaluator(Evaluator):
-    """Every value is one of the tokens that count: metrics get one row for each, in place of one per sample."""
+    """An evaluator over the unmasked tokens: metrics get one row per token instead of one per sample."""
 
     def _mean_metrics(self, params: Params, inputs: Array, targets: np.ndarray) -> tuple[float | None, float | None]:
         if len(inputs) == 0:

@@ -17,7 +17,7 @@ from psgdsim.models.base import OwnLoss, key_of
 
 @dataclass(frozen=True)
 class OwnLossEvaluator(Evaluator):
-    """A value is the mean over batches of the training's size, in the order of the samples, weighted by their sizes."""
+    """An evaluator that averages over consecutive batches of the training's size, weighted by size."""
 
     @property
     def _loss(self) -> OwnLoss:

@@ -13,7 +13,7 @@ from psgdsim.base.types import Key, PyTree
 
 
 class UpdateContext(NamedTuple):
-    """What a postprocessor knows besides the update.
+    """The context that a postprocessor receives with an update.
 
     Attributes:
         key: `(purpose, *numbers) -> key`, a jax random key from the stream with that name. It differs for each worker,

@@ -40,7 +40,7 @@ class Accountant:
     earlier: tuple[Stage, ...] = ()
 
     def epsilon(self, rounds: int) -> float:
-        """Return the epsilon after some rounds; infinity without noise."""
+        """Return the epsilon after `rounds` rounds; infinity without noise."""
         if rounds and not self.noise:
             return math.inf
         stages = private_stages([*self.earlier, Stage(rounds, self.sampling_rate, self.noise)])
@@ -66,7 +66,7 @@ class Budget:
     epsilon: float | None = None
 
     def accountant(self, last_step: float, earlier: Iterable[Stage] = ()) -> Accountant:
-        """Return the accountant of a run of this length after some others; raise `ValueError` if there is none."""
+        """Return the accountant of a run that follows the `earlier` runs, or raise `ValueError`."""
         spent = private_stages(earlier)
         if self.noise is not None:
             accountant = Accountant(self.sampling_rate, self.noise, self.delta, spent)

@@ -142,7 +142,7 @@ def prune(folder: Path, last: int, num_kept: int, spared: Collection[int] = ()) 
 
 
 def prune_whole(folder: Path, last: int, num_kept: int, suspects: Collection[int]) -> None:
-    """Prune like `prune`, but spare those of the `suspects` that are damaged, so that `num_kept` whole ones stay."""
+    """Like `prune`, but spare the damaged `suspects`, so that `num_kept` intact checkpoints stay."""
     prune(folder, last, num_kept, [step for step in suspects if not is_whole(folder, step)])
 
 
@@ -177,7 +177,7 @@ def loads(name: object, data: bytes) -> Any:
     """Return the tree that `dumps` was given, with `name` in error messages.
 
     Raises:
-        CheckpointError: it is damaged.
+        CheckpointError: the data is damaged.
     """
     return _tree_of(name, *checkpoint.loads(str(name), data))
 

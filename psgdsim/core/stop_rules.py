@@ -17,7 +17,7 @@ Score = float | Literal["stalled"] | None
 
 
 class Target(NamedTuple):
-    """The value of a metric that ends a run, and the number of evaluations without improvement that do."""
+    """Early stopping: the metric's `value` that ends a run, and the `patience` in evaluations."""
 
     criterion: Criterion
     value: float | None
@@ -110,7 +110,7 @@ class Schedule:
         Args:
             step: the step that ended.
             time: the time at which the last rank finished the step [s].
-            score: the result of `score`, or None if they were not evaluated.
+            score: the result of `score`, or None if the models were not evaluated.
         """
         is_late = self.max_time is not None and horizon(time) >= self.max_time
         return step >= self.last_step or self.is_reached(score) or is_late

@@ -12,7 +12,7 @@ from psgdsim.core.own_loss import OwnLossEvaluator
 
 @dataclass(frozen=True)
 class StreamEvaluator(OwnLossEvaluator):
-    """All batches have equally many ids in `BatchSlots`, but are weighted by their samples."""
+    """An evaluator that weights batches by their samples; in `BatchSlots` all have equally many ids."""
 
     def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
         scores = super()._scores(params, inputs, targets, ids)

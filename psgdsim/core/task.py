@@ -99,7 +99,7 @@ class Task:
         postprocessors: applied in this order to each update that `encode` is given.
         origin: the task that this one is `derived` from.
         accumulation: the number of micro-batches in which `gradients` and `training_kernel` compute a batch.
-        inherited: the meaning of the initial weights.
+        inherited: the metadata of the initial weights.
     """
 
     model: Model
@@ -410,7 +410,7 @@ class Task:
         Args:
             codec: the codec.
             purpose: the name of the random stream for its keys.
-            layout: that of the updates, if their arrays lack the model's names.
+            layout: the layout of the updates, if their arrays lack the model's names.
         """
         hooks = self.postprocessors if purpose.startswith(UPLINK) else ()
         coding = Coding(for_layout(codec, layout or self.model.layout), self.seed, purpose, self.on_nonfinite, hooks)

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
 
 _NO_SHARE = 1e-9
-"""What rounding may leave of a computation whose kernels have all finished."""
+"""The share of a computation that rounding may leave after all its kernels have finished."""
 
 _PLAIN = frozenset({int, float, bool})
 _PLACES = {activity: place for place, activity in enumerate(ACTIVITIES)}
@@ -89,7 +89,7 @@ class Moment(NamedTuple):
 
 
 class Counts(NamedTuple):
-    """What a rank's steps add up to: the three counts of bytes in `RankLog`, samples, and seconds by activity."""
+    """The totals of a rank's steps: the three byte counts of `RankLog`, samples, and seconds by activity."""
 
     sent_nbytes: int
     payload_nbytes: int
@@ -352,7 +352,7 @@ class RankLog:
         self.rows[len(self.rows) if self.keeps_rows else -1 :] = rows
 
     def rewind(self, step: int, mark: Mark) -> None:
-        """Drop the steps after one, which ended at a mark; their time goes to the next row."""
+        """Drop the steps after `step`, which ended at the given point; their time goes to the next row."""
         while self.rows and self.rows[-1]["step"] > step:
             self.staleness -= Counter([self.rows.pop()["staleness"]])
         if mark.row is not None and mark.row["step"] <= step and not (self.rows and self.rows[-1] is mark.row):
@@ -554,7 +554,7 @@ class Outcome:
         link_bins: the link statistics over time, bin by bin.
         network_events: the network's events in a simulation.
         engine: the engine that simulated it; None for a real run.
-        ways: the names of the ways of simulating that it has used beside plain events.
+        ways: the names of the fast paths that the simulation used besides plain events.
         warnings: messages for the user, one line each.
         machines: the machine of each rank of a real run.
         devices: the device that each rank computed on, such as `cpu` or `gpu 0 (NVIDIA A100)`; one for a simulation.
@@ -566,12 +566,13 @@ class Outcome:
         values_from: the name of the run whose values it has, if only its clock was simulated.
         membership: the views of a run whose workers may leave and join.
         personal: the workers' local parameters that belong to `models`, as numpy arrays.
-        restarts: those of a simulation that could restart from checkpoints; otherwise None.
+        restarts: the restarts of a simulation that could restart from checkpoints; otherwise None.
         calm: the same steps without faults or the time for checkpoints, if they were simulated.
         lost_control_nbytes: the control traffic of a real run's earlier attempts [byte].
         relay: the machine of a real run's relay; None without one.
         downtimes: the absences of lost ranks; `membership` takes their place if there is one.
-        earlier_rows: for each process of those attempts that this one has not continued, its rows up to the checkpoint.
+        earlier_rows: for each process of earlier attempts that this attempt has not continued, its rows up to the
+            checkpoint.
     """
 
     time: float

@@ -1,4 +1,11 @@
-"""Data sets, their partition into blocks, and the order of samples. `base` defines a data set."""
+"""Data sets, their partition into blocks, and the order of samples.
+
+A registered factory returns a `DatasetPart`, whose `load` generates samples or reads them (`tabular`, `vision`,
+`language`, `pytorch`) into a `Dataset`. A `Partition` splits the training sample ids into blocks, and `SampleOrder`
+gives each block's ids in each step. Programs pass only ids around; kernels look up the samples.
+
+Read `base` first: it defines a data set.
+"""
 
 from psgdsim.data.base import (
     Dataset,

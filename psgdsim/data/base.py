@@ -29,13 +29,13 @@ class Dataset:
         source: the record of the user's files that were read; None for built-in data.
         augment: `(inputs, ids, key) -> inputs`, a jittable function that changes a training batch at random.
         has_images: whether a sample is an image, `(height, width)` or `(height, width, channels)`.
-        test_groups: the group of each test sample, if known; `evaluate.per_worker` gives a worker those of its groups.
+        test_groups: the group of each test sample, if known; `evaluate.per_worker` tests a worker on its own groups.
         drop_last: whether a pass over a worker's samples leaves out a last batch that is not full.
         has_worker_groups: whether group i is the data of worker i.
         reader: how PyTorch's samples are read in training.
         tokenizer: the tokenizer that made the inputs, as the scenario names it; None for bytes and for other data.
         pixel_moments: the mean and the standard deviation of each channel, with which the images were standardized.
-        has_masks: whether the targets are tokens of which those that are -1 do not count; -1 in the inputs is padding.
+        has_masks: whether the targets are tokens, with -1 where the loss ignores one; -1 in the inputs is padding.
             Inputs of shape `(rows, length, 2)` are for text to text: the tokens of the prompt and of the answer.
         ignores_template: whether conversations were written without the tokenizer's chat template.
         answer_length: with masks, the mean number of targets that count in a training sample; None to count them.
@@ -78,7 +78,7 @@ class Dataset:
 
     @property
     def has_batches(self) -> bool:
-        """Whether only PyTorch can read the samples; the inputs are then their numbers, and the targets any labels."""
+        """Whether only PyTorch can read the samples; the inputs are then sample ids, and the targets any labels."""
         return self.reader is not None and self.reader.redraw is None
 
     @property
@@ -122,7 +122,7 @@ class DatasetPart:
     Args:
         load: seed -> the data; reads files or generates, and downloads only if the scenario asks for it. If it has a
             parameter `demand`, it also gets the scenario's `Demand`, and so does `load_batches`.
-        known: the facts that hold without loading it, if any; `psgdsim check` then need not load it.
+        known: the facts that are known without loading the data, if any; `psgdsim check` then need not load it.
         load_batches: `(seed, needs_labels=)`, replaces `load` for a PyTorch model with its own loss.
     """
 

@@ -1,4 +1,4 @@
-"""The names that several data sets or partitions share, and the advice on those that are not built in."""
+"""Aliases that several data sets or partitions share, and advice for names that are not built in."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _WHICH_SKEW: Final = "data can be skewed in several ways"
 
 
 def _iid(given: Given) -> dict[str, Any]:
-    """Take the partition `iid` if it is true; otherwise ask for a partition."""
+    """Translate `iid: true` to the partition `iid`; for any other value, ask for a partition."""
     if given.value is not True:
         raise Refusal(Differs(_WHICH_SKEW, f"partition: {_SKEWED}"))
     return {"partition.kind": "iid"}

@@ -31,7 +31,7 @@ def scale_pixels(pixels: np.ndarray, largest: int, scale: Scale) -> np.ndarray:
 
 
 def prepared(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Dataset:
-    """Return a data set of images with the options that all of them have.
+    """Apply the standardization and augmentation options that all image data sets share.
 
     Args:
         data: images of shape `(height, width)` or `(height, width, channels)`; arrays are changed in place.

@@ -63,7 +63,7 @@ def lines(dataset: Dataset) -> list[str]:
 
 
 def example_lines(dataset: Dataset) -> list[str]:
-    """Return a sample with its learnt tokens marked, if only some are."""
+    """Return a line with the first sample and its learnt tokens marked, if the loss masks tokens."""
     example = dataset.source and dataset.source.example
     return [f"data: the first sample, of which «this» is learnt: {example}"] if example else []
 
@@ -82,7 +82,7 @@ def warnings(dataset: Dataset) -> list[Diagnostic]:
 
 
 def _counts(dataset: Dataset) -> dict[str, int]:
-    """Return the number of samples in each split; for a stream without a length, those that evaluations use."""
+    """Return the number of samples in each split; for a stream without a length, the number that evaluations use."""
     splits = {"train": dataset.train_inputs, "test": dataset.test_inputs}
     counts = {
         name: int(each.sizes.sum()) if isinstance(each, BatchSlots) else len(each) for name, each in splits.items()

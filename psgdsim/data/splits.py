@@ -26,12 +26,12 @@ def choose_rows(subset: int | None, num_rows: int, source: str) -> np.ndarray:
     """Return a subset's indices: a prefix of the fixed permutation, so that smaller subsets are nested in larger.
 
     Args:
-        subset: how many rows; None for all of them, in order.
-        num_rows: how many there are.
+        subset: the size of the subset; None for all rows, in order.
+        num_rows: the number of available rows.
         source: the data set's name, for messages.
 
     Raises:
-        DatasetError: there are not that many.
+        DatasetError: `subset` exceeds `num_rows`.
     """
     if subset is None:
         return np.arange(num_rows)

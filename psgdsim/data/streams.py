@@ -41,9 +41,9 @@ class Streamed:
 
 
 class Drawn(Streamed):
-    """Rows as evaluations see them. Training draws them anew, so its kernels get None (see `Model.train_loss`).
+    """Streamed rows for evaluations. Training draws its rows anew, so its kernels get None (see `Model.train_loss`).
 
-    Anything else that is asked of them as an array reads them all.
+    Any array operation other than indexing reads all rows.
     """
 
     def __getitem__(self, ids: Any) -> np.ndarray:
@@ -88,7 +88,7 @@ class BatchSlots:
         return (ids if hasattr(ids, "dtype") else np.asarray(ids)).astype(self.dtype) + self._offset
 
     def sizes_of(self, ids: np.ndarray) -> Any:
-        """Return the number of samples in each of the whole batches that some ids name."""
+        """Return the number of samples in each of the whole batches that `ids` name."""
         return self.sizes[ids[:: self.width] // self.width]
 
 
@@ -111,7 +111,7 @@ def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, s
 
 
 def _max_loaded() -> int:
-    """Return the most bytes of rows to load: inputs and targets of both splits are copied for jax."""
+    """Return the maximum size of rows to load [byte]; jax copies the inputs and targets of both splits."""
     limit = address_limit()
     return MAX_LOADED if limit is None else min(MAX_LOADED, max(2**25, (limit - _RUNTIME_NBYTES) // 8))
 

@@ -1,4 +1,11 @@
-"""Models: pure functions of parameters and a batch of samples. `base` defines the interface."""
+"""Models: pure functions of parameters and a batch of samples.
+
+A registered factory (`mlp`, `transformer`, ...) or a wrapper (`from_flax`, `from_torch`, ...) returns a `Model`. Once
+the data is known, `plain` converts a jax model's parameters to arrays that can be sent, and `frozen` applies
+initial weights, freezing and LoRA; `pytorch` does both for PyTorch modules. Gradients come from `Model.train_loss`.
+
+Read `base` first: it defines the interface.
+"""
 
 from psgdsim.base.layout import Layout
 from psgdsim.base.types import Params

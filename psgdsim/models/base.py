@@ -80,7 +80,7 @@ class Problem(NamedTuple):
     targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if it has one.
     `train_rows` has all training inputs and targets. `between_steps` says why a worker's round cannot be one call of
     the model's own code, and is None if it can. `is_divided` says whether workers or micro-batches share a step.
-    `inherited` is the meaning of the initial weights.
+    `inherited` is the metadata of the initial weights.
     """
 
     inputs: Any
@@ -115,11 +115,11 @@ class OwnLoss(NamedTuple):
     """A loss that the user's PyTorch code computes from whole batches.
 
     Attributes:
-        goals: its further values, each with `max` or `min`.
+        goals: the names of the other metrics, each with `max` or `min`.
         rows: the batch size.
         scores: `(params, inputs, targets, number of samples) -> values`: for `loss` and each further name, the value of
             each row's batch in an evaluation. Only streams have more rows than samples.
-        needs_full_batches: whether it takes no fewer samples than `rows`.
+        needs_full_batches: whether the loss fails on batches smaller than `rows`.
         is_whole: whether the user's `evaluate` computes the values, from a whole split at once.
         has_loss: whether `loss` is among the values.
     """
@@ -133,7 +133,7 @@ class OwnLoss(NamedTuple):
 
 
 class Turn(NamedTuple):
-    """One round of one worker.
+    """The settings of one round of one worker.
 
     Attributes:
         rank: the worker.
@@ -142,10 +142,10 @@ class Turn(NamedTuple):
         serial: a number that differs in each of this worker's rounds; it selects the random numbers.
         is_fresh: whether each round has a new optimizer, whose schedule counts rounds.
         num_samples: the size of the worker's data; 0 for a stream without a length.
-        total_samples: that of all workers' data, or 0.
+        total_samples: the size of all workers' data, or 0.
         step: the steps that the schedule has counted before.
         learning_rate: the scenario's learning rate at the next step.
-        clip_norm: the scenario's, for a model's own optimizer.
+        clip_norm: the scenario's `clip_norm`, for the user's optimizer.
     """
 
     rank: int
@@ -174,7 +174,8 @@ class OwnRound(NamedTuple):
         begin: announces the next call of `end`, with its arguments; it may then run in the background.
         end: `(params, state, [ids, ...], Turn) -> (params, state, report)`. The state is a vector of bytes, at first
             empty, and the report is a `Report` in MessagePack.
-        is_optimizer: whether the code is only an optimizer: it then takes each batch once, and the state is its own.
+        is_optimizer: whether the code is only an optimizer: it then takes each batch once, and the state is the
+            optimizer's.
     """
 
     begin: Callable[..., None]
@@ -202,7 +203,7 @@ class Prepared:
     Args:
         num_trained: the number of trained parameters, adapters included.
         num_frozen: the number of frozen parameters.
-        notes: what the user should know about the weights, one line each.
+        notes: notes for the user about the weights, one line each.
         writers: by format, `(params, path)` saves the model; it cannot be trained afterwards.
         held: the frozen arrays, if jax computes with them.
         is_opaque: whether jax sees only callbacks, and so cannot count or merge the operations.
@@ -210,7 +211,7 @@ class Prepared:
             through the outputs; the arguments are as in `Model.train_loss`.
         module: `(params) -> module`, the PyTorch module with these parameters; the model cannot be trained afterwards.
         own_loss: the user's loss; the model then has no outputs.
-        host: what computes the model outside jax.
+        host: the executor that computes the model outside jax.
         work: `() -> multiplications` of each trained parameter by name, in the order of the forward pass, if jax cannot
             count them.
         frozen: `() -> arrays`, the frozen parameters and the constant buffers by name, which a run does not save.
@@ -220,7 +221,7 @@ class Prepared:
         own_round: the user's code for a worker's local steps, which then replaces gradients and the optimizer.
         optimizer: `(learning_rate) -> (optimizer, scheduler, names by id)`, the user's PyTorch objects, which replace
             the scenario's optimizer.
-        classes: the data's classes in the order of the saved model's outputs, if that is its own.
+        classes: the data's classes in the order of the saved model's outputs, if the model has its own order.
         formats_with_units: the formats whose models undo the scale of the data's target.
     """
 
@@ -246,7 +247,7 @@ class Prepared:
 
 @dataclass(frozen=True, kw_only=True)
 class Facts:
-    """What a model declares about itself; all of it is optional.
+    """Optional properties that a model declares about itself.
 
     Args:
         expected_loss: `(params) -> loss`, the limit of the mean loss over infinitely many samples, if known. An
@@ -288,7 +289,7 @@ class Facts:
 
 @dataclass(frozen=True, kw_only=True)
 class Setup:
-    """What psgdsim adds to a model, from the scenario and the data.
+    """The settings that psgdsim adds to a model, from the scenario and the data.
 
     Args:
         augment: the data's `Dataset.augment`, which changes each training batch.
@@ -297,8 +298,8 @@ class Setup:
         sources: for each name in the scenario, a function that finds the files that the model reads.
         prepare: builds a model whose functions exist only once the data is known.
         prepared: the result of applying `tuning` or `prepare`.
-        notes: the training flags that it has guessed, one line each.
-        warnings: the signs that it has missed a training flag, one line each.
+        notes: the training flags that psgdsim has guessed, one line each.
+        warnings: the signs that psgdsim has missed a training flag, one line each.
         is_outputs_last: the scenario's `outputs_last`.
         as_classifier: `(num_tokens) -> model`, replaces a language model for texts with one class each.
         has_masks: as in `Dataset`.
@@ -341,7 +342,7 @@ class Model:
         state: how the state is handled. `recomputed`: it is neither kept nor sent, and each evaluation recomputes it
             from training samples. `shared`: it is sent with the parameters and averaged whenever the strategy averages.
             `auto`: the strategy decides (`Models.averages_state`).
-        facts: what is known about it; see `Facts`.
+        facts: the model's declared properties; see `Facts`.
         setup: set by psgdsim.
     """
 
@@ -403,7 +404,7 @@ class Model:
 
     @property
     def host(self) -> Host | None:
-        """What computes the model outside jax, once it is built for its data."""
+        """The executor that computes the model outside jax, once the model is built for its data."""
         return None if self.setup.prepared is None else self.setup.prepared.host
 
     @property
@@ -451,7 +452,7 @@ class Model:
         return loss + sum(zeros)
 
     def share_of_loss(self, targets: Any, some: jax.Array, whole: jax.Array) -> Any:
-        """Return the weight of some samples' loss in that of a whole batch, given the ids of both."""
+        """Return the weight of the samples `some` in the loss of the batch `whole`; both are sample ids."""
         if not self.setup.has_masks:
             return len(some) / len(whole)
         return (targets[some] >= 0).sum() / (targets[whole] >= 0).sum()

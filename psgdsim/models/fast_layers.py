@@ -1,7 +1,7 @@
-"""Layers in two forms that are equal but for rounding: as they are defined, and as XLA computes them fastest.
+"""Layers in two forms that differ only in rounding: the reference form, and the fastest for XLA.
 
 On a CPU, XLA is slow at reductions over short inner axes and at products that need a transposed copy. The fast forms
-avoid both. Operations are counted in the definitions, so tuning a fast form changes no simulated time.
+avoid both. Operations are counted in the reference forms, so tuning a fast form changes no simulated time.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _IS_AS_DEFINED: Final = ContextVar("is_as_defined", default=False)
 
 @contextmanager
 def as_defined() -> Iterator[None]:
-    """Use the definitions in functions that are first traced within the block."""
+    """Use the reference forms in functions that are first traced within the block."""
     token = _IS_AS_DEFINED.set(True)
     try:
         yield

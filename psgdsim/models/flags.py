@@ -64,7 +64,7 @@ def defaults(function: Callable[..., Any]) -> dict[str, Any]:
 
 
 def flags(values: Mapping[str, Any], key: Key) -> dict[str, bool]:
-    """Return the training flags among some arguments or fields, set for training, or for evaluation without a key."""
+    """Return the training flags among `values`, set for training, or for evaluation if `key` is None."""
     names = (name for name, value in values.items() if name in IN_TRAINING and _may_be_flag(value))
     return {name: IN_TRAINING[name] == (key is not None) for name in names}
 

@@ -128,7 +128,7 @@ class _Parts:
         return Layout({**own.outputs, **dict.fromkeys(first, 0)}, own.embeddings)
 
     def start(self) -> tuple[dict[str, Any], list[str]]:
-        """Return the numpy arrays that `weights` gives, and what to tell the user about them."""
+        """Return the numpy arrays that `weights` gives, and notes for the user."""
         tuning = self._model.setup.tuning
         if tuning.weights is None:
             return {}, []
@@ -145,7 +145,7 @@ class _Parts:
         return arrays if self._model.facts.translate is None else self._model.facts.translate(arrays, shapes, folder)
 
     def drawing(self, names: Collection[str]) -> Callable[[Key], dict[str, Any]]:
-        """Return the function that draws some initial arrays; the model's own are those that it has without tuning."""
+        """Return a function that initializes the arrays `names`; base arrays start as without tuning."""
 
         def draw(key: Key) -> dict[str, Any]:
             arrays = dict(trees.named_leaves(self._init(key))) | self.zeros(self._adapters)
@@ -157,7 +157,7 @@ class _Parts:
         return lazy_jit(draw) if names else lambda _: {}
 
     def zeros(self, names: Collection[str]) -> dict[str, Any]:
-        """Return some of the arrays, filled with zeros."""
+        """Return the arrays `names`, filled with zeros."""
         return {name: jnp.zeros(self.shapes[name].shape, self.shapes[name].dtype) for name in names}
 
     def held(self, loaded: dict[str, Any]) -> Held | None:

@@ -33,7 +33,7 @@ class Call(NamedTuple):
 
 
 class Elsewhere(Protocol):
-    """A driver's own way to make the calls of a `Host`, which documents the methods."""
+    """A driver's way to dispatch the calls of a `HostExecutor`, which documents the methods."""
 
     def run(self, calls: Sequence[Call]) -> None: ...  # noqa: D102
 
@@ -44,7 +44,7 @@ class Elsewhere(Protocol):
 
 @dataclass(eq=False)
 class Host:
-    """The functions of a model.
+    """The executor of a model's functions outside jax, in this process or through a dispatcher.
 
     Args:
         compute: makes a call in this process; any thread may use it, and calls take turns.
@@ -52,7 +52,7 @@ class Host:
         num_threads: the number of cores that one call uses.
         can_fork: whether a forked copy of this process gives the same results.
         start_process: set if it cannot fork, but other processes can build it: `(number, files) -> process`.
-        elsewhere: set by a driver, to make calls in its own way.
+        elsewhere: set by a driver, to run the calls elsewhere, such as in other processes.
     """
 
     compute: Callable[[Call], None]

@@ -51,7 +51,7 @@ def files_of(name: str, revision: str | None = None) -> list[Path]:
 
 
 def config_of(name: str) -> Path:
-    """Return a model's configuration: that file itself, the one in a folder, or the only download from the hub."""
+    """Return the configuration file of `name`: a file, a folder, or a hub model (only that file is fetched)."""
     path = Path(name).expanduser()
     if path.is_dir():
         return path / CONFIG

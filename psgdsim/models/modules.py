@@ -207,7 +207,7 @@ def _equinox_layout(params: Params, modules: list[Any]) -> Layout:
 
 
 def losses_of(predict: Predict) -> Any:
-    """Return the `loss` and the `is_correct` of a model that predicts this; raise `ValueError` for an unknown kind."""
+    """Return a model's `loss` and `is_correct` for `predict`; raise `ValueError` for an unknown value."""
     if predict not in _LOSSES:
         raise ValueError(f"predict: unknown value {predict!r}; {nearest(predict, _LOSSES)}")
     return _LOSSES[predict]

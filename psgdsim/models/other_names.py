@@ -1,4 +1,4 @@
-"""The names that several models share, and the advice on well-known models that are not built in."""
+"""Aliases that several models share, and advice for well-known models that are not built in."""
 
 from __future__ import annotations
 

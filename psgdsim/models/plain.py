@@ -132,7 +132,7 @@ class _Form:
 
     Attributes:
         constants: the leaves that are not arrays, by their index.
-        reviewed: those of them that call a library's module.
+        reviewed: the constants that call a library's module.
         is_plain: whether the parameters already consist only of dicts, lists, tuples and arrays.
     """
 

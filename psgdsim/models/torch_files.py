@@ -66,7 +66,7 @@ def _load(file: Path) -> Any:
 
 
 def _plain_data() -> list[Any]:
-    """Return what training scripts save beside the weights and is only data: their arguments, and numpy's numbers."""
+    """Return the globals that are safe to unpickle beside the weights: script arguments and numpy data."""
     builders: list[Any] = [np.float64(0).__reduce__()[0], np.zeros(0).__reduce__()[0]]
     of_numpy_1 = [(each, f"numpy.core.multiarray.{each.__name__}") for each in builders]
     dtypes = {type(np.dtype(code)) for code in "?bBhHiIlLqQefd"}

@@ -61,7 +61,7 @@ def weight_files(weights: str) -> list[Path]:
 
 
 def defining_files(weights: str) -> list[Path]:
-    """Return the `weight_files`, the settings of an adapter, and the meaning that a run or an export has kept."""
+    """Return the `weight_files`, the settings of an adapter, and the model metadata of a run or an export."""
     files = weight_files(weights)
     kept = [each for each in [files[0].with_name(meaning.FILE)] if each.is_file()]
     return [*files, *filter(None, [adapter_of(weights)]), *kept]
@@ -102,10 +102,10 @@ def run_around(path: Path) -> Path | None:
 
 
 def meaning_in(file: Path) -> Meaning | None:
-    """Return the meaning that `add_meaning` has given a file; None for any other path.
+    """Return the model metadata that `write_metadata` has put into a file; None for any other path.
 
     Raises:
-        ValueError: it is damaged.
+        ValueError: the metadata is damaged.
     """
     from safetensors import SafetensorError, safe_open
 
@@ -118,7 +118,7 @@ def meaning_in(file: Path) -> Meaning | None:
 
 
 def add_meaning(file: Path, kept: Meaning) -> None:
-    """Put a meaning among the metadata of a safetensors file, without loading its arrays."""
+    """Add model metadata to the header of a safetensors file, without loading its arrays."""
     beside = file.with_name(f"{file.name}.new")
     with file.open("rb") as old, beside.open("wb") as new:
         header = json.loads(old.read(int.from_bytes(old.read(8), "little")))
@@ -137,7 +137,7 @@ def load(
     translate: Translate | None = None,
     inherited: Mapping[str, Any] | None = None,
 ) -> tuple[dict[str, Any], list[str]]:
-    """Return the numpy arrays of some files by the model's names, and what to tell the user about them.
+    """Load the files that `weights` names; return numpy arrays by the model's names, and notes for the user.
 
     Args:
         weights: the value of the key `weights`.
@@ -209,7 +209,7 @@ def _other_factor(name: str) -> str:
 
 
 def _read(file: Path) -> tuple[dict[str, Any], list[str]]:
-    """Return the arrays of a file, and what to tell the user about them."""
+    """Return the arrays of a file, and notes for the user."""
     if file.suffix.lower() not in torch_files.SUFFIXES:
         return _read_arrays(file), []
     try:

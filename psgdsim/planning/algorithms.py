@@ -1,4 +1,4 @@
-"""Give a variant the algorithm that sums its updates fastest at each value of the axis, timed without values."""
+"""Choose a variant's fastest all-reduce algorithm at each axis value, by time-only simulation."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from psgdsim.scenario.sweep import Setting
 from psgdsim.strategies.common.averaging import Algorithm
 
 AS_GOOD: Final = 1.02
-"""An algorithm within this factor of the fastest step may stay, because each further one trains the variant again."""
+"""An algorithm within this factor of the fastest step is good enough: each extra algorithm retrains the variant."""
 
 MAX_PEERS: Final = 256
-"""With more workers, algorithms in which each sends to all others are not tried: a run would take too long."""
+"""With more workers, algorithms with all-to-all traffic are not tried: a run would take too long."""
 
 _GROUPED: Final = ("hierarchical", "leaders")
 _ALL_TO_ALL: Final = ("broadcast", "direct")
@@ -28,9 +28,9 @@ _OF_ONE_ALGORITHM: Final = ("group_size", "segments", "chunk", "channels")
 
 
 def choose_exchanges(trials: Trials, variant: Variant, among: Collection[str] = ()) -> list[Exchange]:
-    """Return a variant's exchange at each value of the axis.
+    """Return a variant's all-reduce algorithm at each axis value.
 
-    If `among` names algorithms, only these are timed besides its own and its library's.
+    A non-empty `among` limits the algorithms that are timed, besides the variant's and its library's algorithms.
     """
     indices = range(len(trials.axis.values))
     scenarios = [trials.scenario(variant, index) for index in indices]
@@ -59,7 +59,7 @@ def _shipped(own: Scenario) -> tuple[str, ...]:
 
 
 def _with_library(chosen: Exchange, seconds: Mapping[str, float]) -> Exchange:
-    """Return an exchange with the fastest of a library's algorithms, given their steps, unless that is as good."""
+    """Add the library's fastest algorithm and its delay to `chosen`, if that algorithm is notably slower."""
     least, name = min(((time, name) for name, time in seconds.items()), default=(math.inf, ""))
     if not AS_GOOD * chosen.seconds < least < math.inf:
         return chosen
@@ -72,17 +72,17 @@ def algorithm_of(own: Scenario) -> str:
 
 
 def is_open(variant: Variant, own: Scenario) -> bool:
-    """Whether the user has left the algorithm of a variant, whose scenario is `own`, to the plan."""
+    """Whether the user has left the choice of a variant's algorithm to the plan."""
     return variant.has_default_algorithm or "algorithm" in own.strategy.chosen
 
 
 def needs_broadcast(own: Scenario) -> bool:
-    """Whether every other algorithm would encode each mean again, which only quantisers are known to bear."""
+    """Whether to keep `broadcast`: other algorithms re-encode means, known to be safe only for quantisers."""
     return algorithm_of(own) == "broadcast" and all(each.kind != "block_quantize" for each in specs_in(own.codec))
 
 
 def fewest_good(seconds: Mapping[str, Sequence[float]]) -> list[str]:
-    """Return for each value an algorithm that is as good as the fastest; few different ones, the first if it will do.
+    """Pick a near-fastest algorithm per axis value, using few distinct algorithms and preferring the first.
 
     Example:
         >>> fewest_good({"ring": [9.0, 2.0, 1.5], "tree": [20.0, 3.0, 1.0], "direct": [9.1, 1.5, 1.1]})

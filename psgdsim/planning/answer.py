@@ -33,7 +33,7 @@ class PlanRuns(SweepResult):
 
 @dataclass(frozen=True, repr=False)
 class Plan(Standings, Displayed):
-    """The methods that reach a target first. It prints as the answer in words, and goes wherever a folder goes.
+    """The methods that reach a target first. A plan prints as its answer, and is accepted as a folder.
 
     Attributes:
         folder: the sweep's folder, with `plan.csv`, `plan.svg`, `plan.pdf` and `winner.yaml`.
@@ -42,11 +42,11 @@ class Plan(Standings, Displayed):
         axis: the setting and its values.
         points: for each value of the setting, the methods that reach the target, the best first.
         baseline: the method that the others are compared with.
-        notes: what was guessed, left out or cut short.
+        notes: remarks on assumptions, omitted methods and the budget.
         samples: the number of samples that gradients were computed on.
         missed: for each value of the setting, the methods that do not reach the target, with the costs at their end.
         candidates: for each value of the setting, all candidates that reach the target, by name.
-        is_timed: whether a small model has learnt on the clock of a large one, so that steps are guesses.
+        is_timed: whether the scenario has `timed_as`, so that steps are estimated from a small model.
         own: the index of the value that is closest to the scenario's own.
     """
 
@@ -54,7 +54,7 @@ class Plan(Standings, Displayed):
 
     @property
     def sources(self) -> tuple[os.PathLike[str]]:
-        """Its runs, for `compare` and `plot`, even if a later plan has used its folder."""
+        """The plan's runs, for `compare` and `plot`, even if a later plan has reused the folder."""
         return (self.folder if self._runs is None else self._runs,)
 
     def plot(self, ax: Axes | None = None) -> Axes:
@@ -79,7 +79,7 @@ def candidates_of(search: Search, index: int) -> Iterator[tuple[str, Point]]:
 
 
 def missed_of(search: Search, index: int) -> dict[str, Point]:
-    """Return for each method without such an arm the one that came closest."""
+    """Return the closest arm's point for each method that missed the target at one axis value."""
     reached = {arm.variant.method for arm in search.ranking(index)}
     trials = [Trial(arm, index) for arm in search.arms(index) if arm.variant.method not in reached]
     closest = first_of_each((each.arm.variant.method, each.arm) for each in search.tuning.best(trials, len(trials)))

@@ -86,7 +86,7 @@ def check_arguments(
 
 
 def target_of(base: Scenario, metric: str | None, target: float | None) -> tuple[str | None, float | None]:
-    """Return the metric and the value that the arguments say, or else the scenario."""
+    """Return the target's metric and value, from the arguments or else from the scenario."""
     if target is not None:
         return metric or "test_accuracy", target
     if base.target is not None and not ends_at_epsilon(base) and metric in (None, base.target.metric):

@@ -1,4 +1,4 @@
-"""The setting that a plan is made over, and its values."""
+"""The axis of a plan: the scenario key that the plan varies, and its values."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Axis(NamedTuple):
 
     @property
     def is_timing(self) -> bool:
-        """Whether its key only sets the clock."""
+        """Whether the key only affects timing."""
         return self.key.partition(".")[0] in TIME_KEYS
 
     def setting(self, index: int) -> dict[str, str]:
@@ -44,16 +44,16 @@ class Axis(NamedTuple):
         return {self.key: self.values[index]} if self.key else {}
 
     def at(self, indices: Iterable[int]) -> str:
-        """Return the words that place a statement at some values, with a leading space; none without a key."""
+        """Return a phrase such as ` at 1 Gbit/s` for the given values; empty if the axis has no key."""
         return f" at {', '.join(self.values[index] for index in indices)}" if self.key else ""
 
     def text(self, number: float) -> str:
-        """Return a number between the values, rounded to two digits."""
+        """Format a number on the axis with its unit and two significant digits."""
         rounded = float(f"{number:.2g}")
         return f"{rounded:g}" if self.dimension is None else self.dimension.format(rounded)
 
     def between(self, index: int, costs: Sequence[Sequence[float]]) -> float:
-        """Return the number between a value and the one before at which two curves meet, given their costs at both.
+        """Interpolate where two cost curves cross between the values `index - 1` and `index`.
 
         A time is a constant plus a multiple of a latency or a size, or of the inverse of a rate. Other curves are
         taken to be straight on logarithmic scales.

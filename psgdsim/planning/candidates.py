@@ -1,4 +1,4 @@
-"""Fit the methods of a plan to its scenario: they inherit what they can of its own method, which is one of them."""
+"""Adapt the methods of a plan to the scenario: each method inherits the strategy keys that it accepts."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ class Candidates:
 
     Args:
         source: the scenario.
-        common: the changes to it that all runs have.
+        common: the overrides that all runs share.
         base: the scenario with the user's changes alone.
-        experiment: what that describes.
+        experiment: the experiment built from the scenario.
         axis: the setting that the plan is made over.
 
     Attributes:
         variants: the baseline first.
         own: the variant that is the scenario's own method.
-        left_out: by method, the reason why it does not fit the scenario.
-        notes: what the user may not expect of the variants.
+        left_out: the reason for each method that does not fit the scenario.
+        notes: remarks on unexpected settings of the variants.
     """
 
     def __init__(self, source: Source, common: Setting, base: Scenario, experiment: Experiment, axis: Axis) -> None:
@@ -78,7 +78,7 @@ class Candidates:
         self.own = self._own()
 
     def scenarios(self) -> list[Scenario]:
-        """Return the scenario, and those of its valid variants."""
+        """Return the base scenario and the scenario of each valid variant."""
         return [self._base, *filter(None, (self._read(variant.setting) for variant in self.variants))]
 
     def _read(self, setting: Setting) -> Scenario | None:
@@ -123,7 +123,7 @@ class Candidates:
         return True
 
     def _own_keys(self) -> dict[str, Any]:
-        """Return the keys of the scenario's strategy that another one may inherit."""
+        """Return the keys of the scenario's strategy that other strategies may inherit."""
         spec = self._base.strategy
         keys = {*settings_of(self._base)["strategy"]} - spec.chosen
         keys |= {"client_fraction", "local_epochs"} if is_federated(self._base) else set()  # their defaults differ
@@ -149,7 +149,7 @@ class Candidates:
         return not lacking
 
     def _variant(self, entry: PlanCandidate) -> Variant:
-        """Return an entry with each group of the scenario's keys that it can take beside those before."""
+        """Build a variant from an entry, adding each group of inherited keys that keeps the scenario valid."""
         known = _keys_of(entry)
 
         def extended(entry: PlanCandidate, *keys: str) -> PlanCandidate:
@@ -197,7 +197,7 @@ def _setting(entry: PlanCandidate) -> dict[str, str]:
 
 
 def _ways_to_survive(entry: PlanCandidate) -> Iterator[PlanCandidate]:
-    """Yield an entry, then the closest ones for a server that cannot wait, and for one that needs a quorum."""
+    """Yield an entry, then fallbacks for servers that cannot wait for lost peers or that need a quorum."""
     yield entry
     if "on_peer_loss" in entry.strategy:
         yield from (

@@ -200,7 +200,7 @@ def _explore(search: Search, candidates: Candidates, seeds: int) -> None:
 
 
 def _default_target(search: Search, baseline: Variant, notes: list[str]) -> float:
-    """Return what the baseline reaches in the scenario's steps, rounded to three digits that it has reached."""
+    """Return the metric value that the baseline reaches, rounded to three digits towards the easier side."""
     trials, tuning, middle = search.trials, search.tuning, len(search.indices) // 2
     search.meter.enter(f"running {baseline.method}, for a target")
     if trials.scenario(baseline, middle).timed_as is None:
@@ -255,7 +255,7 @@ def _notes(found: Plan, search: Search, candidates: Candidates, base: Scenario, 
 
 
 def _listing(found: Plan, trials: Trials) -> Listing:
-    """Return what `compare` and `report` need to give the same answer."""
+    """Return the listing from which `compare` and `report` reproduce the plan's answer."""
     runs: dict[str, dict[str, str]] = {}
     best: list[str] = []
     for index, points in enumerate(found.points):

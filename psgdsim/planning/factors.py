@@ -43,7 +43,7 @@ def table(plan: Standings) -> list[list[str]]:
 
 
 def caption(plan: Standings) -> str:
-    """Say what the table has."""
+    """Return the caption of `table`."""
     return (
         f"steps: guessed from small models, relative to those of {plan.baseline}; further columns: the simulated "
         f"{plan.objective} of a step, and in brackets the relative steps at which the candidate breaks even"
@@ -75,7 +75,7 @@ def _span(low: float, high: float) -> str:
 
 
 def sentences(plan: Standings) -> Iterator[str]:
-    """Yield the break-even of the first method at the scenario's own value, what would decide, and the compression."""
+    """Yield the leader's break-evens against the baseline and undecided rivals, then compression ratios."""
     for index, points in enumerate(plan.points):
         first = next(iter(points), "")
         at = f"at {plan.axis.values[index]}, " if plan.axis.key else ""

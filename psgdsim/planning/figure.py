@@ -43,7 +43,7 @@ _AT_TOP: dict[str, Any] = {
 
 
 def save(plan: Standings, files: Iterable[Path]) -> None:
-    """Write the plot to some files."""
+    """Write the plot to each of the files."""
     from matplotlib.figure import Figure
 
     axes = draw(plan, Figure(figsize=(8, 5.6), layout="constrained").subplots())
@@ -103,7 +103,7 @@ def _limit_height(axes: Axes, plan: Standings, leading: Sequence[str]) -> None:
 
 
 def _mark_crossovers(axes: Axes, plan: Standings) -> None:
-    """Draw a line where a clear winner follows another, and shade the values between those that are too close."""
+    """Draw a line at each clear change of winner, and shade the intervals where the change is uncertain."""
     numbers, unsure = plan.axis.numbers, set[int]()
     for before, after in itertools.pairwise(plan.ranges):
         index = after.indices[0]
@@ -125,7 +125,7 @@ def _is_close(plan: Standings, method: str, index: int) -> bool:
 
 
 def _draw_method(axes: Axes, plan: Standings, method: str, places: Sequence[float], style: dict[str, Any]) -> None:
-    """Draw a method's means; a marker is filled where it has several seeds, and an arrow where it has missed."""
+    """Draw a method's means, with filled markers for several seeds and arrows for a missed target."""
     colour, found = style["color"], {i: points[method] for i, points in enumerate(plan.points) if method in points}
     means = [plan.mean(method, i) if i in found else math.nan for i in range(len(places))]
     suffix = "" if found else " (missed)"
@@ -160,7 +160,7 @@ def _draw_others(axes: Axes, plan: Standings, methods: Sequence[str], places: Se
 
 
 def _explain_marks(axes: Axes, plan: Standings, methods: Sequence[str]) -> None:
-    """Add the marks that some methods have in the plot to its legend."""
+    """Add a legend entry for each kind of marker that the methods use."""
     points = [each[method] for each in plan.points for method in methods if method in each]
     has_missed = any(method in missed for missed in plan.missed for method in methods)
     dot: dict[str, Any] = {"marker": "o", "linestyle": ""}

@@ -1,4 +1,4 @@
-"""The rules of a plan whose small model learns on the clock of a large one (`timed_as`)."""
+"""Rules for plans with `timed_as`, which train a small model with the timing of a large model."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _SCALE_RANK: Final = "timed_as.scale_rank"
 
 
 def check_learns(base: Scenario) -> None:
-    """Raise `ScenarioError` if the large model stands in the place of the one that is trained."""
+    """Raise `ScenarioError` if the scenario has a script, or a model without values."""
     refuse_script(base)
     if not base.model.build().has_values:
         raise ScenarioError(
@@ -53,7 +53,7 @@ def scales_rank(setting: Mapping[str, str]) -> bool:
 
 
 def compression_of(run: StoredRun | None) -> tuple[float, ...]:
-    """Return how many times a run's codec compresses the small model and the large one; empty unless it has both."""
+    """Return a run's compression ratios for the small and the large model; empty without `timed_as`."""
     if run is None:
         return ()
     large = run.summary.get("timed_as") or {}

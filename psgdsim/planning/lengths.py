@@ -50,7 +50,7 @@ class Lengths:
     """The runs of one small model at several lengths.
 
     Args:
-        trials: those of the plan's search.
+        trials: the trials of the plan's search.
         model: the changes to the scenario that give this small model.
     """
 
@@ -92,9 +92,9 @@ class Lengths:
         return trial
 
     def ratio(self, trial: Trial, length: int, baseline: Trial) -> float | None:
-        """Return a run's steps over those that the baseline needs for its result.
+        """Return a run's steps divided by the steps that the baseline needs for the same result.
 
-        It is infinite if the run fails. It is None if more steps no longer improve the baseline, or that fails.
+        The ratio is infinite if the run fails, and None if the baseline fails or no longer improves with more steps.
         """
         merit = self.merit(trial, length)
         if merit == -math.inf:
@@ -122,7 +122,7 @@ class Lengths:
         return math.ceil(self._short.steps * 2.0**doublings)
 
     def _baseline(self, baseline: Trial, doublings: int) -> Arm:
-        """Return the baseline's tuned arm at one length; each starts from that of the length before."""
+        """Return the baseline's tuned arm at one length; tuning starts from the previous length's arm."""
         doublings = max(doublings, 0)
         if (baseline, doublings) not in self._baselines:
             start = baseline._replace(arm=self._baseline(baseline, doublings - 1)) if doublings else baseline

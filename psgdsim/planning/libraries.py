@@ -28,7 +28,7 @@ def library_algorithms(scenario: Scenario) -> tuple[str, ...]:
 
 
 def _compression(codec: PartSpec) -> str:
-    """Return the name of a codec among those that libraries have, or else `other`."""
+    """Return the codec's category, such as `8 bits`; `other` if no library ships the codec."""
     keys = codec.parameters
     if keys.get("stochastic"):
         return "other"

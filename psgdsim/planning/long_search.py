@@ -1,6 +1,6 @@
 """The search for a large model: short runs tune and time the variants, and long ones give the contenders' steps.
 
-A few rounds make local methods look much worse than they are in a real run. Long runs are dear, so a variant gets them
+A few rounds make local methods look much worse than they are in a real run. Long runs are slow, so a variant gets them
 only while it could win with the fewest steps that it may need (branch and bound).
 """
 
@@ -20,7 +20,7 @@ from psgdsim.planning.widths import widened
 
 
 class LongSearch(Search):
-    """A search that ranks the arms with a band by its middle. `wider` has the changes for a second small model."""
+    """A search that ranks arms by the middle of their bands; `wider` defines a second small model."""
 
     def __init__(
         self, trials: Trials, horizon: int, objective: Objective, is_late: Callable[[], bool], wider: Mapping[str, str]
@@ -35,18 +35,18 @@ class LongSearch(Search):
     # --- costs ------------------------------------------------------------------------------------------------
 
     def band(self, arm: Arm, index: int) -> Band | None:
-        """Return the steps of an arm in long runs, if it has had them."""
+        """Return an arm's relative steps in long runs; None if the arm has had no long runs."""
         own, band = self._bands.get(self._key(arm.variant, index), (None, None))
         return band if own == arm else None
 
     def arms(self, index: int) -> list[Arm]:
-        """Return the measured arms at one value of the axis; one with a band stands for its whole variant."""
+        """Return the measured arms at one axis value; an arm with a band replaces its variant's other arms."""
         every = super().arms(index)
         settled = {arm.variant for arm in every if self.band(arm, index)}
         return [arm for arm in every if arm.variant not in settled or self.band(arm, index)]
 
     def score(self, arm: Arm, index: int) -> float:
-        """Return the cost in the middle of an arm's band, or else that of its own runs."""
+        """Return the cost in the middle of an arm's band; without a band, the cost of the short runs."""
         band, own = self.band(arm, index), super().score(arm, index)
         if band is None or own == math.inf or self._baseline(index) is None:
             return own
@@ -83,7 +83,7 @@ class LongSearch(Search):
         return super().work_of(variant) + 6 * LONG_WORK * length / self.trials.steps
 
     def race(self) -> None:
-        """Give long runs to the arms that could win, and more steps to those that are ahead of the winner."""
+        """Give long runs to the arms that could win, and more steps to unfinished arms ahead of the winner."""
         self._train_contenders()
         super().race()
         self._train_contenders()
@@ -92,7 +92,7 @@ class LongSearch(Search):
                 self._add_band(Trial(arm, home))
 
     def widen(self, variants: Sequence[Variant], first_steps: int) -> None:
-        """Let each longer period in reserve start with the settings of a shorter one, and tune the other reserves."""
+        """Start each longer reserve period from a shorter period's settings, and tune the other reserves."""
         for variant in variants:
             shorter = [
                 Trial(arm, home) for (own, home), (arm, _) in self._bands.items() if own.method == variant.method
@@ -117,7 +117,7 @@ class LongSearch(Search):
             self._add_band(self._retuned(Trial(arm, key[1])))
 
     def _hopes(self) -> Iterator[tuple[float, Trial]]:
-        """Yield each trial that could win, or be the best that a library ships, with its least cost over the best."""
+        """Yield (cost bound / best cost, trial) for trials that could win, overall or among library methods."""
         for index in self.indices:
             if self._baseline(index) is None:
                 continue
@@ -127,7 +127,7 @@ class LongSearch(Search):
             yield from self._hopes_among({arm: self.library_factor(arm, index) for arm in shipped}, index)
 
     def _hopes_among(self, factors: Mapping[Arm, float], index: int) -> Iterator[tuple[float, Trial]]:
-        """Yield the hopes of some arms to be the best of them, if each one's cost is multiplied by a factor."""
+        """Yield (cost bound / best cost, trial) for arms that could win once costs are scaled by `factors`."""
         settled = [factor * self.score(arm, index) for arm, factor in factors.items() if not self._is_open(arm, index)]
         best = min(settled, default=math.inf)
         for arm, factor in factors.items():
@@ -141,7 +141,10 @@ class LongSearch(Search):
         return is_new and is_affordable and variant.method != self.variants[0].method
 
     def _least_cost(self, arm: Arm, index: int) -> float:
-        """Return an arm's cost with the steps of a shorter period, or else of the baseline, or its own if fewer."""
+        """Return an optimistic cost for an arm without long runs.
+
+        The bound assumes the steps of a shorter period, or else of the baseline. The arm's measured cost caps it.
+        """
         period, known = self.trials.period(arm.variant), self.trials[Trial(arm, index)]
         shorter = [
             TIE * geometric_mean(band.ratios)
@@ -173,7 +176,7 @@ class LongSearch(Search):
         return self._lengths.with_best_rate(self._lengths.best([trial, trial._replace(arm=usual)], length), length)
 
     def _add_band(self, trial: Trial) -> None:
-        """Find a trial's band with as many seeds as it has, and let it run to the target."""
+        """Compute a trial's band with all measured seeds, then measure the trial up to the target."""
         variant, reference = trial.arm.variant, self._references[trial.place]
         length, num_seeds = self._first_length(variant), max(1, len(self.measured(trial.arm, trial.place)))
         tried = [self._lengths.ratio(trial._replace(seed=seed), length, reference) for seed in range(num_seeds)]

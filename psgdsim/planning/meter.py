@@ -18,10 +18,10 @@ MIN_RUNS: Final = 5
 
 
 class Meter:
-    """Counts work in runs of the scenario's own length.
+    """The progress line of a plan. The unit of work is one run of the scenario's length.
 
-    A search decides on its runs as it goes. So the time left is that of the work that it expects, at the pace so far.
-    Once the runs in the queue exceed that, their time is a lower bound.
+    A search decides on its runs as it goes. So the time left is the expected work at the pace so far.
+    If the queued runs exceed that estimate, their time is shown as a lower bound.
 
     Args:
         clock: returns the time [s].

@@ -16,7 +16,7 @@ from psgdsim.scenario.sweep_section import Sweep
 class Knob(NamedTuple):
     """A setting of a strategy that is tuned like the learning rate; without a ladder, in factors of about 3.
 
-    One that `is_local` changes the workers' own steps, so their learning rate is tuned again after it.
+    A parameter with `is_local` changes the workers' local steps, so the learning rate is tuned again afterwards.
     """
 
     key: str
@@ -48,17 +48,17 @@ def value_at(document: Any, key: str) -> Any:
 
 @dataclass(frozen=True)
 class Variant:
-    """A method with all its settings but those that are tuned.
+    """A method with all settings fixed, except the tuned settings.
 
     Attributes:
         method: the method's name.
-        detail: how it differs from the method's other variants, such as `period 16`.
-        setting: its changes to the scenario.
+        detail: the difference from the method's other variants, such as `period 16`.
+        setting: the variant's overrides of the scenario.
         rates: the learning rates to start with; empty for three around the scenario's own.
-        is_reserve: whether it is tried only if the variant before or after it wins somewhere.
+        is_reserve: whether the variant is tried only if a neighbouring variant is a finalist.
         fixed: the keys of `KNOBS` that the user has chosen.
         has_default_algorithm: whether its `algorithm` is the shortlist's, which a faster one may replace.
-        replicas: for an island per site, the ranks of one at each value of the axis.
+        replicas: for an island per site, the island size at each value of the axis.
     """
 
     method: str
@@ -76,7 +76,7 @@ class Variant:
         return ", ".join(filter(None, [self.method, self.detail]))
 
     def setting_at(self, index: int) -> Setting:
-        """Return its changes to the scenario at one value of the axis."""
+        """Return the variant's overrides at one axis value."""
         return {**self.setting, "strategy.replicas": str(self.replicas[index])} if self.replicas else self.setting
 
     def knobs(self, document: Any) -> tuple[tuple[Knob, float], ...]:
@@ -88,7 +88,7 @@ class Variant:
 
 
 def of_sweep(section: Sweep, over: str, baseline: Variant) -> list[Variant]:
-    """Return the baseline and the settings of a sweep; its names, or else its kinds, say which are one method.
+    """Return the baseline and a variant per sweep setting; labels, or else kinds, name the methods.
 
     A setting with the baseline's name takes its place.
     """

@@ -1,4 +1,4 @@
-"""What a plan says about its network: the sites, the algorithms that it chose, and TCP on long links."""
+"""A plan's notes on the network: the sites, the chosen algorithms, and TCP on long links."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from psgdsim.scenario.yaml.writer import write_flow
 
 
 def about_network(search: Search, own: int) -> Iterator[str]:
-    """Yield the notes on the network; `own` is the index of the value that is closest to the scenario's."""
+    """Yield the notes on the network; `scenario_index` is the axis index closest to the scenario's value."""
     yield from about_tcp(search)
     yield from about_sites(search.trials.scenario(search.variants[0], own))
     yield from _algorithms(search)
@@ -41,7 +41,7 @@ def about_sites(scenario: Scenario) -> Iterator[str]:
 
 
 def _reordering(scenario: Scenario, order: Sequence[int]) -> str:
-    """Return the advice that puts the hosts of some ranks into this order."""
+    """Return advice on how to list the hosts so that the ranks are in `order`."""
     topology = network(scenario).build(scenario.num_ranks)
     names = dict.fromkeys(topology.hosts[topology.host_of(rank)] for rank in order)
     if scenario.topology.kind != "custom":
@@ -81,7 +81,7 @@ def _named(search: Search) -> list[Variant]:
 
 
 def _over(axis: Axis, names: Sequence[str]) -> str:
-    """Name the most frequent algorithm, and where there is another."""
+    """Name the most frequent algorithm, and the axis values that use other algorithms."""
     usual = max(names, key=names.count)
     others = [
         name + axis.at(index for index, each in enumerate(names) if each == name)

@@ -1,4 +1,4 @@
-"""What a plan says besides its answer: why to be careful, and which methods are missing."""
+"""The notes below a plan's answer: warnings, and the methods that are missing."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def omissions(plan: Plan, search: Search, candidates: Candidates) -> Iterator[st
 
 
 def _failures(plan: Plan, search: Search, methods: set[str]) -> Iterator[str]:
-    """Yield those of some methods whose runs have all failed at a value, with the first error there."""
+    """Yield a note per axis value at which all runs of one of `methods` failed, with the first error."""
     for index in search.indices:
         errors = {each.arm.variant.method: why for each, why in search.trials.errors.items() if each.place == index}
         if failed := [method for method in errors if method in methods - {*plan.methods(index)}]:
@@ -167,7 +167,7 @@ def _failures(plan: Plan, search: Search, methods: set[str]) -> Iterator[str]:
 
 
 def effort(search: Search, seconds: float) -> Iterator[str]:
-    """Yield the runs that a plan has needed in this time, and whether some are outdated or still missing."""
+    """Yield the plan's number of runs and duration, and warnings about outdated runs and the budget."""
     folders = search.trials.runs.folders
     if old := outdated_runs(folders.values()):
         yield reuse_warning(old)

@@ -1,4 +1,4 @@
-"""Race the tuned variants of a plan to the target, at each value of the axis, then look again at the finalists."""
+"""Race the tuned variants of a plan to the target at each axis value, then refine the finalists."""
 
 from __future__ import annotations
 
@@ -57,8 +57,8 @@ class Search:
         is_late: whether the time budget is used up; the search then only measures each variant's best arm.
 
     Attributes:
-        variants: those that fit the scenario.
-        left_out: the reason why a variant does not.
+        variants: the variants that fit the scenario.
+        left_out: the reason for each variant that does not fit.
         without_band: the reason why a variant's long runs have given no band.
         was_late: whether the budget has cut the search short.
     """
@@ -82,11 +82,11 @@ class Search:
     # --- trials and their costs -------------------------------------------------------------------------------
 
     def home(self, variant: Variant, index: int) -> int:
-        """Return the value of the axis at which a variant learns as it does at another."""
+        """Return the axis index at which a variant trains: the middle if the axis does not affect learning."""
         return len(self.indices) // 2 if self.trials.learns_alike(variant, index) else index
 
     def alike(self, trial: Trial) -> list[Trial]:
-        """Return a trial at all values of the axis at which it has the same values, so that it trains once."""
+        """Return a trial's copies at all axis values that share one training run."""
         variant = trial.arm.variant
         return [
             trial._replace(place=i) for i in self.indices if self.home(variant, i) == self.home(variant, trial.place)
@@ -114,7 +114,7 @@ class Search:
         return None
 
     def steady_seconds(self, arm: Arm, index: int) -> float | None:  # noqa: ARG002 - likewise
-        """Return the time of a step, if another one counts than that of the arm's runs [s]."""
+        """Return a step time [s] that replaces the arm's measured step time; None to use the measurement."""
         return None
 
     def per_step(self, arm: Arm, index: int) -> float:
@@ -191,7 +191,7 @@ class Search:
         self.enter(tuning.best([each, *seconds.get(each, ())])[0] for each in leaders)
 
     def enter(self, trials: Iterable[Trial]) -> None:
-        """Measure trials at their value of the axis, and at all others if that only sets the clock."""
+        """Measure trials at their axis value, or at all values if the axis only affects timing."""
         self.trials.measure({each: self.tuning.horizon for trial in trials for each in self._everywhere(trial)})
 
     def _everywhere(self, trial: Trial) -> list[Trial]:
@@ -223,7 +223,7 @@ class Search:
             self.trials.measure({each: lengths[trial] for trial in hopeful for each in self.alike(trial)})
 
     def ahead(self) -> dict[Trial, float]:
-        """Return the trials that have ended short of the target and of the winner's cost, with that over their own."""
+        """Return trials that stopped before the target and below the cost to beat, with that cost over theirs."""
         found = {}
         for index in self.indices:
             best = [self.score(arm, index) for arm in self.ranking(index)[:1]]
@@ -243,7 +243,7 @@ class Search:
         return [each.arm for each in trials if self.trials[each].is_reached or each == firsts[each.arm.variant]]
 
     def _may_arrive(self, trial: Trial, lead: float) -> bool:
-        """Whether a trial would be in time if it kept the pace of its second half; learning curves only flatten."""
+        """Whether a trial could win at the pace of its run's second half; learning curves only flatten."""
         known, goal = self.trials[trial], self.trials.criterion.merit(self.trials.target)
         is_young = known.length < PATIENCE * self.tuning.horizon
         return known.merit > -math.inf and (is_young or known.merit + 2 * known.gain * (lead - 1) >= goal)
@@ -260,7 +260,7 @@ class Search:
                 return
 
     def _look_again(self) -> None:
-        """Try the settings beside the finalists' for as long as they could win, and measure those that do."""
+        """Probe the neighbouring settings of each finalist, and measure the best if it needs fewer steps."""
         every = (
             Trial(arm, self.home(arm.variant, i))
             for i in self.indices
@@ -314,6 +314,6 @@ class Search:
 
 
 def _some(methods: Iterable[str]) -> str:
-    """Name some methods, or count them if they would not fit into a line of progress."""
+    """List the methods, or count them if they would not fit into a progress line."""
     names = dict.fromkeys(methods)
     return ", ".join(names) if len(names) <= 3 else f"{len(names)} methods"

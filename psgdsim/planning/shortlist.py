@@ -1,4 +1,4 @@
-"""The methods that a plan tries unless the scenario has a sweep, before they inherit anything from it."""
+"""The default methods of a plan whose scenario has no sweep, before they inherit the scenario's keys."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Find the sites of a network: workers that are much closer to each other than to the rest.
 
-Groups and islands consist of neighbouring ranks, so a plan can use only the sites that do, too.
+Groups and islands consist of neighbouring ranks, so a plan can use only sites with consecutive ranks.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def groupings(scenario: Scenario) -> list[tuple[int, ...]]:
 
 
 def sites_of(scenario: Scenario) -> tuple[int, ...]:
-    """Return the workers of each site; empty if the network has no sites."""
+    """Return the number of workers in each site; empty if the network has no sites."""
     return next(iter(groupings(scenario)), ())
 
 

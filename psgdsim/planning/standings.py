@@ -16,23 +16,23 @@ from psgdsim.report.compare.statistics import CONFIDENCE, paired_chance
 
 
 class Point(NamedTuple):
-    """A candidate at one value of the setting.
+    """A candidate's results at one axis value.
 
     Attributes:
         name: the method with its period or ratio, and its learning rate.
-        setting: its changes to the scenario; a run with them takes the first of the times.
+        setting: the overrides of the scenario that reproduce the first of `times`.
         times: the time to the target for each seed [s].
         nbytes: the bytes sent until then, for each seed.
         steps: the steps until then, for each seed.
         folders: the folder of each seed's run.
-        wider: with `timed_as`, its steps with a wider small model; infinite if that failed, and None if not tried.
-        compression: with `timed_as` and a codec, how many times that compresses the small model and the large one.
-        band: with `timed_as`, its steps in long runs; if it has them, they decide its place.
+        wider: with `timed_as`, the steps of a wider small model; infinite if that run failed, None if not tried.
+        compression: with `timed_as` and a codec, the compression ratios of the small and the large model.
+        band: with `timed_as`, the steps in long runs. A band, if present, decides the candidate's rank.
         steady_seconds: with `timed_as` and a period, the time of a step in a long run [s].
-        library: the library that ships it; None for research code.
-        algorithm: the algorithm of its sums, in words; empty if it has none, or if bytes count.
-        library_algorithm: the algorithm that its library has instead, if that is slower.
-        library_factor: about how many times as long it takes with that.
+        library: the library that ships the candidate; None for research code.
+        algorithm: the all-reduce algorithm, in words; empty if there is none, or if the objective is bytes.
+        library_algorithm: the library's algorithm, if that is slower.
+        library_factor: the approximate slowdown with the library's algorithm.
     """
 
     name: str
@@ -100,7 +100,7 @@ class Standings:
         return [self.crossover(i) or math.sqrt(numbers[i - 1] * numbers[i]) for i in firsts] if numbers else []
 
     def crossover(self, index: int) -> float | None:
-        """Return the number at which the winning candidate at one value overtakes that of the value before.
+        """Return the axis position at which the winner at `index` overtakes the winner at `index - 1`.
 
         It is None unless both win clearly, and reach the target at both values.
         """
@@ -120,7 +120,7 @@ class Standings:
         return self.cost(self.points[index].get(method), index)
 
     def cost(self, point: Point | None, index: int, objective: Objective | None = None) -> float:
-        """Return a candidate's mean time or bytes to the target; with a band, those in its middle."""
+        """Return a candidate's mean time or bytes to the target; with a band, the cost in the band's middle."""
         objective, baseline = objective or self.objective, self.points[index].get(self.baseline)
         if point is None:
             return math.inf
@@ -140,7 +140,7 @@ class Standings:
     def steps(self, method: str, index: int) -> tuple[float, float]:
         """Return the fewest and the most steps that the small models needed, as multiples of the baseline's.
 
-        Without a band, they are those of its own runs; if it has missed the target, at least those that it has made.
+        Without a band, the method's short runs count. If the method missed the target, the upper end is infinite.
         """
         baseline, point = self.points[index].get(self.baseline), self.point(method, index)
         unit, first = (fmean(baseline.steps), baseline.steps[0]) if baseline else (1, 1)
@@ -172,14 +172,14 @@ class Standings:
         return [*self.points[index], *(self.missed[index] if self.missed else ())]
 
     def undecided(self, index: int) -> list[str]:
-        """Return the methods whose band reaches below the top of the first one's; none without `timed_as`."""
+        """Return the methods whose band reaches below the top of the leader's band; empty without `timed_as`."""
         if not (self.is_timed and self.points[index]):
             return []
         first, *others = self.methods(index)
         return [each for each in others if self.band(each, index)[0] < self.band(first, index)[1] * (1 - 1e-9)]
 
     def rivals(self, index: int) -> list[str]:
-        """Return the methods that the seeds do not tell from the winner at one value of the setting."""
+        """Return the methods that are statistically tied with the winner at one axis value."""
         winner, *others = self.points[index] or [""]
         return [method for method in others if self._is_close(winner, method, index)]
 

@@ -1,4 +1,4 @@
-"""The steps that a plan times without values. Its folder keeps them, so that a repeated plan gets further."""
+"""A cache of time-only step simulations in the plan's folder, so that a repeated plan gets further."""
 
 from __future__ import annotations
 

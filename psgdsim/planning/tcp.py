@@ -24,7 +24,7 @@ class _Slowdown(NamedTuple):
 
 
 def about_tcp(search: Search) -> Iterator[str]:
-    """Yield the plan's choice, unless no link is long or the scenario has no TCP on purpose."""
+    """Yield a note on whether the times include TCP, unless no link is long or TCP is off on purpose."""
     trials = search.trials
     scenarios = [trials.scenario(search.variants[0], index) for index in search.indices]
     if all(each.network.tcp_model is not None for each in scenarios):

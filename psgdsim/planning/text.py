@@ -24,7 +24,7 @@ PLOTS: Final = ("plan.svg", "plan.pdf")
 
 
 def brief_blocks(plan: Standings) -> list[Block]:
-    """Return the answer; the notes that do not fit are only in `plan.txt`. That of a large model is never cut short."""
+    """Return the answer, leaving notes that do not fit to `plan.txt`; a `timed_as` plan is shown whole."""
     answer, details = list(_answer(plan)), list(_details(plan))
     room = MAX_LINES - 2 - len(_spans(plan))
     if len(details) >= room and not plan.is_timed:
@@ -119,7 +119,7 @@ def _spans(plan: Standings) -> dict[range, str]:
 
 
 def _costs(plan: Standings, index: int) -> list[str]:
-    """Return a value of the setting, and what its winner spends: in all, and as a share of the baseline's cost."""
+    """Return a table row: the axis value, the winner's time and bytes, and their share of the baseline's."""
     point, baseline = next(iter(plan.points[index].values())), plan.points[index].get(plan.baseline)
     # A cost is never quite 0, so that it can divide.
     time = round(plan.cost(point, index, "time"), 15)

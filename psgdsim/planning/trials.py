@@ -53,7 +53,7 @@ class Exchange(NamedTuple):
         setting: the changes to the variant that select it.
         seconds: the time of a step in a long, undisturbed run; infinite if that is unknown [s].
         library_algorithm: the algorithm of the library that ships the variant, if that is another and slower.
-        library_delay: the time that it adds to a step [s].
+        library_delay: the time that the library's algorithm adds to a step [s].
     """
 
     name: str = ""
@@ -86,13 +86,13 @@ class Trial(NamedTuple):
 
 @dataclass(frozen=True)
 class Progress:
-    """How far a trial has come.
+    """The result of a trial's latest run.
 
     Attributes:
         steps: the steps so far; with `is_reached`, those to the target.
         merit: the best value of the metric, as in `Criterion.merit`; minus infinity if the run failed.
-        cost: of those steps; infinite unless it is a measurement.
-        run: its latest run, unless that failed.
+        cost: the time and bytes of the run; infinite for a probe.
+        run: the latest run; None if it failed.
         length: the `max_steps` of a measurement; 0 for a probe.
         gain: how much the merit has grown in the second half of the run.
     """
@@ -112,12 +112,12 @@ class Progress:
 
 
 class Runs:
-    """The runs in a plan's folder; `run_jobs` runs those that it lacks, and returns all with their folders' names.
+    """The runs in a plan's folder; `run_jobs` runs the missing jobs and returns all jobs with folder names.
 
     Attributes:
         meter: shows the progress.
         step_times: times steps without a run.
-        folders: those of all runs so far, by their jobs' keys.
+        folders: the folder of each run so far, by job key.
         samples: the number of samples that gradients were computed on.
     """
 
@@ -132,7 +132,7 @@ class Runs:
         self.samples = 0
 
     def add(self, jobs: Sequence[Job], work: Sequence[float]) -> list[Path]:
-        """Run some jobs, and return their folders; `work` is that of each, as `Meter` counts it."""
+        """Run jobs and return their folders; `work` has each job's work in the unit of `PlanProgress`."""
         self.meter.queue({job.key: each for job, each in zip(jobs, work, strict=True) if job.key not in self._jobs})
         self._jobs |= {job.key: job for job in jobs}
         self.folders = {job.key: self._folder / job.name for job in self._run_jobs([*named([*self._jobs.values()])])}
@@ -145,7 +145,7 @@ class Trials:
 
     Args:
         source: the scenario.
-        common: the changes to it that all runs have.
+        common: the overrides that all runs share.
         axis: the setting that the plan is made over.
         runs: the plan's runs.
         criterion: the metric of the target.
@@ -180,7 +180,7 @@ class Trials:
         return self.progress.get(trial, Progress())
 
     def aim(self, target: float) -> None:
-        """Give all further runs a target, and forget the trials without it."""
+        """Set the target of all further runs, and forget the earlier trials."""
         self.common["target"], self.target = as_yaml({"metric": self.criterion.metric, "value": target}), target
         self.progress.clear()
 
@@ -211,7 +211,7 @@ class Trials:
         return self._scenarios[variant, index]
 
     def learns_alike(self, variant: Variant, index: int) -> bool:
-        """Whether a variant learns at all values of the axis as it does at one, so that it trains only once."""
+        """Whether the axis does not affect a variant's learning, so that one training serves all values."""
         return self.axis.is_timing and is_time_free(self.scenario(variant, index))
 
     def has_decay(self, variant: Variant) -> bool:
@@ -243,7 +243,7 @@ class Trials:
         self._run(todo, is_probe=True)
 
     def measure(self, lengths: Mapping[Trial, int]) -> None:
-        """Measure trials with some `max_steps`, unless they have been with as many, or have reached the target."""
+        """Measure trials with the given `max_steps`, unless a measurement was as long or reached the target."""
         todo = {trial: length for trial, length in lengths.items() if self[trial].length < length}
         self._run(
             {trial: length for trial, length in todo.items() if not (self[trial].length and self[trial].is_reached)},

@@ -53,7 +53,7 @@ class Tuning:
         return unit * math.ceil(max(1, steps) / unit)
 
     def best(self, group: Iterable[Trial], num: int = 1) -> list[Trial]:
-        """Return the best of some trials; among equals, those that have been measured, and then the smaller rate."""
+        """Return the `num` best trials; ties prefer measured trials, then the smaller learning rate."""
         return sorted(
             group, key=lambda trial: (self.trials[trial].rank, not self.trials[trial].length, trial.arm.rate)
         )[:num]
@@ -79,7 +79,7 @@ class Tuning:
         return [self.best(group)[0] for group in groups]
 
     def longer(self, variant: Variant, length: int) -> int:
-        """Return the next length of a run. The end of a decay decides when it arrives, so that grows more slowly."""
+        """Return a run's next length. Runs with a decay grow more slowly, since they arrive at the decay's end."""
         return self.rounded(variant, length * (1.5 if self.trials.has_decay(variant) else 2))
 
     def rates(self, pairs: Sequence[tuple[Variant, int]], steps: int) -> list[list[Trial]]:
@@ -96,12 +96,12 @@ class Tuning:
         return groups
 
     def beside(self, trial: Trial) -> list[Trial]:
-        """Return the trials that differ from one in the next value of a single setting."""
+        """Return the trials that are one grid step away from `trial` in a single setting."""
         along_knobs = (each for knob, _ in trial.arm.knobs for each in self._along_knob(knob, trial))
         return [*self._along_rate(trial), *along_knobs]
 
     def second_choice(self, missed: Trial) -> list[Trial]:
-        """Return the dropped rate that is closest to those that have reached the target with other variants.
+        """Return a trial at the dropped learning rate closest to the rates that have reached the target.
 
         While the loss is on a plateau, the first steps say little about a rate.
         """
@@ -117,7 +117,7 @@ class Tuning:
     def _climb(
         self, groups: Sequence[list[Trial]], beside: Callable[[Trial], list[Trial]], steps: int, rounds: int = 0
     ) -> None:
-        """Add the neighbours of each group's best trial to it, until that has none left to try."""
+        """Extend each group by the untried neighbours of its best trial, up to `MAX_EXTENSIONS` times."""
         for _ in range(MAX_EXTENSIONS):
             new = [[each for each in beside(self.best(group)[0]) if each not in group] for group in groups]
             if not any(new) or self._is_late():

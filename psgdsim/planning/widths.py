@@ -33,7 +33,7 @@ def read_wider(source: Source, base: Scenario, common: Mapping[str, str], wider:
 
 
 def widened(trial: Trial, narrow: Trials, wide: Trials) -> Trial:
-    """Return a trial for the wider model: the rank of its codec grows with the width, if it does for the large one."""
+    """Return a trial for the wider model; with `timed_as.scale_rank`, the codec's rank grows with the width."""
     variant = trial.arm.variant
     own = narrow.scenario(variant, trial.place)
     if not (own.timed_as and own.timed_as.scale_rank and has_rank(own.codec)):

@@ -1,4 +1,8 @@
 """Real mode: the same programs as operating-system processes that communicate over TCP.
 
-Begin with `coordinator.run` and `worker.main`.
+The `coordinator` starts one `worker` process per rank through `launchers`, and sends each the scenario over a `control`
+channel. Workers exchange payloads with each other through `net`, or through torch.distributed (`engine`). They report
+step rows, checkpoints and final models to the coordinator. `doctor` checks machines before a run.
+
+Read `coordinator.run` first, then `worker.main`.
 """

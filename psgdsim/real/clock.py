@@ -19,7 +19,7 @@ class Clock:
         return time.perf_counter() - self._offset
 
     def start(self, at: float = 0.0) -> None:
-        """Begin at a time [s]."""
+        """Start the clock at the time `at` [s]."""
         self._offset, self._held_at = time.perf_counter() - at, None
 
     def hold(self) -> None:

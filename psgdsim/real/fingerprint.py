@@ -48,7 +48,7 @@ def fingerprint() -> str:
 
 
 def can_adopt(experiment: Experiment) -> bool:
-    """Whether several ranks hold the same models, and all of them are there at the end of each step."""
+    """Return whether several ranks hold the same models, and all are present at the end of each step."""
     strategy = experiment.strategy
     are_all_there = strategy.is_lock_step and not strategy.recovery.survives_loss and not strategy.recovery.awaits_lost
     return are_all_there and len(strategy.replicas(experiment.world_size)) > 1

@@ -1,6 +1,6 @@
 """Sum a vector in its own memory, with the same bits, where the program has no other use for it.
 
-A program gives up the vectors that it gets from `TO_SUM`. Until `FROM_VECTORS` takes their sums, the kernels of a
+A program donates the vectors that it gets from `TO_SUM`. Until `FROM_VECTORS` takes their sums, the kernels of a
 collective may therefore overwrite them. That saves a rank up to three copies of its model, and the time to write them.
 """
 
@@ -21,11 +21,11 @@ from psgdsim.core.collectives.base import ADD, FROM_VECTORS, JOIN, TO_SUM
 from psgdsim.core.node import Kernel
 
 _GIVEN_UP: Final = weakref.WeakValueDictionary[int, Any]()
-"""The buffers of such vectors, by their ids; each buffer holds one."""
+"""The buffers of the donated vectors, by id; each buffer holds one vector."""
 
 
 def on_host(kernel: Kernel, arguments: Sequence[PyTree]) -> PyTree:
-    """Return the result of a kernel that has an `on_host`, in place if possible; or `NotImplemented` as that does."""
+    """Run a kernel's host version, in place if possible; the result may be `NotImplemented`."""
     assert kernel.on_host is not None
     in_place = _IN_PLACE.get(id(kernel))
     result = NotImplemented if in_place is None else in_place(*arguments)
@@ -33,7 +33,7 @@ def on_host(kernel: Kernel, arguments: Sequence[PyTree]) -> PyTree:
 
 
 def is_given_up(array: Array) -> bool:
-    """Return whether an array is such a vector, or a part of one."""
+    """Return whether an array is a donated vector, or a slice of one."""
     return type(array) is np.ndarray and id(array.base) in _GIVEN_UP and array.flags.writeable
 
 
@@ -51,7 +51,7 @@ def _add(total: Array, addend: Array) -> Array:
 
 
 def _join(parts: Sequence[Array]) -> Array:
-    """Copy the other parts around those that are in a vector already."""
+    """Concatenate in place: copy the other parts around the parts that lie in a donated vector."""
     inside = [i for i, part in enumerate(parts) if is_given_up(part) and part.size]
     if not inside:
         return NotImplemented

@@ -25,7 +25,7 @@ LAYOUT: Final = "the list of the data's columns and classes"
 """The name of a digest that must agree even if the samples may differ, because it gives each parameter its meaning."""
 
 SIZE: Final = "the number of training samples"
-"""The name of another one: a rank takes the weights of all workers from its own copy of the data."""
+"""The name of a second such digest: a rank computes all workers' weights from its local copy of the data."""
 
 MAX_NAMED: Final = 3
 
@@ -75,13 +75,13 @@ def expected_of_script(scenario: Scenario) -> Digests:
 
 
 def of_script(script: Script, names: Collection[str]) -> dict[str, dict[str, str]]:
-    """Return the digests of some of a script's inputs on this machine."""
+    """Return the digests of the named script inputs on this machine."""
     inputs = script_files.files_of(script)
     return file_digests({name: inputs.get(name, {}) for name in names})
 
 
 def of_rank(scenario: Scenario, dataset: Dataset, names: Collection[str]) -> Digests:
-    """Return the digests of some inputs on this machine."""
+    """Return the digests of the named inputs on this machine."""
     has_data = not all(map(_is_plugin, names))
     files = plugin_files(scenario) | (data_files(scenario) if has_data else {})
     found = _digests({name: files[name] for name in names if name in files})
@@ -103,7 +103,7 @@ def _is_plugin(name: str) -> bool:
 
 
 def _digests(inputs: Mapping[str, Files]) -> dict[str, dict[str, str]]:
-    """Return the digests of some inputs; a plugin whose source cannot be found is not compared."""
+    """Return the digests of the inputs; a plugin whose source cannot be found is not compared."""
     return file_digests({name: files for name, files in inputs.items() if files or not _is_plugin(name)})
 
 

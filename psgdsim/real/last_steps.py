@@ -32,11 +32,11 @@ MAX_NBYTES: Final = 2**24
 """A rank holds more than two steps only if they fit into this: ranks that seldom talk may be further apart [byte]."""
 
 LARGE_NBYTES: Final = 2**27
-"""A rank holds a larger state no longer than it must; an elastic run can continue from the last step of any one."""
+"""Above this size an elastic worker keeps only its last state; the run can resume from any one worker [byte]."""
 
 
 def nbytes_of(arrays: Iterable[Any]) -> int:
-    """Return the size of some arrays [byte]."""
+    """Return the total size of the arrays [byte]."""
     return sum(array.size * array.dtype.itemsize for array in arrays)
 
 
@@ -45,14 +45,14 @@ class LastSteps:
 
     Args:
         folder: the run folder; None if this rank cannot write to it, or is not meant to.
-        run_id: tells this attempt from others in the same folder.
+        run_id: distinguishes this attempt from others in the same folder.
         num_ranks: how many ranks a checkpoint has; None if any of them suffice.
-        log: the rank's.
+        log: the rank's log.
         is_only_last: whether one step is enough.
 
     Attributes:
         evals: the rows of the evaluations that this rank has made, as far as a checkpoint may lack them.
-        folder: as given.
+        folder: the run folder, or None.
     """
 
     def __init__(
@@ -131,7 +131,7 @@ def files(folder: Path) -> list[Path]:
 def gather(
     folder: Path, before: RunState | None, evals: Sequence[dict[str, Any]] | None = None
 ) -> tuple[RunState | None, int]:
-    """Make a checkpoint of what the ranks have saved, if that is later than the last one.
+    """Merge the ranks' saved states into a checkpoint, if they are later than the last checkpoint.
 
     A rank's file is removed only once a checkpoint has taken its place.
 
@@ -181,7 +181,7 @@ def _last_step(rank: Any) -> int:
 
 
 def _latest_step(ranks: Sequence[Any]) -> tuple[int, Sequence[Any]]:
-    """Return the last step from which the ranks of one attempt can continue, or 0, and those that have its state."""
+    """Return the last step from which one attempt can resume, or 0, and the ranks that saved that step."""
     if ranks[0]["num_ranks"] is None:
         ranks = _last_members(ranks)
     elif ranks[0]["num_ranks"] != len(ranks):

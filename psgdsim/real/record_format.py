@@ -40,7 +40,7 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
     Attributes:
         call: the kind of call.
         number: the call's index among all that the process has awaited; 0 for `begin`, `now`, `saved_local` and `end`.
-        time: when [s].
+        time: when the call returned [s].
         answer: what cannot be computed again: sender, group and checksum of a message, the decision at the end of a
             step, an answer about the members, a restored state; hashes of a kernel's result or of the final models; the
             format, the first step, True (which records without fused steps lack) and True (which those of psgdsim 0.5
@@ -67,7 +67,7 @@ def hashes(tree: Any) -> list[int]:
 
 
 def chunk(entries: Sequence[Entry]) -> bytes:
-    """Return entries as they are added to a file."""
+    """Encode entries as one chunk of a record file."""
     body = msgspec.msgpack.encode(entries)
     return _HEAD.pack(len(body), zlib.crc32(body)) + body
 
@@ -107,7 +107,7 @@ class RecordFile:
 
     Args:
         folder: the run folder.
-        rank: of the process.
+        rank: the rank of the process.
         incarnation: which of the processes with that rank it is.
         on_error: called if the file cannot be written; the run continues.
     """
@@ -117,7 +117,7 @@ class RecordFile:
         self._has_begun = self._has_failed = False
 
     def add(self, data: bytes) -> None:
-        """Add what the process has sent."""
+        """Append data that the process has sent."""
         if self._has_failed:
             return
         try:

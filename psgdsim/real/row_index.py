@@ -53,7 +53,7 @@ class RowIndex:
                 tail.unlink()
 
     def append(self, series: RowSeries, rows: Sequence[Row]) -> None:
-        """Record the rows that a series has just got."""
+        """Record the rows that were just appended to a series."""
         _add_line(self._folder / ROW_TAIL, len(series) - len(rows), rows)
 
     def read(self) -> list[RowSeries]:
@@ -75,7 +75,7 @@ class RowIndex:
 
 
 def _continue(found: Mapping[SeriesOrigin, RowSeries], start: int, rows: Sequence[Row]) -> None:
-    """Add what a series lacks of its rows from an index on; it is the last one that their rank began before them."""
+    """Add the missing `rows`, which begin at index `start`, to their rank's latest earlier series."""
     rank, _, time = origin(rows)
     begun = {since: series for (owner, _, since), series in found.items() if owner == rank and since <= time}
     if begun and start <= len(series := begun[max(begun)]):

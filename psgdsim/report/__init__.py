@@ -1,6 +1,8 @@
 """Analysis of finished runs: plots, comparisons, explanations, HTML reports and fidelity.
 
-Begin with `metrics`, then `plots`.
+`metrics` and `series` turn run folders into numbers. `compare` ranks the runs, `explain` finds bottlenecks, and
+`plots` and `html` draw the numbers. `fidelity` checks simulations against measurements. `results` has the objects
+that users get. Read `metrics` first.
 """
 
 from psgdsim.report.metrics import rows_per_second, speedups

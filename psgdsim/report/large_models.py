@@ -1,4 +1,4 @@
-"""The words of reports for runs with `timed_as`: their metrics are a small model's, and their times a large one's."""
+"""Labels and warnings for `timed_as` runs, which have a small model's metrics and a large model's times."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 
 def whose(summaries: Iterable[Mapping[str, Any]]) -> str:
-    """Return the end of a metric's label: runs with `timed_as` have the times of another model than their metrics."""
+    """Return a suffix such as ` of the small model` for metric labels; empty without `timed_as`."""
     return next((f" of {summary['metrics_of']}" for summary in summaries if "metrics_of" in summary), "")
 
 
 def model_rows(summary: Mapping[str, Any]) -> dict[str, str]:
-    """Return the rows of a run's key numbers that name its two models; none if it has only one."""
+    """Return the summary rows that name the timed and the trained model; empty without `timed_as`."""
     large = summary.get("timed_as")
     if not large:
         return {}
@@ -30,6 +30,6 @@ def model_warnings(summaries: Iterable[Mapping[str, Any]]) -> Iterator[str]:
 
 
 def probe_warnings(settings: Iterable[Mapping[str, str]], table: Path) -> Iterator[str]:
-    """Yield a warning if the settings of some runs of a plan leave out the large model; `table` has its answer."""
+    """Yield a warning if a plan has runs without `timed_as`; `table` has the large model's results."""
     if any(setting.get("timed_as") == "null" for setting in settings):
         yield f"runs without timed_as have no meaningful times or bytes; {table} has the large model's"

@@ -87,7 +87,7 @@ def speedups(
 
 
 def label_of(metric: str, results: Iterable[StoredRun] = ()) -> str:
-    """Return the label of a metric of some runs in plots and tables."""
+    """Return the label that plots and tables give a metric of the given runs."""
     return METRICS.get(metric, metric) + whose(result.summary for result in results)
 
 
@@ -139,7 +139,7 @@ def own_target(results: Iterable[StoredRun]) -> tuple[str, float] | None:
 
 
 def first_metric(results: Collection[StoredRun], among: Iterable[str] = METRICS) -> str | None:
-    """Return the first of some metrics for which any of the runs has a number."""
+    """Return the first metric in `among` for which any of the runs has a value."""
 
     def has(result: StoredRun, metric: str) -> bool:
         if not is_evaluated([result], metric):
@@ -203,7 +203,7 @@ def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray
 
 
 def _over_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the epsilons and the values of those steps that were evaluated with a finite epsilon."""
+    """Return the epsilon and the metric's value at each step that was evaluated with a finite epsilon."""
     evaluated, _, epsilons = _evaluated(result, EPSILON)
     has_number = np.isfinite(epsilons)
     _, own, others = np.intersect1d(steps, evaluated[has_number], return_indices=True)
@@ -211,7 +211,7 @@ def _over_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray) -> t
 
 
 def require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:
-    """Raise `PsgdsimError` if no setting can be drawn over epsilon, and name those that are left out."""
+    """Raise `PsgdsimError` if no setting has an epsilon; log the settings that have none."""
     lacking = [name for name, runs in results.items() if not runs[0].summary.get("privacy", {}).get("noise")]
     if len(lacking) == len(results):
         raise PsgdsimError("x: expected runs with noise in strategy.privacy to draw over epsilon; these have none")
@@ -220,12 +220,12 @@ def require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:
 
 
 def _samples_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Return the training samples up to some steps, of one model and without redundant or dropped ones."""
+    """Return one model's cumulative samples at each step, without redundant or dropped samples."""
     total, rows = progress.samples_of(result), result.steps
     if total is None:
         raise PsgdsimError(f"{result.folder}: the run did not record its samples; run it again to plot over them")
     share: np.ndarray = steps / max(1, result.summary["steps"])
-    # In those releases only a strategy wrote such a column.
+    # In early releases only a strategy wrote such a column.
     has_counts = "samples" in rows and not is_of_early_release(result.summary)
     if has_counts and len(rows["step"]) and _only_kept_rank(rows) is None:
         counts = np.bincount(progress.model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)

@@ -22,7 +22,7 @@ _HEAD_NBYTES: Final = 2**20
 
 
 def next_step(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: bool) -> str | None:
-    """Return a line with the command that suits a run; None if it has only an error to show."""
+    """Return a line that suggests the next command; None if the run has only an error to show."""
     status = summary.get("status")
     if status == "running":
         return _line("watch it", _call("dashboard", folder, function="load_run"))

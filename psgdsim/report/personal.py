@@ -10,7 +10,7 @@ from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.stored import has_personal_models
 
 OF_CLIENTS: Final = {name: name + SUFFIXES[0] for name in ("test_accuracy", "test_loss")}
-"""The columns of the server's model, and those with the means over the clients."""
+"""The column with the mean over the clients, for each column of the server's model."""
 
 
 def is_personal(result: StoredRun) -> bool:
@@ -23,7 +23,7 @@ def _has_scores(result: StoredRun) -> bool:
 
 
 def judging(results: Collection[StoredRun], metric: str) -> str:
-    """Return the metric that judges some runs where the user has named none, given the usual one."""
+    """Return `metric`, or its mean over the clients if a run has scores of personal models."""
     return OF_CLIENTS.get(metric, metric) if any(_has_scores(x) and is_personal(x) for x in results) else metric
 
 
@@ -34,7 +34,7 @@ def column_of(result: StoredRun, metric: str) -> str:
 
 
 def personal_warnings(results: Collection[StoredRun], metric: str | None) -> Iterator[str]:
-    """Yield what a reader must know about the scores of runs with personal models."""
+    """Yield warnings about how runs with personal models are scored."""
     own = [each for each in results if is_personal(each)]
     if not all(map(_has_scores, own)):
         yield "runs with local_parameters have only the scores of the server's untrained copy: set evaluate.per_worker"

@@ -31,10 +31,10 @@ _PlainResult = results.StoredRun | sweeps.StoredSweep | table.RankedTable
 
 
 class RunResult(results.StoredRun, Displayed):
-    """The results of a run: all of them, or those so far if it is still running or was killed.
+    """The results of a run, which are partial if the run is still running or was killed.
 
     Tables are read from the run folder on first use. A table that does not exist raises a `PsgdsimError`. The run
-    prints as its summary, and goes wherever a folder goes.
+    prints as its summary, and can be passed in place of a folder.
 
     Attributes:
         folder: the run folder.
@@ -55,7 +55,7 @@ class RunResult(results.StoredRun, Displayed):
 
 
 class SweepResult(sweeps.StoredSweep, Displayed):
-    """The results of a sweep. It prints as a table, iterates over `runs`, and goes wherever a folder goes.
+    """The results of a sweep: prints as a table, iterates over `runs`, and is accepted as a folder.
 
     It keeps its own table, whatever later sweeps add to the folder.
 
@@ -87,11 +87,11 @@ class SweepResult(sweeps.StoredSweep, Displayed):
 
 
 class Comparison(table.RankedTable, Displayed):
-    """Rows, the best first. It prints as the table of `psgdsim compare`, and goes wherever its folders go.
+    """A ranking, best row first: prints like `psgdsim compare`, and is accepted in place of its folders.
 
     Attributes:
         rows: one for each setting.
-        by: the measure that they are ordered by.
+        by: the measure that orders the rows.
         remarks: warnings that the comparison may be unfair, one line each.
         unfinished: for each row, how many more runs of its setting failed or have not ended.
         within: the keys for each of whose values the rows are ranked separately.
@@ -100,7 +100,7 @@ class Comparison(table.RankedTable, Displayed):
         metrics_of: `the small model` if the metrics are not those of the model that was timed; else empty.
         unresolved: for each row, whether evaluations are too rare to rank it against the first one of its ranking.
         sources: the runs and sweeps that were compared.
-        options: the `target`, `metric`, `best_of` and `by` that it was asked for; its plot and report keep them.
+        options: the `target`, `metric`, `best_of` and `by` arguments, which plots and reports reuse.
         scenarios: for each row, the name of its scenario.
     """
 

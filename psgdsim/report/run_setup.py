@@ -1,6 +1,6 @@
 """The method, the workers and the network of a run, in words.
 
-They come from the plain data of its `scenario.yaml`, so that neither its plugins nor its release matter.
+The texts use only the plain data of `scenario.yaml`, so the run's plugins and release do not matter.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The words of reports for the runs of scripts."""
+"""Summary rows and tables for runs of a user's script."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Wait(NamedTuple):
 
 
 def waits_of(summary: Mapping[str, Any]) -> tuple[Wait, ...]:
-    """Return the lines that a run has waited for, the longest first; none unless it has a script."""
+    """Return the script lines at which a run waited, longest wait first; empty without a script."""
     whole = summary.get("time_s") or 1.0
     listed = summary.get("script", {}).get("waits", ())
     found = [Wait(each["seconds"] / whole, *(each[key] for key in Wait._fields[1:])) for each in listed]
@@ -45,7 +45,7 @@ def waits_of(summary: Mapping[str, Any]) -> tuple[Wait, ...]:
 
 
 def waits_table(waits: tuple[Wait, ...]) -> Table:
-    """Return the first of some waits as cells of text."""
+    """Return a table of the first `MAX_ROWS` waits."""
     rows = [(f"{100 * each.part:.0f} %", each.op, each.place, _shortened(each.text)) for each in waits[:MAX_ROWS]]
     return Table(("waited", "for", "at", "code"), rows, right=(0,))
 

@@ -30,7 +30,7 @@ MAX_SPANS: Final = 40
 
 
 class Band(NamedTuple):
-    """A metric over a quantity: its mean and its range over the seeds, and how many seeds have not ended yet."""
+    """A metric's mean and range over the seeds at each x; `num` counts the seeds that are still running."""
 
     x: np.ndarray
     mean: np.ndarray
@@ -40,7 +40,7 @@ class Band(NamedTuple):
 
 
 def band(runs: Sequence[StoredRun], metric: str, x: Quantity) -> Band:
-    """Return a metric of several seeds at the evaluations of the longest run; the others are interpolated.
+    """Return a metric's band over seeds at the longest run's evaluations; other runs are interpolated.
 
     A run that has ended keeps its last value, and one that diverges ends the band. Dropping such runs would make the
     mean jump to that of the remaining seeds.

@@ -43,7 +43,7 @@ _STYLES: Final[dict[str, Style]] = {"completed": "good", "stopped": "warning", "
 def summary_blocks(
     summary: Mapping[str, Any], folder: Path, *, above: Iterable[Row] = (), below: Iterable[Row] = ()
 ) -> Iterator[Block]:
-    """Yield the key numbers of a run between further rows, and the command to try next."""
+    """Yield a run's summary table between the rows `above` and `below`, then the command to try next."""
     rows = summary_rows(summary, _stored_scenario(folder))
     yield Table((), [*above, *rows.items(), *below, ("folder", Verbatim(str(folder)))])
     if line := next_step(summary, folder, has_free_gradients="compute" in rows):
@@ -58,7 +58,7 @@ def _stored_scenario(folder: Path) -> Mapping[str, Any]:
 
 
 def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dict[str, str]:
-    """Return the key numbers that a run has, by their names; `scenario` is the plain data of its scenario."""
+    """Return the rows of a run's summary by label; `scenario` is the run's scenario as plain data."""
     final = summary.get("final") or {}
     sent = summary.get("bytes") or {}
     status = summary.get("status")
@@ -252,7 +252,7 @@ def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:
 
 
 def _ranks_out(summary: Mapping[str, Any]) -> str | None:
-    """Return the ranks of an elastic run that were lost or joined late, and those that its last view lacks."""
+    """List an elastic run's ranks that were lost or joined late, and the ranks missing at the end."""
     views = (summary.get("membership") or {}).get("views")
     if not views:
         return None

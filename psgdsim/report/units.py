@@ -15,7 +15,7 @@ _COMPUTED: Final = re.compile(r"(?<![\w.])\d+\.\d{12,}(e[-+]\d+)?(?![\w.])")
 
 
 def bytes_text(nbytes: float) -> str:
-    """Return a size.
+    """Format a size in a suitable unit.
 
     Example:
         >>> bytes_text(1.394e11)
@@ -35,7 +35,7 @@ def bytes_unit(nbytes: float) -> tuple[str, float]:
 
 
 def number_text(value: float, digits: int = 3) -> str:
-    """Return a number with some significant digits, but with all digits before the point, up to a billion.
+    """Format a number with `digits` significant digits; integer digits are kept up to a billion.
 
     Example:
         >>> number_text(0.012345), number_text(1234567.8), number_text(1.234e31)
@@ -45,7 +45,7 @@ def number_text(value: float, digits: int = 3) -> str:
 
 
 def rounded(text: str) -> str:
-    """Return a setting with six digits of each number that has more decimals than anybody types.
+    """Round each number in a text that has 12 or more decimals to six significant digits.
 
     Example:
         >>> rounded("rate=0.31622776601683794, ratio=0.30000000000000004, b2=0.9999999")

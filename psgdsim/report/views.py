@@ -87,7 +87,7 @@ def _counts(sweep: StoredSweep) -> str:
 def _completed(sweep: StoredSweep, name: str, status: str) -> StoredRun | None:
     try:
         return load_run(sweep.folder / name) if status == "completed" else None
-    except PsgdsimError:  # it has been removed since
+    except PsgdsimError:  # the run folder was removed after the sweep
         return None
 
 

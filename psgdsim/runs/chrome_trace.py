@@ -71,7 +71,7 @@ def chrome_trace(
 
 
 def json_pieces(trace: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the JSON text of a result of `chrome_trace` in pieces; the whole would take as much memory again."""
+    """Yield the JSON text of a `chrome_trace` in chunks; a single string would double the memory use."""
     yield json.dumps({**trace, "traceEvents": []}).removesuffix("]}")
     events = trace["traceEvents"]
     for start in range(0, len(events), _PIECE):

@@ -1,4 +1,4 @@
-"""The life of a run, for every workload and mode: `prepare` reads the inputs, and `execute` writes the run folder."""
+"""The life cycle of every run: `prepare` reads the inputs, and `execute` writes the run folder."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def _conclude(prepared: PreparedRun, run: ActiveRun, outcome: Outcome) -> dict[s
 
 
 def continued(resolved: Scenario, folder: Path, start: Start) -> StoredRun | None:
-    """Simulate a scenario from the last checkpoint of its head start, a shorter run of it; None if that fails."""
+    """Simulate a scenario from the last checkpoint of a shorter run; return None if that fails."""
     source = start.head_start.source
     assert source is not None
     if has_noise_for_length(resolved):
@@ -165,7 +165,7 @@ def continued(resolved: Scenario, folder: Path, start: Start) -> StoredRun | Non
 
 
 def _origin(start: Start, outcome: Outcome) -> dict[str, str]:
-    """Return the summary's entry for the other run that this one has taken values from."""
+    """Return the summary entry that names the reused run, if any."""
     source = start.head_start.source
     if source is not None and start.state is not None:
         return {"continued_from": source.name}

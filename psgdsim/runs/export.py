@@ -135,7 +135,7 @@ def save_model(
 
 
 def _personal_params(run: StoredRun, task: Task, client: str) -> Params:
-    """Return the parameters of a client, given its name or its rank, and say who that is."""
+    """Return the parameters of a client, given by name or rank, and log which client was chosen."""
     world_size = run.summary["world_size"]
     named = run.clients or meaning_of(task, world_size).ranks  # runs of 0.13 and earlier have kept no names
     ranks = {str(rank): rank for rank in range(world_size)}
@@ -150,7 +150,7 @@ def _personal_params(run: StoredRun, task: Task, client: str) -> Params:
 
 
 def _meaning(run: StoredRun, task: Task, to: str, client: int | str | None) -> Meaning:
-    """Return the meaning of an export; the clients' names stay with the run."""
+    """Return the model metadata of an export, without the clients' names."""
     prepared = task.model.setup.prepared
     found = replace(
         meaning_of(task),
@@ -161,7 +161,7 @@ def _meaning(run: StoredRun, task: Task, to: str, client: int | str | None) -> M
 
 
 def _keep_meaning(path: Path, kept: Meaning) -> None:
-    """Add a meaning to an export, and say what it takes to use the model."""
+    """Add the model metadata to an export, and log how inputs and outputs are scaled."""
     if path.is_dir():
         (path / meaning.FILE).write_text(kept.as_json(), encoding="utf-8")
     else:

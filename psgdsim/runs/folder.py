@@ -33,12 +33,12 @@ class Start(NamedTuple):
     """The starting point of a run.
 
     Attributes:
-        written: its scenario as the user wrote it.
+        written: the scenario as the user wrote it.
         state: the checkpoint of a run that is resumed; None for one that starts from the beginning.
         identity: the identity of a resumed run.
         spared: steps whose checkpoints must be kept.
-        warnings: warnings about resuming it.
-        head_start: the other run that `state` is from; without a state, one that may have computed the same values.
+        warnings: warnings about resuming the run.
+        head_start: the other run that `state` is from; without a state, a run that may have computed the same values.
         losses: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
         totals: the totals of a resumed run's earlier commands.
@@ -76,7 +76,7 @@ def create(
             _copy_rows(start.head_start.source, folder)
         keeping = experiment.scenario.checkpoint
         num_kept = 1 if keeping is None else keeping.keep
-        if identity.mode == "real":  # until it has its results, it needs the checkpoint before that of its last step
+        if identity.mode == "real":  # needs the second-to-last checkpoint until the results are written
             num_kept = max(num_kept, 2)
         limits = {name: getattr(experiment.task.schedule, name) for name in ("last_step", "max_time")}
         known = {**facts(experiment, identity.mode), **limits, "is_lock_step": experiment.strategy.is_lock_step}

@@ -1,4 +1,4 @@
-"""The work that a run of a sweep takes over from a finished one: its first steps, or all its values by retiming.
+"""Reuse of a finished run within a sweep: either its first steps, or all its values by retiming.
 
 Sweeps, their workers and `execute` pass a `HeadStart` and a `TaskCache` along, and need not know how they are used.
 """
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 
 class HeadStart(NamedTuple):
-    """The finished run that another one takes work from, if any.
+    """The finished run whose work a new run reuses, if any.
 
     Attributes:
-        source: the folder of a run with the same values; or, for a run with checkpoints, with the first of its steps.
+        source: the folder of a run with the same values; or, for a run with checkpoints, with the same first steps.
         may_skip: as in `retime`.
     """
 
@@ -36,19 +36,19 @@ class HeadStart(NamedTuple):
     may_skip: bool = False
 
     def document(self) -> dict[str, Any]:
-        """Return it as JSON data, for a process that may have another working directory."""
+        """Return the fields as JSON data, for a process that may have another working directory."""
         source = None if self.source is None else str(self.source.resolve())
         return {"source": source, "may_skip": self.may_skip}
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any] | None) -> HeadStart:
-        """Return the head start that a `document` describes; an empty one for None."""
+        """Parse the result of `document`; None means that no run is reused."""
         if document is None or document["source"] is None:
             return cls()
         return cls(Path(document["source"]), document["may_skip"])
 
     def outcome(self, experiment: Experiment, journal: Journal, cache: TaskCache | None) -> Outcome | None:
-        """Return an experiment's outcome with the values of `source`; None if it must compute its own."""
+        """Return an experiment's outcome with the values of `source`; None if the values must be computed."""
         if self.source is None:
             return None
         cache = cache or TaskCache()
@@ -60,13 +60,13 @@ class HeadStart(NamedTuple):
 
 
 class TaskCache:
-    """The task of a sweep worker's previous run, if that was retimed; loading and tracing take longer than a clock."""
+    """The task of a sweep worker's previous retimed run; loading and tracing take longer than retiming."""
 
     def __init__(self) -> None:
         self._kept: _Retimed | None = None
 
     def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
-        """Return an experiment with the kept task, if that has the same values; otherwise free that task."""
+        """Return an experiment with the cached task if the values match; otherwise clear the cache."""
         kept = self._kept
         if kept and kept.source == source and untimed_settings(kept.experiment.scenario) == untimed_settings(scenario):
             return with_clock(kept.experiment, scenario, clock)
@@ -74,7 +74,7 @@ class TaskCache:
         return None
 
     def take_shapes(self) -> Shapes:
-        """Return the traces of the kept task and forget it: if retiming fails, it trains and may then have a state."""
+        """Return the cached traces and clear the cache: if retiming fails, the task trains and may gain state."""
         from psgdsim.sim.values.shapes import Shapes
 
         kept = self._kept

@@ -1,6 +1,6 @@
-"""Check that other processes can import the objects and parts of some scenarios, and that they get equal ones.
+"""Check that other processes can import the user's objects and parts, and get equal copies.
 
-Run as a module, this imports what its standard input names, and writes the hashes or an error.
+Run as a module, this imports the names on standard input, and writes their hashes or an error.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ _PART_ADVICE: Final = (
 
 
 class _Problem(NamedTuple):
-    """The reason why other processes would not get some code, and what to do about it."""
+    """The reason why other processes cannot import the user's code, with advice."""
 
     reason: str
     advice: str
 
 
 def require_importable(objects: Objects, scenarios: Sequence[Scenario], need: str) -> None:
-    """Raise `ScenarioError` unless other processes can import some code; `need` is what starts those processes."""
+    """Raise `ScenarioError` unless other processes can import the user's code; `need` names the feature."""
     if need == "real mode":  # the user decides what a manually started worker has registered
         scenarios = [each for each in scenarios if each.real.processes == "local"]
     if (problem := _problem(objects, scenarios)) is not None:
@@ -47,7 +47,7 @@ def require_importable(objects: Objects, scenarios: Sequence[Scenario], need: st
 
 
 def why_not_importable(objects: Objects, scenarios: Sequence[Scenario]) -> str | None:
-    """Return why another process would not get some objects and the scenarios' parts, or None; this may start one."""
+    """Return why another process cannot import the objects and parts, or None; may start a subprocess."""
     problem = _problem(objects, scenarios)
     return None if problem is None else problem.reason
 
@@ -96,7 +96,7 @@ def _doubtful_parts(scenario: Scenario) -> Iterator[Part]:
 
 
 def _why_not_parts(modules: Sequence[str], parts: Sequence[Part]) -> str | None:
-    """Return why importing some modules would not give some parts, or None.
+    """Return why importing `modules` would not register `parts`, or None.
 
     Even a local part may be imported: a script is among the plugins if it has an object.
     """
@@ -126,7 +126,7 @@ def _ask(**question: object) -> list[str | None] | str:
 def _digests(
     modules: Sequence[str] = (), objects: Sequence[tuple[str, str]] = (), parts: Sequence[tuple[str, str]] = ()
 ) -> list[str | None]:
-    """Import some modules; return the hashes of objects (key, kind) and parts (family, name), None for missing ones."""
+    """Import `modules`; return the hashes of objects (key, kind) and parts (family, name), None for missing ones."""
     import_installed_plugins()
     for module in modules:
         import_plugin(module, has_objects=True)

@@ -94,7 +94,7 @@ def _digests(experiment: Experiment, outcome: Outcome) -> dict[int, str]:
 
 
 def _is_rounding(experiment: Experiment, mode: Mode, outcome: Outcome) -> bool:
-    """Return whether replicas may differ as they do, because other machines, devices or batches computed them."""
+    """Return whether rounding on different machines, devices or batches explains the replicas' difference."""
     if not outcome.is_exact:
         return True
     if mode != "sim" or experiment.scenario.execution == "exact":
@@ -104,7 +104,7 @@ def _is_rounding(experiment: Experiment, mode: Mode, outcome: Outcome) -> bool:
 
 
 def _remedy(experiment: Experiment, outcome: Outcome, rank: int) -> str:
-    """Return what to change in a strategy whose replica on a rank differs."""
+    """Return advice for a strategy whose replica on `rank` differs."""
     if experiment.scenario.strategy.part.is_built_in:
         return "the machines' arithmetic differs"
     if 0 < outcome.drift <= MAX_DRIFT:
@@ -129,7 +129,7 @@ def _say_whose_model(experiment: Experiment, outcome: Outcome) -> None:
 
 
 def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
-    """Warn if the times of a run are those of workers that its servers did not wait for."""
+    """Warn if a run's reported times come from workers that the servers did not wait for."""
     if experiment.leading_server(outcome.reports) is None and _have_servers_run_ahead(experiment, outcome):
         single = "" if experiment.strategy.num_servers == 1 else " keep the whole model on the first server,"
         server_end = max(row["time"] for row in outcome.rows if row["rank"] >= experiment.world_size)

@@ -96,7 +96,7 @@ def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> 
 
 
 def _about_content(folder: Path) -> str:
-    """Return what else can be done with the run in a folder, if it has one."""
+    """Return advice on resuming or opening the run that is already in a folder, if any."""
     if resume_obstacle(folder):
         return ""
     if (folder / "live").exists():

@@ -1,4 +1,4 @@
-"""Carry a real run over the loss of its workers: attempt after attempt, each from the last checkpoint."""
+"""Restart a real run from its last checkpoint after it loses workers."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ class Attempts:
         shutil.rmtree(self._folder / FOLDER, ignore_errors=True)  # a record is that of one attempt
 
     def _completed(self, outcome: Outcome) -> Outcome:
-        """Add to an attempt's outcome what the run has counted before, unless the ranks have restored it."""
+        """Add the counters of earlier attempts to an outcome, unless the ranks have restored those counters."""
         saved = self._experiment.resumed
         worker_totals.carry_over(self._folder, self._experiment, outcome)
         outcome.lost_control_nbytes = self._control_nbytes
@@ -168,7 +168,7 @@ def _add_former_workers(outcome: Outcome) -> None:
 
 
 def _add_relayed(outcome: Outcome, saved: RunState) -> None:
-    """Add the copies made before a checkpoint: a completed run has the relay's count, which begins with its process."""
+    """Add the bytes relayed before the checkpoint; the relay counts only from the start of its process."""
     for report in outcome.reports:
         if report.rank in saved.ranks:
             report.relay_nbytes += saved.ranks[report.rank]["log"].get("relay_nbytes", 0)
@@ -185,7 +185,7 @@ def last_checkpoint(folder: Path, before: float = math.inf) -> RunState | None:
 
 
 def is_final(state: RunState, schedule: Schedule, *, is_real: bool) -> bool:
-    """Whether a schedule leaves no step after a checkpoint; only those of real runs record the time."""
+    """Whether a schedule leaves no step after a checkpoint; only checkpoints of real runs record the time."""
     time = state.time if is_real else 0.0
     return schedule.is_end(state.step, time, None) or schedule.is_stopped(state.evals)
 
@@ -220,5 +220,5 @@ def note_losses(folder: Path, losses: Sequence[Any]) -> None:
 
 
 def for_resuming(folder: Path) -> str:
-    """Return how the caller resumes a run."""
+    """Return the command or Python call that resumes a run."""
     return for_caller(f"`psgdsim resume {shell.quote(folder)}`", f"psgdsim.resume({str(folder)!r})")

@@ -179,7 +179,7 @@ def _move(run: StoredRun, resolved: Scenario) -> str:
 def _under_corrections(
     attempt: Callable[[RunState | None], StoredRun], state: RunState | None, run: StoredRun
 ) -> StoredRun:
-    """Continue from a state; from the beginning if a correction of results has changed the steps that led to it."""
+    """Resume from a state; start over if a later release has corrected the steps before that state."""
     try:
         return attempt(state)
     except ResumeMismatchError:
@@ -276,7 +276,7 @@ def _is_past_end(state: RunState, schedule: Schedule) -> bool:
 
 
 def _earlier_totals(run: StoredRun, step: int) -> Totals:
-    """Return the totals of a run up to a step, which may be that of an extension that has failed."""
+    """Return a run's totals up to a step, which may belong to a failed extension of the run."""
     failed = backup.read_summary(run.folder / backup.FAILED)
     is_extension = run.summary["steps"] < step and failed.get("wall_s", 0.0) > run.summary.get("wall_s", 0.0)
     totals = Totals.of(failed if is_extension else run.summary).until(step)
@@ -300,7 +300,7 @@ def _index_former_workers(run: StoredRun, state: RunState | None) -> None:
 def _continuation(
     run: StoredRun, state: RunState | None, objects: Objects, overrides: Sequence[str]
 ) -> tuple[Scenario, Scenario, Start]:
-    """Return the stored scenario, that with the new stop rules, and the starting point.
+    """Return the stored scenario, the scenario with the new stop rules, and the starting point.
 
     Raises:
         ScenarioError: the run would not be the one that was saved.
@@ -340,7 +340,7 @@ def _continuation(
 
 
 def _as_stored(folder: Path, objects: Objects) -> Objects:
-    """Return objects under the kinds that the run has for them, whatever their names are now."""
+    """Return the objects with the `kind` that the run has stored, even if they were renamed since."""
     stored = {key: replace(given, kind=scenario_data(folder)[key]["kind"]) for key, given in objects.items()}
     for key, given in stored.items():
         if not is_of_object(given.kind):
@@ -349,7 +349,7 @@ def _as_stored(folder: Path, objects: Objects) -> Objects:
 
 
 def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
-    """Refuse a `scenario.yaml` that is not the one that the run began with."""
+    """Refuse a `scenario.yaml` that was edited after the run began."""
     old, new = {**began.settings, **began.derived}, settings_of(stored)
     for key in sorted({*old, *new} - CHANGEABLE):
         if old.get(key) != new.get(key):
@@ -382,7 +382,7 @@ def _continued(began: Identity, now: Identity) -> Identity:
 
 
 def _corrections(run: StoredRun) -> Iterator[str]:
-    """Say that a run from before the last correction of results does not continue quite as it began."""
+    """Yield a warning if the run began before the last release that corrected results."""
     if is_outdated(run):
         yield (
             f"the run began with psgdsim {versions_of(run)[0]}, and results were corrected up to {LAST_CORRECTION} "

@@ -1,4 +1,4 @@
-"""Give a run the values of a finished one that differs only in its clock, and simulate only the time."""
+"""Retiming: reuse the values of a finished run that differs only in timing, and simulate only the time."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def retime(
 
 
 def _fill(outcome: Outcome, experiment: Experiment, run: StoredRun, journal: Journal) -> None:
-    """Put a run's recorded values and parameters in the place of an outcome's blank ones."""
+    """Fill an outcome's missing values and parameters from a stored run."""
     recorded = {(row["rank"], row["step"]): row for row in _rows(run.folder / "steps.csv")}
     for row in outcome.rows:
         row |= {name: recorded[row["rank"], row["step"]][name] for name, value in row.items() if value is None}
@@ -109,7 +109,7 @@ def _evals(run: StoredRun) -> dict[int, list[dict[str, Any]]]:
 
 
 def _rows(path: Path) -> Iterator[dict[str, Any]]:
-    """Yield the rows of a table with the types that they were written from, which its columns would lose."""
+    """Yield the rows of a CSV file with each cell's original type, which reading by column would lose."""
     with path.open(newline="", encoding="utf-8") as file:
         for row in csv.DictReader(file):
             yield {name: _value(cell) for name, cell in row.items() if name != CLIENT}

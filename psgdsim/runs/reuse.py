@@ -19,7 +19,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     """Return the completed simulation of a scenario in a folder; None if the folder has no completed simulation.
 
     Raises:
-        PsgdsimError: it has one of another scenario, other inputs or another kind of device.
+        PsgdsimError: the folder's simulation has another scenario, other inputs or another kind of device.
     """
     stored = read_identity(folder)
     if stored is None or stored.mode != "sim" or not (folder / backup.SUMMARY).exists():

@@ -17,7 +17,7 @@ class SharedVariables:
         self._generators = global_generator_digests() if is_own else {}
 
     def warnings(self) -> list[str]:
-        """Return a warning if any of them has changed since."""
+        """Return a warning if a variable or a global generator has changed since the snapshot."""
         if self._variables is None:
             return []
         drawn = [

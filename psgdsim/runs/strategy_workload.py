@@ -151,7 +151,7 @@ class StrategyWorkload(Workload):
         return resolved.checkpoint is None and resolved.model.build().has_values and is_time_free(resolved)
 
     def value_settings(self) -> dict[str, Any]:
-        """Return all settings except those of the clock."""
+        """Return all settings except the timing keys."""
         return untimed_settings(self.scenario)
 
 
@@ -238,7 +238,7 @@ def _refuse_simulation_only(resolved: Scenario) -> None:
 
 
 def check_collectives(resolved: Scenario) -> None:
-    """Refuse the features of real mode that need all messages on psgdsim's own connections, beside an engine."""
+    """Refuse features that need psgdsim's TCP connections if gloo or NCCL carries the collectives."""
     real = resolved.real
     if real.collectives == "tcp":
         return

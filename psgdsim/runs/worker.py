@@ -41,7 +41,7 @@ PERIOD: Final = 1.0
 
 
 class Request(NamedTuple):
-    """A run: its resolved scenario, that as the user wrote it, its mode, folder and hosts, and parts of `Start`.
+    """A run to execute: the scenario (resolved and as written), mode, folder, hosts and parts of `RunStart`.
 
     `modules` register parts of the scenario, and are not among its `plugins`. `share` is a `budget.MachineShare`.
     """
@@ -57,7 +57,7 @@ class Request(NamedTuple):
     share: Sequence[int] = ()
 
     def line(self) -> str:
-        """Return it as the process reads it."""
+        """Return the request as one line of JSON."""
         return json.dumps(self._asdict()) + "\n"
 
 

@@ -1,4 +1,4 @@
-"""The interface between the life of a run (`execute`) and the thing that it trains: a strategy or a user's script."""
+"""The interface between `execute` and the workload of a run: a strategy or a user's script."""
 
 from __future__ import annotations
 

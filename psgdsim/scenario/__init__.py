@@ -1,4 +1,9 @@
-"""Scenarios: the schema, loading with the place of every problem, overrides, the JSON schema."""
+"""Scenarios: the schema, loading with the location of every problem, overrides, and the JSON schema.
+
+`load` parses a file (`yaml`), applies overrides and aliases (`reading`), and validates the data as a
+`schema.Scenario`, in which each part is a `spec.PartSpec`. `experiment` then builds the objects that a driver runs
+(`building`). Read `fields` first: it defines the keys.
+"""
 
 from psgdsim.scenario.fields import Evaluation, Interval, RealMode
 from psgdsim.scenario.json_schema import json_schema

@@ -47,9 +47,9 @@ class ParameterRow:
     """One parameter of a part.
 
     Attributes:
-        name: its key.
+        name: the parameter's key.
         type: the accepted values, in words.
-        is_required: whether it has no default.
+        is_required: whether the parameter has no default.
         default: the default as written in a scenario; also None if the parameter is required.
         help: a one-line description.
     """
@@ -69,9 +69,9 @@ class PartRow:
         family: the family's name in `FAMILIES`.
         kind: the part's name.
         summary: a one-line description.
-        description: how it works, its wire size and its source, if its docstring gives them.
-        module: the module that defines it; for a scenario, its file.
-        parameters: its parameters in order.
+        description: how the part works, its wire size and its source, if its docstring gives them.
+        module: the module that defines the part; for a scenario, its file.
+        parameters: the part's parameters in order.
     """
 
     family: str
@@ -83,7 +83,7 @@ class PartRow:
 
 
 def catalogue(names: Iterable[str] = (), *, may_be_empty: bool = False) -> list[PartRow]:
-    """Return the parts of some families, single parts, or all parts.
+    """Return the rows of the named families and parts, or of all parts.
 
     Args:
         names: names of families (see `FAMILIES`), or any names of parts; empty for all parts. `scenarios` selects the
@@ -107,7 +107,7 @@ def catalogue(names: Iterable[str] = (), *, may_be_empty: bool = False) -> list[
 
 
 def _parts_called(name: str) -> list[tuple[str, Part]]:
-    """Return the parts that have a name as their own, or else as another name, each with its family."""
+    """Return `(family, part)` for the parts with this standard name, or else with this alias."""
     found = [(plural, part) for plural, family in FAMILIES.items() if (part := part_called(family, name))]
     return [(plural, part) for plural, part in found if part.name == name] or found
 
@@ -127,7 +127,7 @@ def _unknown(name: str) -> str:
 
 
 def rows_of_key(name: str) -> list[ParameterRow]:
-    """Return a scenario key, by any of its names, and the keys inside it; or the parameter of some parts."""
+    """Return the rows of a scenario key (or alias) and its nested keys, or the row of a part parameter."""
     key = standard_key(name)
     if rows := [row for row in key_rows() if f"{row.name}.".startswith(f"{key}.")]:
         return rows

@@ -1,4 +1,4 @@
-"""Checks across a scenario's fields, and of parts that together would train something else than it says."""
+"""Checks across a scenario's fields, and for combinations of parts that would not train as described."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
 
 
 def misfits(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
-    """Yield the offending path and the message for each problem."""
+    """Yield the offending path and the message for each conflict between a scenario's parts."""
     if scenario.model.build().facts.of_optimizer is None:
         yield from misfits_of_optimizer(scenario, scenario.optimizer.build(), repr(scenario.optimizer.kind))
     yield from _misfits_of_model(scenario)
@@ -94,7 +94,7 @@ def misfits_of_optimizer(scenario: ScenarioFields, optimizer: Optimizer, name: s
 
 
 def misfits_of_evaluation(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
-    """Yield the problems of the metrics and criteria; those of a model's own loss show once it is built."""
+    """Yield the problems of metrics and criteria; a custom loss is checked once its model is built."""
     if scenario.target_accuracy is not None and not model.has_accuracy:
         hint = "" if model.own_loss is None else "; its loss may return 'accuracy'"
         yield (

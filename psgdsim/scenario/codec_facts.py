@@ -1,4 +1,4 @@
-"""What each codec in a scenario declares itself, apart from the codecs that are nested in it."""
+"""The facts that each codec in a scenario declares, excluding the facts of nested codecs."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def has_rank(codec: PartSpec) -> bool:
 
 
 def with_rank_times(codec: PartSpec, factor: float) -> PartSpec:
-    """Return a codec with each rank in it multiplied.
+    """Return a codec spec with each low-rank parameter multiplied by `factor`.
 
     Example:
         >>> from psgdsim.scenario.spec import read_spec

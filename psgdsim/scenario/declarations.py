@@ -20,12 +20,12 @@ class Key:
         affects: `values`, the safe choice: what is computed, sent or recorded. `clock`: only when things happen, so a
             sweep trains once for all its values. `nothing`: the key is not part of a run's fingerprint.
         on_resume: `fixed`: `resume` refuses a change. `free`: it may change. `stop rule`: a change extends the run.
-        is_condition: whether it describes the machines rather than the training, as all keys of the clock do. Reports
-            rank settings within each of its values, because a faster network that wins is no finding.
-        sets_batch_time: whether a measured compute time depends on it.
-        is_planned: whether `plan` chooses its value, so that it cannot be the key of `--over`.
-        in_real_mode: if real mode sets the key to null, what holds there instead, for a warning. Simulations that are
-            compared with real runs then set it to null too.
+        is_condition: whether the key describes the machines rather than the training, as all keys of the clock do.
+            Reports rank settings within each of its values, because a faster network that wins is no finding.
+        sets_batch_time: whether a measured compute time depends on the key.
+        is_planned: whether `plan` chooses the key's value, which excludes the key from `--over`.
+        in_real_mode: if real mode sets the key to null, the warning text that describes the behaviour there.
+            Simulations that are compared with real runs then set it to null too.
         with_script: if a scenario with a `script` must leave the key at its default, the reason.
     """
 

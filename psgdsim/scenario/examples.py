@@ -40,7 +40,7 @@ def papers() -> Path:
 def bundled(path: Path) -> Path | None:
     """Return the bundled file that the manual calls `scenarios/...`, if there is no such folder here.
 
-    That is its path in a clone, so the manual's commands work without one, too.
+    The manual uses the paths of a clone; this function makes its commands work without a clone.
     """
     if path.parts[:1] != (_FOLDER,) or ".." in path.parts or Path(_FOLDER).exists() or not examples():
         return None
@@ -100,7 +100,7 @@ def copy_example(name: str, preset: str | None = None) -> Path:
     """Copy a bundled scenario and its `needed_files` into the working directory, and return the copy's path.
 
     Args:
-        name: that of the scenario.
+        name: the scenario's name.
         preset: a `network.tcp` preset to add.
 
     Raises:

@@ -55,7 +55,7 @@ TIMELINE_STEPS: Final = 12
 """By default, a run without values records the events of this many steps, or of two rounds if those are longer."""
 
 MAX_SHARDS: Final = 20_000
-"""With shards, it records at most this many steps times ranks times layers."""
+"""With sharding, such a run records at most this many steps times ranks times layers."""
 
 MAX_ROWS: Final = 200_000
 """A run without values of more than `MAX_FULL` ranks keeps the steps of all ranks up to this many by default."""
@@ -70,7 +70,7 @@ class Experiment:
     """Everything a driver needs, the same on every rank and in both modes.
 
     Args:
-        scenario: the scenario that it was built from.
+        scenario: the source scenario.
         world_size: the number of workers.
         topology: the network.
         compute: the model of a rank's compute time in simulation.
@@ -100,17 +100,17 @@ class Experiment:
 
     @property
     def codec_device(self) -> Accelerator | None:
-        """The device whose roofline gives codecs their time; None if they take that of `codec_rate`, or none."""
+        """The device whose roofline times the codecs; None if `codec_rate` does, or they take no time."""
         return self.compute.device if self.scenario.codec_rate is None else None
 
     @property
     def times_codec_on_device(self) -> bool:
-        """Whether the scenario's `codec` takes time on that device."""
+        """Whether the scenario's `codec` takes time on `codec_device`."""
         return self.codec_device is not None and not self.task.codec.is_identity
 
     @cached_property
     def clock_task(self) -> Task:
-        """The task whose messages and kernels take the time; that of the large model with `timed_as`."""
+        """The task whose messages and kernels are timed; with `timed_as`, the large model's task."""
         return self.task if self.large is None else self.large.task(self.task)
 
     @cached_property
@@ -125,7 +125,7 @@ class Experiment:
 
     @cached_property
     def meaning(self) -> Meaning:
-        """What the model's numbers mean before the first step."""
+        """The model's metadata, such as classes and scales, before the first step."""
         if self.scenario.script is not None:
             return Meaning()
         has_own_blocks = self.strategy.steps.num_blocks(self.world_size) == self.world_size
@@ -138,7 +138,7 @@ class Experiment:
 
     @cached_property
     def is_too_long_to_trace(self) -> bool:
-        """Whether it has no values, and writing each step of each rank would take far longer than simulating them."""
+        """Whether the model has no values, and tracing all steps would cost far more than simulating them."""
         if self.task.model.facts.has_values:
             return False
         num_rows = self.expected_steps * self.num_ranks
@@ -203,7 +203,7 @@ class Experiment:
         return self.strategy.counting_ranks(self.world_size)
 
     def lines(self) -> list[str]:
-        """Return what a user should know about the data, the model, the measures and the faults before a run."""
+        """Return the notes on data, model, measures and faults that are shown before a run."""
         task, of_faults = self.task, [line for fault in self.faults for line in fault.lines()]
         of_model = [*task.model.lines(), *own_training_lines(self.scenario, task.model)]
         parts = [*data_lines(task.dataset), *of_model, *task.measures.lines(), *privacy_lines(task)]
@@ -289,14 +289,14 @@ class Experiment:
         return self.counting_ranks if server is None else [server]
 
     def mean_seconds(self, outcome: Outcome, ranks: range, *, is_cut: bool = False) -> dict[str, float]:
-        """Return some ranks' mean time per activity [s]; up to the final model if `is_cut` or a server leads."""
+        """Return the mean time of `ranks` per activity [s]; up to the final model if `is_cut` or a server leads."""
         is_cut |= self.leading_server(outcome.reports) is not None
         reports = [report for report in outcome.reports if report.rank in ranks]
         spent = [report.seconds_until(outcome.time) if is_cut else report.seconds for report in reports]
         return {name: math.fsum(seconds[name] for seconds in spent) / max(1, len(spent)) for name in ACTIVITIES}
 
     def end_time(self, reports: Sequence[RankReport]) -> float:
-        """Return when the final model was there [s]: workers that compute beyond their server's end do not count."""
+        """Return the time of the final model [s]; workers that compute after their server's end do not count."""
         ranks = self.timed_ranks(reports)
         return max((report.rows[-1]["time"] for report in reports if report.rows and report.rank in ranks), default=0.0)
 
@@ -314,7 +314,7 @@ class Experiment:
 
     @property
     def expected_steps(self) -> float:
-        """An estimate of the number of steps from above, as far as `max_time` and the compute time tell."""
+        """An upper estimate of the number of steps, from the step limit, `max_time` and the compute time."""
         schedule, seconds = self.task.schedule, self.compute.mean * self.task.global_rows / self.world_size
         if schedule.max_time is None or not 0 < seconds < math.inf:
             return schedule.last_step
@@ -353,8 +353,8 @@ def build(
         scenario: the scenario.
         clock: returns the time [s], for a compute model that is measured on this machine.
         is_timed: whether the compute model is needed. If not, nothing is computed and no accelerator is started.
-        trained: the meaning of a finished run of it, whose classes and scales hold even if its data has changed since.
-        steps_per_epoch: that of a real run's coordinator, whose data may have another size than this machine's.
+        trained: the model metadata of a finished run, whose classes and scales apply even if the data has changed.
+        steps_per_epoch: the value at a real run's coordinator, whose data may have another size than this machine's.
 
     Returns:
         The experiment. In its scenario, a machine-dependent compute model is replaced by the constant that was found.
@@ -413,7 +413,7 @@ def build(
 
 
 def with_clock(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
-    """Return an experiment with the task of another one, whose scenario differs only in network and compute times."""
+    """Return an experiment with the same task, for a scenario that differs only in network and compute times."""
     return _assembled(scenario, experiment.task, scenario.strategy.build(), clock, is_timed=True)
 
 

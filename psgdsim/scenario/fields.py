@@ -367,7 +367,7 @@ class Script(Section):
 
     @property
     def name(self) -> str:
-        """What messages call it."""
+        """The script's name in messages."""
         return self.path or self.module or f"the record in {self.record}"
 
 

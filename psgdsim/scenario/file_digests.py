@@ -44,7 +44,7 @@ def _sha256(file: Path) -> str:
 
 
 def content_hash(files: Files) -> str:
-    """Return a hash of the names and the content of some files."""
+    """Return a hash of the names and the content of an input's files."""
     digest = hashlib.sha256()
     for name, file in sorted(files.items()):
         digest.update(os.fsencode(f"{name}\0{file_hash(file)}\0"))
@@ -52,12 +52,12 @@ def content_hash(files: Files) -> str:
 
 
 def has_changed(stored: Mapping[str, str], name: str, digest: str) -> bool:
-    """Return whether a fingerprint's inputs have another latest hash under a name; resuming appends `+HASH`."""
+    """Return whether the latest stored hash of an input differs from `digest`; resuming appends `+HASH`."""
     return name in stored and stored[name].rpartition("+")[2] != digest
 
 
 def file_digests(inputs: Mapping[str, Files]) -> dict[str, dict[str, str]]:
-    """Return a short digest of each file of each input; an input that counts as a whole has one without a name."""
+    """Return a short digest of each file of each input; an input hashed as a whole has one unnamed digest."""
     return {name: _of_input(files, MAX_FILES // len(inputs)) for name, files in inputs.items()}
 
 

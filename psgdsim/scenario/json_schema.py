@@ -20,7 +20,7 @@ DIALECT = "https://json-schema.org/draft/2020-12/schema"
 def json_schema() -> dict[str, Any]:
     """Return the JSON schema (draft 2020-12) of scenarios, with every registered part.
 
-    The schema has the presets and the standard spelling, but no other names. It omits what only the loader can check:
+    The schema has the presets and the standard spelling, but no aliases. It omits what only the loader can check:
     rules between fields, and the limits on YAML input.
 
     Returns:
@@ -78,7 +78,7 @@ def _part_schema(part: Part) -> dict[str, Any]:
 
 
 def _preset_schema(family: Family, row: PresetRow) -> dict[str, Any]:
-    """Return the schema of a preset's spec: that of its part, but what the preset sets may be incomplete."""
+    """Return a preset's schema: the part's schema, without constraints on the keys that the preset sets."""
     schema, name = _part_schema(family[row.preset.kind]), row.names[0]
     properties = {**schema["properties"], "kind": {"const": name, "description": row.spec}}
     properties |= {key: {"description": properties[key].get("description", "")} for key in row.preset.keys}

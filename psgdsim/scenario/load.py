@@ -70,7 +70,7 @@ def loads(text: str, name: str = "<string>", overrides: Iterable[str] = ()) -> S
 
     Args:
         text: the YAML document.
-        name: what messages call the text.
+        name: the text's name in messages.
         overrides: as in `load`.
 
     Returns:
@@ -86,7 +86,7 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
     """Validate a scenario that is given as plain data.
 
     Args:
-        mapping: what a scenario file would hold; quantities as text with units.
+        mapping: the content of a scenario file; quantities as text with units.
         overrides: as in `load`.
 
     Returns:
@@ -138,7 +138,7 @@ def read_as_written(source: Source | WithObjects, overrides: Sequence[str] = ())
 
 
 def _read_again(source: Scenario, overrides: Sequence[str], given: WithObjects) -> Scenario:
-    """Return a scenario with some changes, and with the present code of its parts."""
+    """Return a scenario with overrides and objects applied, and with the current code of its parts."""
     if not (overrides or given.objects) and is_current(source):
         return source
     objects = {**held_objects(source), **given.objects}
@@ -186,14 +186,14 @@ def read_text(path: str | Path) -> str:
 
 
 def _example(path: Path) -> Path | None:
-    """Return the file of a scenario that comes with psgdsim, if this is its name and no file here."""
+    """Return the bundled scenario that `path` names, unless `path` exists."""
     if path.exists():
         return None
     return bundled(path) or examples().get(str(path))
 
 
 def _neighbours(file: Path) -> str:
-    """Return a hint at the scenario files that stand where a missing one was looked for."""
+    """Return a hint that names similar scenario files, bundled or in the missing file's folder."""
     if file.stem in examples():
         command = f"`psgdsim run {file.stem}` runs it, and `psgdsim init {file.stem}` writes ./{file.stem}.yaml"
         return f"; one of this name comes with psgdsim: {for_caller(command, f'pass just {file.stem!r}')}"
@@ -218,13 +218,13 @@ def _resolve(
         changes.remove(change)
         apply_overrides(document, [change])
         _include(document, Path())
-    # Which modules are plugins comes first: the other overrides are judged by the parts that these bring.
+    # Overrides of `plugins` come first, because the other overrides may name the plugins' parts.
     of_plugins = [change for change in changes if section_of(change) == "plugins"]
     apply_overrides(document, of_plugins)
     respell_top(document)
     given = given or WithObjects(None, {})
     given.put_into(document.data)
-    if problems := _import_plugins(document.data, folder, changes):  # that their kinds are unknown would only distract
+    if problems := _import_plugins(document.data, folder, changes):  # before any errors about unknown kinds
         raise scenario_error(problems, document)
     with known(document.data, given.objects):
         apply_overrides(document, [change for change in changes if change not in of_plugins], respells=True)
@@ -240,7 +240,7 @@ def _resolve(
 
 
 def _validated(document: Document, refused: list[Problem]) -> Scenario:
-    """Return the scenario in a document. The advice on a refused name replaces what validation says of it."""
+    """Validate a document. The advice on a refused name replaces pydantic's error for that name."""
     _keep_labels(document)
     if problems := [Problem(path, message, is_key=True) for path, message in broken_script_rules(document.data)]:
         raise scenario_error(problems, document)

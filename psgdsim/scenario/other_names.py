@@ -1,4 +1,4 @@
-"""The other names at the top of a scenario: those of transformers, Flower, DeepSpeed, Parallel-SGD and papers."""
+"""Aliases of top-level keys, from transformers, Flower, DeepSpeed, Parallel-SGD and papers."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def _or_only(section: str, key: str) -> Translation:
 
 
 def _in(section: str, names: str) -> dict[str, Meaning]:
-    """Return keys that belong into a section, which knows what they mean."""
+    """Return aliases that move top-level keys into a section, whose aliases then apply."""
     return {name: f"{section}.{name}" for name in names.split()}
 
 

@@ -22,9 +22,9 @@ class _StrategyChoice(NamedTuple):
     """A strategy, and the options that can change it.
 
     Attributes:
-        strategy: its spec.
-        psgd: the one of `ssgd` and `asgd` that it is a variant of, if a codec can choose it.
-        takes: the options that it has a use for.
+        strategy: the strategy's spec.
+        psgd: the base method, `ssgd` or `asgd`, if a codec can choose this strategy.
+        takes: the options that the strategy accepts.
     """
 
     strategy: Spec

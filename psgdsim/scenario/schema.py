@@ -39,7 +39,7 @@ USUAL_OPTIMIZER: Final[dict[str, Any]] = {"kind": "adamw", "learning_rate": 0.00
 
 
 def _enough_samples(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the `data` of a model without values; a step must not exceed it."""
+    """Return the `data` for a model without values, with enough samples for one step."""
     sizes = (
         [data.get("batch_size"), data.get("world_size")] if data.get("batch_size") else [data.get("global_batch_size")]
     )
@@ -170,4 +170,4 @@ PLANNED: Final = declared(Scenario, lambda each: each.is_planned)
 NULL_IN_REAL_MODE: Final = {
     name: each.in_real_mode for name, each in declarations_of(Scenario).items() if each.in_real_mode
 }
-"""The keys that real mode sets to null, each with what holds there instead."""
+"""The keys that real mode sets to null, each with a description of the behaviour there."""

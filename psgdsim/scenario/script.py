@@ -73,7 +73,7 @@ def refuse_script(scenario: ScenarioFields) -> None:
 
 
 def broken_script_rules(data: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
-    """Yield the keys in the raw data of a scenario that its script takes the place of."""
+    """Yield a problem for each key of a raw scenario that the script replaces."""
     if data.get("script") is not None:
         for key in (key for key in STAND_INS if data.get(key) is not None):
             yield (key,), f"expected either script or {key}; got both: the script has its own; remove it, or write null"

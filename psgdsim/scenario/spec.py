@@ -334,7 +334,7 @@ class SpecOf:
 
 @dataclass(frozen=True)
 class WordOrSpecOf(SpecOf):
-    """Marks a field that holds one of some words, or else the spec of a part: `Literal["cyclic", ...] | CodePart`."""
+    """Marks a field that holds a literal word or the spec of a part: `Literal["cyclic", ...] | CodePart`."""
 
     words: tuple[str, ...]
 

@@ -40,7 +40,7 @@ def has_personal_models(folder: Path) -> bool:
 
 
 def old_overrides(folder: Path) -> list[str]:
-    """Return the overrides with which a run of an earlier release computes as it began."""
+    """Return the overrides that keep the original behaviour of a run from an earlier release."""
     return list(old_meanings(folder))
 
 

@@ -34,14 +34,14 @@ def count_settings(sweep: Sweep) -> int:
 
 
 def labels_of(sweep: Sweep) -> set[str]:
-    """Return the keys under which the names of a sweep's settings stand."""
+    """Return the labels of a sweep: the keys that hold the names of its settings."""
     if isinstance(sweep.settings, dict):
         return set(sweep.settings)
     return {NAME} if sweep.settings else set()
 
 
 def as_overrides(sweep: Sweep, setting: Setting) -> list[str]:
-    """Return a setting as changes to the scenario, without the names of its parts."""
+    """Return a setting as overrides, without its labels."""
     labels = labels_of(sweep)
     return [f"{key}={value}" for key, value in setting.items() if key not in labels]
 
@@ -86,7 +86,7 @@ def _selects(label: str, entries: list[Setting], axes: Mapping[str, Sequence[str
 
 
 def _selected(label: str, entries: list[Setting], names: Sequence[str] | None) -> list[Setting]:
-    """Return the entries of a list that have one of some names; all for None.
+    """Return the entries whose name is in `names`; all entries if `names` is None.
 
     Raises:
         ScenarioError: no entry has one of the names.
@@ -101,7 +101,7 @@ def _selected(label: str, entries: list[Setting], names: Sequence[str] | None) -
 
 
 def _read(label: str, entries: Settings) -> list[Setting]:
-    """Return the settings of a list or table; their names stand under its label.
+    """Return the settings of a list or table, each with its name under the key `label`.
 
     Raises:
         ScenarioError: the table cannot be read, or the label is a key of scenarios.
@@ -145,7 +145,7 @@ def is_label(key: str) -> bool:
 
 
 def telling_keys(settings: Sequence[Setting]) -> list[str]:
-    """Return the keys that tell settings apart, without those that names stand for."""
+    """Return the keys that distinguish settings, except keys whose value follows from the labels."""
     keys = dict.fromkeys(key for setting in settings for key in setting)
     labels = list(filter(is_label, keys))
     names = [tuple(setting.get(label) for label in labels) for setting in settings]
@@ -162,7 +162,7 @@ def read_assignments(assignments: Iterable[str], flag: str = "--set") -> dict[st
     """Return the text that each key gets in assignments such as `world_size=1,2,4`.
 
     Raises:
-        ScenarioError: one is no assignment.
+        ScenarioError: a text is not an assignment.
     """
     texts = {}
     for assignment in assignments:
@@ -174,7 +174,7 @@ def read_assignments(assignments: Iterable[str], flag: str = "--set") -> dict[st
 
 
 def split_values(text: str, place: str) -> list[str]:
-    """Return the values in a text: between commas outside of brackets and quotes; `2..9` is eight of them.
+    """Split a text at the commas outside brackets and quotes; `2..9` expands to eight values.
 
     Example:
         >>> split_values("{kind: top_k, ratio: 0.1},{kind: qsgd}", "codec"), split_values("1,4..6", "world_size")

@@ -1,4 +1,4 @@
-"""The other names of parts and keys, as rows for `psgdsim list`, the reference and a run's summary."""
+"""The aliases of parts and keys, as rows for `psgdsim list`, the reference and a run's summary."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class PresetRow(NamedTuple):
 
     @property
     def spec(self) -> str:
-        """What it stands for, as YAML."""
+        """The spec that the preset expands to, as YAML."""
         spec: dict[str, Any] = {"kind": self.preset.kind}
         for key, value in {**self.preset.fixed, **self.preset.defaults}.items():
             outer, _, inner = key.rpartition(".")
@@ -47,12 +47,12 @@ def _is_instance(spec: Mapping[str, Any], preset: Preset) -> bool:
 
 
 def other_kinds(part: Part) -> list[str]:
-    """Return the other names of a part."""
+    """Return the aliases of a part."""
     return names_of(part.factory).kinds.split()
 
 
 def other_names(family: Family | None = None, part: Part | None = None) -> dict[str, list[str]]:
-    """Return the other names of each parameter of a part, or else of each key of a scenario; inner keys are dotted."""
+    """Return the aliases of each parameter of a part, or else of each scenario key; nested keys are dotted."""
     if family is None or part is None:
         found = _renamings(keys_of_section(Scenario), [names_of(Scenario).keys])
     else:

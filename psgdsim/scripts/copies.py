@@ -1,4 +1,4 @@
-"""Ranks that were not executed, as shifted copies of those that were.
+"""Ranks that were not executed, modelled as shifted copies of executed ranks.
 
 A group with equal distances between its members is one dimension of a device mesh. A copy has the group along the
 same dimension that contains itself, and its peers at the same distance.
@@ -35,7 +35,7 @@ def place_along(dimension: range, rank: int) -> int:
 
 
 def members(group: Group, original: int, rank: int) -> Sequence[int]:
-    """Return a group of the executed rank `original` as its copy `rank` has it; a range where possible."""
+    """Shift a group of the executed rank `original` to its copy `rank`; return a range where possible."""
     own = as_range(group.ranks)
     if own is None or rank == original:
         return own or group.ranks
@@ -49,7 +49,7 @@ def _through(dimension: range, rank: int) -> range:
 
 
 def peer_place(call: Call, own: RankRecord, ranks: Sequence[int], rank: int) -> int:
-    """Return the place of a call's root or other end among `ranks`, the group of a copy `rank` of `own`."""
+    """Return the index of a call's root or peer in `ranks`, the group of `rank`, which copies `record`."""
     if call.op not in POINT_TO_POINT:
         return call.peer
     shift = ranks.index(rank) - own.groups[call.group].ranks.index(own.rank)
@@ -67,7 +67,7 @@ def peers_of(own: RankRecord) -> set[int]:
 
 
 def is_copy(other: RankRecord, own: RankRecord) -> bool:
-    """Return whether an executed rank has made the calls of a copy of another, in the steps that both have ended."""
+    """Return whether `other` has made the calls of a shifted copy of `record`, in the steps both have ended."""
     made, expected = _traffic(other, other.rank), _traffic(own, other.rank)
     pairs = {(first.pattern, second.pattern) for first, second in zip(other.steps, own.steps, strict=False)}
     return all(made[first] == expected[second] for first, second in pairs)
@@ -108,7 +108,7 @@ def ranks_to_execute(executed: Sequence[RankRecord], world_size: int) -> set[int
 
 
 def originals(executed: Sequence[RankRecord], world_size: int) -> Originals:
-    """Return the ranks that stand for all, once there are no more `ranks_to_execute`."""
+    """Return the executed ranks that represent all ranks, once `ranks_to_execute` is empty."""
     for with_copies in (False, True):
         if found := _fit(_reached(executed, with_copies=with_copies), executed, world_size):
             return found
@@ -150,7 +150,7 @@ def _reached(executed: Sequence[RankRecord], *, with_copies: bool) -> list[RankR
 
 
 def _likely_stages(first: RankRecord) -> set[int]:
-    """Return the ranks that continue the line from the first to its nearest peer; found one by one, they take long."""
+    """Guess the pipeline stages from the distance to rank 0's nearest peer; finding them one by one is slow."""
     groups = [first.groups[call.group] for call in calls_of(first) if call.op in POINT_TO_POINT]
     distance = min(peers_of(first) - {0}, default=1)
     line = {rank for group in groups for rank in group.ranks if rank % distance == 0}
@@ -158,7 +158,7 @@ def _likely_stages(first: RankRecord) -> set[int]:
 
 
 def _fit(stages: list[RankRecord], executed: Sequence[RankRecord], world_size: int) -> Originals | None:
-    """Return all ranks as copies of some, if those lie along one dimension and explain all executed ranks."""
+    """Map all ranks to `stages`; None unless the stages lie along one dimension and explain all executed ranks."""
     dimension = as_range([own.rank for own in stages])
     if dimension is None or world_size % (len(dimension) * dimension.step):
         return None

@@ -1,6 +1,6 @@
 """A folder through which ranks without values pass Python objects, which their receivers cannot guess.
 
-The sender may have ended long before, or not have been started. The receiver then asks for it to be executed.
+The sender may have ended long before, or not have been started. The receiver then requests the sender's execution.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ VARIABLE: Final = "PSGDSIM_MAILBOX"
 """The environment variable that names the folder."""
 
 PERIOD: Final = 0.02
-"""The time between two looks for a message [s]."""
+"""The interval between two checks for a message [s]."""
 
 
 @dataclass(frozen=True)
@@ -31,7 +31,7 @@ class Mailbox:
         partial.rename(self.folder / f"from.{src}.{name}")
 
     def get(self, src: int, name: str) -> bytes | None:
-        """Wait for a message, and return it; None if its sender has ended without it."""
+        """Wait for a message and return it; None if the sender has ended without sending the message."""
         file = self.folder / f"from.{src}.{name}"
         self.ask_for([src])
         while not (file.exists() or (self.folder / f"ended.{src}").exists()):
@@ -43,7 +43,7 @@ class Mailbox:
         (self.folder / f"ended.{src}").touch()
 
     def ask_for(self, ranks: Iterable[int]) -> None:
-        """Ask for some ranks to be executed."""
+        """Request the execution of the given ranks."""
         for rank in ranks:
             (self.folder / f"wanted.{rank}").touch()
 

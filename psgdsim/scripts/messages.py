@@ -1,4 +1,4 @@
-"""What psgdsim and the process of a rank tell each other, as lines of JSON on its standard input and output.
+"""The messages between psgdsim and a rank's process, as lines of JSON on standard input and output.
 
 The process reads a `Job`. A further line asks it to stop after its step, and it exits at once when its input closes.
 """
@@ -12,7 +12,7 @@ from msgspec import Struct
 from psgdsim.scripts.record import RankRecord
 
 Engine = Literal["gloo", "fake", "own"]
-"""What computes: the CPU over gloo, nothing, or the script's own devices and back end."""
+"""The way values are computed: on the CPU over gloo, not at all, or on the script's own devices and back end."""
 
 
 class Job(Struct, frozen=True):
@@ -20,13 +20,13 @@ class Job(Struct, frozen=True):
 
     Attributes:
         target: a file, or the name of a module.
-        is_module: which of the two.
-        args: its arguments.
-        engine: what computes.
-        max_steps: the step after which it is stopped; None to let it end by itself.
-        seed: that of the global random generators, for a script that sets none.
-        variables: its environment variables. Without `MASTER_PORT`, it hosts the rendezvous on a free port.
-        pretends_gpu: whether it is told from the start that it has a GPU, although the CPU computes.
+        is_module: whether `target` is a module.
+        args: the script's arguments.
+        engine: the way values are computed.
+        max_steps: the step after which the script is stopped; None for no limit.
+        seed: the seed of the global random generators, for a script that sets none.
+        variables: environment variables. Without `MASTER_PORT`, the rank hosts the rendezvous on a free port.
+        pretends_gpu: whether the script sees a GPU from the start, although the CPU computes.
     """
 
     target: str
@@ -40,7 +40,7 @@ class Job(Struct, frozen=True):
 
 
 class Ending(Struct, frozen=True):
-    """How a rank has ended.
+    """The exit status of a rank.
 
     Attributes:
         how: `finished` by itself, `stopped` on request, `failed` with an error, `refused` by psgdsim, or `lost`
@@ -53,7 +53,7 @@ class Ending(Struct, frozen=True):
 
 
 class Report(Struct):
-    """What a rank has done since its last report; only the last one has an `ending`.
+    """A rank's activity since its previous report; only the last report has an `ending`.
 
     The first report of the rank that hosts the rendezvous has its `port`.
     """

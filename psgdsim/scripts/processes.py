@@ -24,7 +24,7 @@ WATCHER: Final = ("-P", "-m", "psgdsim.scripts.watcher.main")
 """Python's arguments for a rank; with `-P`, a file of the working directory cannot hide the watcher's imports."""
 
 PERIOD: Final = 0.2
-"""The longest time between two looks at the processes [s]."""
+"""The longest time between two polls of the processes [s]."""
 
 GRACE: Final = 10.0
 """How long the other ranks may take to stop once one has, and how long a rank may take to exit [s]."""
@@ -117,16 +117,16 @@ class RankProcess:
 
 
 class Processes:
-    """Runs a job on some ranks; use it in a `with` block.
+    """The processes that run a job on all or a subset of the ranks; a context manager.
 
     Args:
         job: the script.
-        world_size: the number of ranks that it is told of.
+        world_size: the world size that the script sees.
         place_rank: returns where a rank starts.
-        output: the folder for their output.
+        output: the folder for the ranks' output.
 
     Attributes:
-        ranks: those that were started.
+        ranks: the started processes, by rank.
     """
 
     def __init__(self, job: Job, world_size: int, place_rank: PlaceRank, output: Path) -> None:
@@ -156,7 +156,7 @@ class Processes:
     # --- starting ---------------------------------------------------------------------------------------------
 
     def start(self, numbers: Sequence[int]) -> None:
-        """Start some ranks. The first hosts the rendezvous of all; a rank without values has its own."""
+        """Start the given ranks. The first hosts the rendezvous; without values, each rank hosts a separate one."""
         self._output.mkdir(exist_ok=True)
         for number in numbers:
             output = self._output / f"rank_{number}.txt"
@@ -179,11 +179,11 @@ class Processes:
                 rank.tell(b"stop\n")
 
     def wait(self, look: Callable[[], None]) -> None:
-        """Gather the reports until all ranks have ended; `look` is called after each, and at least every `PERIOD`.
+        """Gather reports until all ranks have ended; call `on_poll` after each report or `POLL_INTERVAL`.
 
         Raises:
             RankFailed: the script has failed.
-            ScenarioError: it does something that cannot be timed.
+            ScenarioError: the script does something that cannot be timed.
         """
         while any(rank.ending is None for rank in self.ranks.values()) and time.monotonic() < self._deadline:
             with suppress(Empty):

@@ -1,6 +1,6 @@
-"""The record of a script's execution: what each rank has computed, sent and waited for, in the order of its program.
+"""The record of a script's execution: each rank's computations, communication calls and waits, in program order.
 
-It has no time of a network, so it can be timed on any. docs/formats/run_folder.md describes the file.
+A record has no network times, so it can be timed on any network. docs/formats/run_folder.md describes the file.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ Number = float | Literal["nan", "inf", "-inf"]
 
 
 class _Entry(Struct, frozen=True, array_like=True, tag=str.lower):
-    """One thing that a rank does."""
+    """One action of a rank."""
 
 
 class Compute(_Entry, frozen=True):
@@ -67,14 +67,14 @@ class Call(_Entry, frozen=True):
     """The start of a collective or of a point-to-point call.
 
     Attributes:
-        op: what it does.
+        op: the operation.
         group: an index into the rank's `groups`.
-        nbytes: the size of the whole vector, of which each member may give or get only a part [byte].
-        itemsize: that of one of its elements [byte].
+        nbytes: the size of the whole vector, of which each member may send or receive only a part [byte].
+        itemsize: the size of one element [byte].
         line: an index into the rank's `lines`.
-        stream: the stream on which it was called.
-        peer: the root or the other end, by its place in the group.
-        tag: that of a point-to-point call.
+        stream: the stream on which the call was made.
+        peer: the index of the root or the peer within the group.
+        tag: the tag of a point-to-point call.
         parts: for an all-to-all, the amount for each member [byte].
     """
 
@@ -130,9 +130,9 @@ class Line(Struct, frozen=True):
     """A line of the script that communicates.
 
     Attributes:
-        op: what it does.
-        place: such as `train.py:42`.
-        text: its source code.
+        op: the operation.
+        place: the file and line number, such as `train.py:42`.
+        text: the source code.
     """
 
     op: Op
@@ -145,8 +145,8 @@ class Step(Struct, omit_defaults=True):
 
     Attributes:
         pattern: an index into the rank's `patterns`.
-        time: its end, on the clock of the machine that executed it [s].
-        seconds: the CPU time of each `Compute` in it [s].
+        time: the end of the step, on the executing machine's clock [s].
+        seconds: the CPU time of each `Compute` in the step [s].
         losses: the loss of each optimizer that has stepped; None where there was none.
         samples: the size of the model's input, added up over the micro-batches.
         blocked: by index into `lines`, the time for which the process has waited [s].
@@ -169,20 +169,20 @@ class Logged(Struct, omit_defaults=True):
 
 
 class RankRecord(Struct, omit_defaults=True):
-    """All that one rank has done, or what it has done since it last reported.
+    """The activity of one rank, either in total or since the rank's previous report.
 
     Attributes:
         rank: the rank.
-        groups: the process groups that it has used.
-        lines: the lines that have communicated.
-        patterns: the different lists of entries; most steps repeat one.
+        groups: the process groups that the rank has used.
+        lines: the source lines that have communicated.
+        patterns: the distinct lists of entries; most steps repeat a pattern.
         setup: the entries before the first step, which are not timed.
-        steps: its steps.
+        steps: the finished steps.
         logged: the calls of `psgdsim.log`.
-        notes: what the user should know about the execution.
-        device: the device of its parameters.
-        has_missed_gpu: whether it has asked for a GPU, and heard that there is none.
-        peak_nbytes: the most memory that its tensors took at once, if that was tracked [byte].
+        notes: notes for the user about the execution.
+        device: the device of the parameters.
+        has_missed_gpu: whether the script asked for a GPU and was told that there is none.
+        peak_nbytes: the peak memory of the rank's tensors, if tracked [byte].
         rest: the entries after the last step, which are not timed; None if the script was cut short.
     """
 
@@ -201,12 +201,12 @@ class RankRecord(Struct, omit_defaults=True):
 
     @property
     def is_worker(self) -> bool:
-        """Whether it computes gradients, as a parameter server does not."""
+        """Whether the rank computes gradients, unlike a parameter server."""
         return any(step.samples or step.losses for step in self.steps)
 
     @property
     def busy_steps(self) -> list[Step]:
-        """Its steps without the empty ones, in which only other ranks work; or all, if it never does."""
+        """The rank's non-empty steps (in empty steps only other ranks work); all steps if all are empty."""
         return [step for step in self.steps if self.patterns[step.pattern]] or self.steps
 
     def extend(self, news: RankRecord) -> None:
@@ -251,7 +251,7 @@ class Record(Struct, kw_only=True):
 
 
 def flattened(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Yield some entries, with those of each callback after it."""
+    """Yield the entries, each callback followed by its nested entries."""
     for entry in entries:
         yield entry
         if isinstance(entry, Callback):
@@ -279,7 +279,7 @@ def read(path: Path) -> Record:
     """Return the record in a file or in a run folder.
 
     Raises:
-        ScenarioError: there is none, or it is damaged or of a later release.
+        ScenarioError: the record is missing, damaged, or from a later release.
     """
     file = path / FILE if path.is_dir() else path
     try:

@@ -1,4 +1,4 @@
-"""Execute a script once, and return its record: on all ranks, or without values on those that differ."""
+"""Execute a script once, and return its record: on all ranks, or without values on the distinct ranks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FULL: Final = 0.9
 """The processes are ended once they take this share of the machine's memory."""
 
 MEMORY_PERIOD: Final = 0.5
-"""The time between two looks at their memory [s]."""
+"""The time between two checks of the processes' memory [s]."""
 
 MAX_EXECUTED: Final = 64
 """The most ranks that are executed without values."""
@@ -37,7 +37,7 @@ WITHOUT_VALUES: Final = "lower world_size, or time it without values: script.val
 
 
 def check_memory(num_ranks: int) -> None:
-    """Raise `ScenarioError` if this machine cannot hold the processes of some ranks, whatever their script is."""
+    """Raise `ScenarioError` if this machine cannot hold `num_ranks` processes, whatever the script is."""
     if num_ranks * LEAST_NBYTES > FULL * machine_memory():
         raise ScenarioError(
             f"world_size: expected at most {int(FULL * machine_memory() // LEAST_NBYTES)}, because each rank of a "
@@ -55,13 +55,13 @@ class Recording:
 
     Args:
         job: the script.
-        world_size: its number of ranks.
+        world_size: the number of ranks.
         place_rank: returns where a rank starts.
-        output: the folder for their output.
-        is_enough: is given the record so far whenever that has another step, and returns whether to stop.
+        output: the folder for the ranks' output.
+        is_enough: gets the record after each new step, and returns whether to stop.
 
     Attributes:
-        record: all that is known, also after an error; None as long as a rank has ended no step.
+        record: the record so far, also after an error; None until every rank has ended a step.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class Recording:
         """Execute the script.
 
         Raises:
-            PsgdsimError: it has failed, was refused or interrupted, or has made no step.
+            PsgdsimError: the script has failed, was refused or interrupted, or has made no step.
         """
         with signals_to(self._interrupt):
             try:
@@ -125,7 +125,7 @@ class Recording:
         follow: Callable[[list[RankRecord]], bool],
         more: Callable[[], Sequence[int]] = tuple,
     ) -> list[RankRecord]:
-        """Execute some ranks, and those that `more` returns meanwhile."""
+        """Execute `ranks`, and any ranks that `more_ranks` returns meanwhile."""
         with Processes(self._job, self._world_size, self._place_rank, self._output) as processes:
             processes.start(ranks)
             records = self._latest = [rank.record for rank in processes.ranks.values()]
@@ -194,7 +194,7 @@ class Recording:
     # --- without values ---------------------------------------------------------------------------------------
 
     def _without_values(self) -> Record:
-        """Execute the first and the last rank, and then those that these cannot stand for."""
+        """Execute the first and the last rank, and then the ranks that those two cannot represent."""
         with TemporaryDirectory(prefix="psgdsim-") as folder:
             self._job = replace(self._job, variables=self._job.variables | {mailbox.VARIABLE: folder})
             executed = self._execute_enough(mailbox.Mailbox(Path(folder)))
@@ -215,7 +215,7 @@ class Recording:
         return sorted(executed, key=lambda own: own.rank)
 
     def _admit(self, ranks: set[int]) -> list[int]:
-        """Return those of some ranks that have not been started, unless they are too many."""
+        """Mark ranks as started and return the new ranks; raise `ScenarioError` if there are too many."""
         new = sorted(ranks - self._started)
         self._started |= ranks
         if len(self._started) > MAX_EXECUTED:

@@ -15,7 +15,7 @@ UNEQUAL: Final = "its ranks make unequal numbers of steps between two exchanges;
 
 
 def align(records: Sequence[RankRecord]) -> None:
-    """Let the rounds of all workers have the same lengths, once they have ended."""
+    """Pad the rounds of all workers to equal lengths, after the workers have ended."""
     workers = [own for own in records if own.is_worker]
     if len({len(own.steps) for own in workers}) < 2:
         return
@@ -31,7 +31,7 @@ def align(records: Sequence[RankRecord]) -> None:
 
 
 def _rounds_of(own: RankRecord) -> list[list[Step]]:
-    """Return a rank's steps, divided after each that communicates; the last part is what remains."""
+    """Split a rank's steps after each step that communicates; the last part is the remainder."""
     has_call = [any(isinstance(each, Call) for each in flattened(pattern)) for pattern in own.patterns]
     rounds: list[list[Step]] = [[]]
     for step in own.steps:

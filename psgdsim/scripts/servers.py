@@ -1,4 +1,4 @@
-"""The steps of a rank that computes no gradient, such as a parameter server: they are those of its peers."""
+"""Give a rank that computes no gradient, such as a parameter server, the steps of its peers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _StepsOfCalls = dict[tuple[Channel, int], int]
 
 
 def follow_workers(records: Sequence[RankRecord]) -> None:
-    """Divide the entries of each server anew, once all ranks have ended."""
+    """Regroup each server's entries by the workers' steps, once all ranks have ended."""
     workers = [own for own in records if own.is_worker]
     if not workers or len(workers) == len(records):
         return

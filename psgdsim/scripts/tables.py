@@ -54,7 +54,7 @@ def loss_columns(step: Step) -> dict[str, float]:
 
 
 def mean_loss(record: Record, steps: Iterable[int]) -> float | None:
-    """Return the mean loss of some steps, over the ranks that have one."""
+    """Return the mean loss of the given steps, over the ranks that have a loss."""
     columns = (loss_columns(own.steps[step - 1]) for step in steps for own in record.ranks)
     return _mean([each["loss"] for each in columns if each and record.has_values])
 
@@ -76,7 +76,7 @@ def _logged(record: Record, num_steps: int) -> dict[int, dict[str, float | None]
 def evaluations(record: Record, num_steps: int, every: int | None) -> list[dict[str, Any]]:
     """Return the rows of `evals.csv` for a record's first steps, without their times.
 
-    There is one for each step with logged values, for the last, and for one in `every`. Unless it is ever logged,
+    Steps with logged values, the last step, and multiples of `every` get a row. Unless it is ever logged,
     `train_loss` is the mean loss of the steps since the row before.
     """
     logged = _logged(record, num_steps)
@@ -92,7 +92,7 @@ def evaluations(record: Record, num_steps: int, every: int | None) -> list[dict[
 
 
 def latest(rows: Iterable[Mapping[str, Any]], names: Iterable[str]) -> dict[str, float | None]:
-    """Return the last value that each metric has in some rows."""
+    """Return the last value of each metric in `rows`."""
     backwards = list(rows)[::-1]
     return {name: next((row[name] for row in backwards if row.get(name) is not None), None) for name in names}
 

@@ -1,4 +1,10 @@
-"""The simulator: programs in virtual time, on a model of machines and links."""
+"""The simulator: programs in virtual time, on a model of machines and links.
+
+`run` takes an experiment, picks an engine by the conditions in `fast_paths`, and returns the outcome. In the
+event-driven engine, `simulation` connects one `node` per rank to the `clock`, the `network` and the `disturbances`,
+which decide when things happen, and to a backend in `values`, which computes the numbers. `vectorized`,
+`arrivals_first` and `group_clock` are faster engines for special cases. Read `simulation` first.
+"""
 
 from psgdsim.sim.network.flows import simulate_flows
 

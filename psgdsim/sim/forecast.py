@@ -1,4 +1,4 @@
-"""Says before a slow simulation which key makes it slow, and about how long it will take.
+"""Announce, before a slow simulation, which scenario key makes it slow and about how long it will take.
 
 One round on the group clock, with unlimited links, counts the collectives and kernels of a program. The costs below
 were measured on one core of an AMD EPYC.
@@ -44,7 +44,7 @@ ROUNDS_TO_REPEAT: Final = 4
 
 
 def forecast(experiment: Experiment, obstacle: str) -> str | None:
-    """Return a line for a slow run of every rank's program; `obstacle` is what has ruled out the group clock."""
+    """Return a notice if an event-driven run will be slow; the key `obstacle` ruled out the group clock."""
     num_steps = _num_simulated_steps(experiment)
     if experiment.world_size <= FEW_MEMBERS or num_steps == math.inf:
         return None
@@ -75,7 +75,7 @@ def _may_skip(experiment: Experiment) -> bool:
 
 
 def _unskipped(experiment: Experiment) -> int:
-    """Return the steps of a round that a rank's program makes."""
+    """Return the number of steps per round that a rank's program runs instead of skipping them."""
     period = experiment.strategy.steps.period
     return min(2, period) if _may_skip(experiment) and experiment.strategy.models.shard is None else period
 

@@ -1,4 +1,4 @@
-"""The settings that are valid in a scenario, but that a simulation could not give their effect."""
+"""Reject settings that are valid in a scenario, but would have no effect in a simulation."""
 
 from __future__ import annotations
 

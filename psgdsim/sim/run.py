@@ -108,7 +108,7 @@ def _add_fault_free_baseline(experiment: Experiment, outcome: Outcome) -> None:
 
 
 def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
-    """Return the outcome of the same steps without faults and checkpoints; if there is none, the run says why.
+    """Run the same steps without faults and checkpoints; return None if that fails (the run reports why).
 
     After a signal, that outcome is incomplete and its `error` is `Interrupted`.
     """
@@ -179,7 +179,7 @@ def _on_group_clock(
     *,
     keeps_series: bool = True,
 ) -> Outcome | str:
-    """Return the outcome of a run on the group clock, or else the scenario key that rules that out, if there is one."""
+    """Run on the group clock; return the outcome, or the scenario key (if any) that rules the clock out."""
     if not ways.GROUP_CLOCK.applies(experiment):
         return ways.GROUP_CLOCK.obstacle(experiment)
     check_simulated(experiment)
@@ -227,7 +227,7 @@ def _resume_former_collectives(experiment: Experiment, progress: Progress | None
 
 
 def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
-    """Return an experiment that repeats the course of its checkpoint's run, or else one without that checkpoint."""
+    """Return the experiment to resume; drop the checkpoint if the saved steps cannot be replayed exactly."""
     if (saved := experiment.resumed) is None:
         return experiment
     if has_former_calls(saved.ranks[0]):
@@ -246,7 +246,7 @@ def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
 def _attempt(
     engine: Engine, experiment: Experiment, progress: Progress | None, journal: Journal | None
 ) -> Outcome | str:
-    """Return the outcome of a faster engine, or else the message of its error; empty if it only does not apply.
+    """Return a faster engine's outcome or error message; the message is empty if the engine does not apply.
 
     After an error, too, the event-driven engine repeats the run, because its errors name the rank and the step.
     """
@@ -304,7 +304,7 @@ def evaluate_only(experiment: Experiment, journal: Journal | None) -> Outcome:
 
 
 def run_clock(experiment: Experiment) -> Outcome:
-    """Run an experiment for its time alone, without values unless something that happens depends on them."""
+    """Simulate only the timing of an experiment; compute values only if the events depend on them."""
     error = None
     if experiment.task.schedule.last_step and ways.NO_VALUES.applies(experiment):
         found = _on_group_clock(experiment)
@@ -332,7 +332,7 @@ def run_timed(experiment: Experiment) -> Outcome:
 
 
 def _named(engine: Engine, outcome: Outcome) -> Outcome:
-    """Return an outcome that names its engine and its devices."""
+    """Record the engine and the devices in an outcome, and return the outcome."""
     outcome.engine = engine
     if not outcome.devices:
         outcome.devices = ["cpu"] if engine == "time only" else Devices(1).names

@@ -65,14 +65,14 @@ def _values_for(experiment: Experiment, *, is_vectorized: bool) -> Values:
 
 
 class Simulation:
-    """One run in virtual time. Its attributes are its parts, which find each other through it.
+    """One run in virtual time. Its attributes are the components, which reach each other through it.
 
     Args:
         experiment: the experiment to run.
         progress: called after every step of the first counting rank.
         journal: writes intermediate results when they are due.
         is_vectorized: whether to use the vectorized engine instead of the event-driven one.
-        values: replaces the default way of computing values; with `Shapes`, only time is simulated.
+        values: replaces the default value backend; with `Shapes`, only time is simulated.
         has_shortcuts: whether collectives may be computed without their messages.
         verdict: with `Shapes`, takes the place of each evaluation.
         may_skip: with `Shapes`, whether steps may be skipped.
@@ -150,7 +150,7 @@ class Simulation:
 
     @cached_property
     def distinct_nodes(self) -> list[Rank]:
-        """The nodes, with that of all vectorized workers only once."""
+        """The nodes without duplicates; all vectorized workers share one node."""
         return list(dict.fromkeys(self.nodes))
 
     def values_of(self, node: Rank) -> Values:
@@ -229,7 +229,7 @@ class Simulation:
                 break
 
     def _stop(self) -> None:
-        """End all that still runs, and find out whether the run has failed."""
+        """Stop the remaining programs, and determine whether the run has failed."""
         if self.failure.error is None and not self.programs.have_ended:
             if self._is_vectorized:
                 raise Parted("all wait for each other")

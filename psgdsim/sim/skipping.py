@@ -1,9 +1,9 @@
-"""Skip the steps of a run without values whose outcome is known, with the times and counts that they would have had.
+"""Skip predictable steps of a run without values, and record the times and counts that they would have had.
 
-A rank skips *local steps* by drawing their times at once. All members skip *whole rounds* once one round has taken all
-of them equally long: it has then left them as it found them, only later, and so will the next. That needs compute
-times without chance. The local steps of sharded islands have messages, so they are skipped like rounds of one step.
-Nothing is skipped beyond the next fault, checkpoint or limit, or the next evaluation of a retimed run.
+A rank skips *local steps* by drawing their times at once. All members skip *whole rounds* once one round has taken
+every member equally long: such a round only shifts the state in time, and so will the next. This requires
+deterministic compute times. The local steps of sharded islands have messages, so they are skipped like rounds of one
+step. No skip passes the next fault, checkpoint or limit, or the next evaluation of a retimed run.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class _Run(Run, Protocol):
 
 
 def with_skips(task: Task, node: Process) -> Task:
-    """Return a task whose `steps` leave out those that a rank has skipped."""
+    """Return a task whose `steps` omit the steps that a rank has skipped."""
     return task.derived(schedule=replace(task.schedule, last_ended=lambda: node.step))
 
 
@@ -71,12 +71,12 @@ class _Steady:
 
 
 class Skipping:
-    """The skips of one run.
+    """The component that detects and skips the predictable steps of one run.
 
     Args:
         run: the simulation.
         is_retimed: whether the evaluations are those of another run, and need the times of their steps.
-        period: the steps of a round, for shorter rounds within each of the strategy's.
+        period: the number of steps per round, to skip shorter rounds inside the strategy's rounds.
     """
 
     def __init__(self, run: _Run, *, is_retimed: bool, period: int | None = None) -> None:
@@ -94,7 +94,7 @@ class Skipping:
         self._forget(None)
 
     def _forget(self, circumstances: object) -> None:
-        """Begin to watch rounds anew, because earlier ones say nothing about these circumstances."""
+        """Discard the observed rounds, which predict nothing under the new conditions."""
         self._circumstances = circumstances
         self._starts: dict[int, _Start] = {}
         self._rounds: dict[int, _Round] = {}
@@ -105,7 +105,7 @@ class Skipping:
         self._num_skipped = 0  # the rounds that each of them skips after it
 
     async def after_step(self, node: Process, *, has_paused: bool, stop: float = math.inf) -> None:
-        """Skip what follows the step that a rank has ended, up to before `stop`; `has_paused` if it was saved."""
+        """Skip a rank's next steps, ending before step `stop`; `has_paused` if it paused for a checkpoint."""
         circumstances = (self._run.faults.num_events, self._run.members.view, stop)
         if circumstances != self._circumstances:
             self._forget(circumstances)
@@ -182,7 +182,7 @@ class Skipping:
             await self._skip(node, num * self._period, own.counts.times(num), rows)
 
     def _repeated_rows(self, node: Process, own: _Round, seconds: float, num: int) -> list[Row]:
-        """Return the rows of `num` further rounds like a rank's own, of `seconds` each."""
+        """Return the rows of `num` repetitions of a rank's observed round, of `seconds` each."""
         # The watched round is not always the rank's latest.
         steps_since = node.step - own.rows[-1]["step"]
         seconds_since = node.now - own.rows[-1]["time"]
@@ -224,7 +224,7 @@ class Skipping:
         return num
 
     def _watch(self, node: Process) -> None:
-        """Record the round that a rank has ended; with the last rank's, find out whether it repeats."""
+        """Record the round that a rank has ended; after the last rank, check whether the round repeats."""
         counts = node.log.counts()
         start = self._starts.get(node.rank)
         self._starts[node.rank] = _Start(node.step, node.now, counts)
@@ -243,7 +243,7 @@ class Skipping:
 
 
 def _draw_steps(node: Process, num: float, deadline: float) -> list[float]:
-    """Return the ends [s] of up to `num` steps like a rank's last, if that was one gradient, before a time [s]."""
+    """Draw the ends [s] of up to `num` steps before `deadline` [s], if the last step was one gradient."""
     if len(node.processor.last_step) != 1:
         return []
     ends: list[float] = []
@@ -271,7 +271,7 @@ def _local_rows(node: Process, ends: Sequence[float], samples: int) -> list[Row]
 
 
 def _if_steady(rounds: dict[int, _Round], traffic: Floats) -> _Steady | None:
-    """Return the round if it took all ranks equally long, and none of them sent before all had ended the last."""
+    """Return the round if it took all ranks equally long, and none sent before all ended the previous one."""
     ends = [each.end for each in rounds.values()]
     lengths = [each.seconds for each in rounds.values()]
     spread = max(ends) - min(ends)

@@ -51,7 +51,7 @@ class SteadyStep(NamedTuple):
 
 
 class _Window(NamedTuple):
-    """The steps between whose ends the time is taken, which span whole rounds, and the steps to simulate."""
+    """The steps whose ends delimit the measurement, in whole rounds, and the number of steps to simulate."""
 
     first: int
     last: int
@@ -59,7 +59,7 @@ class _Window(NamedTuple):
 
 
 class _Built(NamedTuple):
-    """What scenarios share that differ only in their clock; `task` is the one that takes the time."""
+    """The objects shared by scenarios that differ only in timing; `task` is the task that is timed."""
 
     experiment: Experiment
     task: Task
@@ -67,7 +67,7 @@ class _Built(NamedTuple):
 
 
 class StepTimer:
-    """Times scenarios, leaving out their faults, changes, checkpoints, evaluations and stop rules.
+    """A timer of scenarios that ignores their faults, changes, checkpoints, evaluations and stop rules.
 
     Scenarios that differ only in network and compute times (`TIME_KEYS`) are built and traced once. The timer keeps
     each task, with its data, for as long as it lives.
@@ -191,7 +191,7 @@ def _shortened(experiment: Experiment, window: _Window) -> Experiment:
 
 
 def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float:
-    """Return the mean time of a step in the window; that of all steps if a program has no rows at its ends."""
+    """Return the mean step time in the window [s], or over all steps if no rows mark the window's ends."""
     spans = []
     for rank in experiment.timed_ranks(outcome.reports):
         ends = {0: 0.0} | {row["step"]: row["time"] for row in outcome.reports[rank].rows}

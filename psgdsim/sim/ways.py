@@ -1,8 +1,8 @@
-"""The ways of simulating beside plain events, and the conditions of each.
+"""The simulator's fast paths, which replace plain events, and the conditions of each.
 
-A way changes what a run costs, not its times, bytes or parameters; only the group clock may estimate, and then says so.
-Whatever chooses a way asks `Way.applies`, so this table is the only place that lists conditions.
-`tests/property/test_ways.py` holds each way against plain events.
+A fast path changes a run's cost, not its times, bytes or parameters; only the group clock may estimate, and then says
+so. All code that chooses a fast path calls `FastPath.applies`, so this table is the only list of conditions.
+`tests/property/test_ways.py` compares each fast path with plain events.
 """
 
 from __future__ import annotations
@@ -23,7 +23,11 @@ from psgdsim.strategies.symmetric import Symmetric
 
 
 class Condition(NamedTuple):
-    """A requirement in words, and its test; None if only the running simulation can tell. `key` can break it."""
+    """A requirement of a fast path.
+
+    `holds` tests it, and is None if only the running simulation can tell. `key` is the scenario key that can violate
+    it.
+    """
 
     text: str
     holds: Callable[[Experiment], bool] | None = None
@@ -32,7 +36,7 @@ class Condition(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class Way:
-    """A way of simulating, by its name in `summary.json`."""
+    """A faster method of simulation; `name` identifies it in `summary.json`."""
 
     name: str
     purpose: str
@@ -43,7 +47,7 @@ class Way:
         return all(each.holds(experiment) for each in self.conditions if each.holds is not None and each is not but)
 
     def obstacle(self, experiment: Experiment) -> str:
-        """Return the first scenario key that rules this way out; empty if no condition names one."""
+        """Return the first scenario key that rules out this fast path; empty if no condition names one."""
         return next(
             (each.key for each in self.conditions if each.key and each.holds and not each.holds(experiment)), ""
         )
@@ -317,5 +321,5 @@ WAYS: Final = (
 
 
 def names_of(used: Set[Way]) -> list[str]:
-    """Return the names of some ways, in the order of the table."""
+    """Return the names of the given fast paths, in the order of the table."""
     return [way.name for way in WAYS if way in used]

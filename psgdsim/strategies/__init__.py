@@ -1,6 +1,10 @@
 """Strategies of parallel SGD: a package for each family, a file for each algorithm.
 
-Begin with `base`, which defines a strategy, then `sync.all_reduce`.
+A registered factory turns the scenario's `strategy` keys into a `Strategy`: one `async def` program per role, and the
+declarations of `capabilities`. A driver runs each program with a `Node` and a `Task`. The programs compute updates,
+exchange them through the codec, and hand the models to `Node.checkpoint` after each step.
+
+Read `base` first, which defines a strategy, then `sync.all_reduce`. `common` holds the shared building blocks.
 """
 
 from psgdsim.core.postprocessors import Postprocessor, UpdateContext

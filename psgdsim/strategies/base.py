@@ -29,7 +29,7 @@ def _accept(_world_size: int, _codec: Codec) -> None:
 
 
 def _no_note(_task: Task, _world_size: int) -> str:
-    """Say nothing."""
+    """Return an empty note."""
     return ""
 
 
@@ -46,7 +46,7 @@ def _no_summary(_world_size: int, _rows: Sequence[Row]) -> dict[str, Any]:
 def _guarded(program: Program) -> Program:
     """Wrap a program so that it always returns a coroutine, even if it raises or is not an `async def`.
 
-    A user's program also gets a node that copies arrays. A program that starts another must do so through this.
+    A user's program also gets a node that copies arrays. A program that starts another must use this wrapper.
     """
     function: Callable[..., Any] = program
     needs_copies = not is_built_in(getattr(program, "program", program))  # `Symmetric` only marks its program
@@ -137,10 +137,10 @@ class Strategy:
         first = 0 if self.is_lock_step or not self.num_servers else world_size
         return range(first, world_size + self.num_servers)
 
-    leaders = counting_ranks  # its released name
+    leaders = counting_ranks  # the name in earlier releases
 
     def replicas(self, world_size: int) -> range:
-        """Return the ranks that must end with identical parameters: the counting ones with the whole model."""
+        """Return the ranks that must end with identical parameters: counting ranks with the whole model."""
         ranks = self.counting_ranks(world_size) if self.models.is_replicated else range(0)
         return ranks[:world_size] if self.models.is_sharded else ranks
 
@@ -158,7 +158,7 @@ class Strategy:
 
 
 def with_accumulation(strategy: Strategy, accumulation: Count = 1) -> Strategy:
-    """Apply the key that every strategy has.
+    """Apply the key `accumulation`, which every strategy has.
 
     Args:
         strategy: the product of a factory.

@@ -1,4 +1,4 @@
-"""What a strategy declares about itself, in small groups; each default describes a plain synchronous strategy."""
+"""A strategy's declared capabilities, in small groups; the defaults describe a plain synchronous strategy."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ class Turns:
     """Exchanges that overlap with local steps, but not with each other.
 
     Args:
-        delay: the steps for which each one is in flight.
-        shortest: the least `period` that has the same exchanges, and none in its first step. A longer one only adds
-            steps like that first one.
+        delay: the number of steps for which each exchange is in flight.
+        shortest: the shortest `period` that has the same exchanges, and no exchange in its first step. A longer period
+            only adds steps like that first step.
     """
 
     delay: int
@@ -51,9 +51,9 @@ class Steps:
         redundancy: the number of workers that compute each sample; throughput counts a sample once. With None, a
             worker that computes several blocks in one call is taken to share them with others, and the run says so.
             It may also be a function, `(task, world_size)` -> the mean number.
-        between_steps: what it does with a worker's single steps, for the refusal of a model with `train=`. None if it
-            does nothing, and its workers hand whole rounds of such a model to `OwnRounds`.
-        turns: lets a few steps tell the time of a long period; None if its exchanges take no turns.
+        between_steps: the strategy's use of a worker's single steps, shown when a model with `train=` is refused. None
+            if the strategy does not use single steps, and its workers hand whole rounds of such a model to `OwnRounds`.
+        turns: allows timing a long period from a few steps; None if the exchanges are not staggered.
         num_updates: `(world_size)` -> the number of updates that the model gets from `world_size` gradients: 1 for
             their mean, `world_size` if each is applied alone. `compare` warns if it differs between strategies that
             are ranked at one learning rate. None if each step is one update, from a varying number of workers.
@@ -166,8 +166,8 @@ class Updates:
     """The updates that a strategy's workers send; warnings, postprocessors and attacks rely on this.
 
     Args:
-        is_encoded: whether workers pass them to the scenario's codec, where a `Postprocessor` can change them.
-        is_in_pieces: whether the codec gets each in several pieces: buckets, fragments or the shards of servers.
+        is_encoded: whether workers pass updates to the scenario's codec, where a `Postprocessor` can change them.
+        is_in_pieces: whether the codec gets each update in several pieces: buckets, fragments or the shards of servers.
         sends_state: whether workers also send state that depends on their data, such as control variates.
         is_postprocessed: set by `postprocessed`.
         is_attackable: whether the server's program takes a third argument, the `Attackers`, and forges their updates
@@ -205,8 +205,8 @@ class Recovery:
     """A strategy's response to the loss of a worker.
 
     Args:
-        survives_loss: whether the programs continue without it.
-        awaits_lost: whether they wait for it instead; the run fails if it does not come back.
+        survives_loss: whether the programs continue without the lost worker.
+        awaits_lost: whether the programs wait for the worker instead; the run fails if it does not come back.
         needs_all: the reason to show when losing a rank ends the run.
         elasticity: set by `elastic`, whose programs consult a coordinator about the members.
         invariant: `(states)` -> a description of the flaw, or None. It gets the states that all members passed to
@@ -236,11 +236,12 @@ class Needs:
     """A strategy's requirements on the rest of the scenario.
 
     Args:
-        sgd: it keeps its own optimizer moments, so the scenario's optimizer must be `sgd`, or declare `is_plain_sgd`.
+        sgd: the strategy keeps its own optimizer moments, so the scenario's optimizer must be `sgd`, or declare
+            `is_plain_sgd`.
         values: its programs branch on numbers (`Node.read`), which the model `sized` does not have.
-        stages: it computes gradients stage by stage, which rules out dropout and model state.
-        plain_ring: it has rings in chunks, which rule out network models that treat each message by itself.
-        matrices: it compresses vectors much less than matrices.
+        stages: the strategy computes gradients stage by stage, which rules out dropout and model state.
+        plain_ring: the strategy has rings in chunks, which rule out network models that treat each message by itself.
+        matrices: the strategy compresses vectors much less than matrices.
         idle_keys: its parameters that have no effect beside the others, each with the reason, such as "without
             redundancy". A run warns if one of them differs from its default.
     """

@@ -1,4 +1,4 @@
-"""The mark of a program that does the same on every worker."""
+"""`Symmetric`, the marker for a program that makes the same calls on every worker."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from psgdsim.strategies.base import Program
 
 @dataclass(frozen=True)
 class Symmetric:
-    """A worker's program that makes the same calls on every rank, so that the first may stand for thousands.
+    """A worker's program that makes the same calls on every rank, so that rank 0 can represent all ranks.
 
     With the model `sized`, a simulation may then run it only on rank 0, with a clock for each worker. It first
     compares the calls of one round on the second, the middle and the last rank with those on rank 0, and runs every
@@ -48,5 +48,5 @@ class _Wrapper(Symmetric):
 
 
 def marked_like(inner: Program, wrapper: Program) -> Program:
-    """Return a wrapper that treats all ranks alike, as `Symmetric` if the program within it is."""
+    """Return `wrapper`, marked `Symmetric` if `inner` is; the wrapper must treat all ranks alike."""
     return _Wrapper(wrapper, inner) if isinstance(inner, Symmetric) else wrapper

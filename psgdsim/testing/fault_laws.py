@@ -41,11 +41,11 @@ class Observed:
     """A simulated run, and the facts that its ranks have passed to `checkpoint`.
 
     Attributes:
-        outcome: its outcome.
+        outcome: the outcome of the run.
         ends: the steps that ranks have ended, in order.
-        models: a digest of the models of each.
-        updates: the number of updates that its optimizers have counted.
-        batches: the sample ids of its last gradient.
+        models: by rank and step, a digest of the rank's models.
+        updates: by rank and step, the number of updates that the rank's optimizers have counted.
+        batches: by rank and step, the sample ids of the rank's last gradient.
         states: by step and members, the states so far, until all members have ended the step.
         breaches: the violations of the strategy's invariant.
     """
@@ -118,7 +118,7 @@ def observe(experiment: Experiment, calm: Observed | None = None) -> Observed:
 
 
 def flaws(experiment: Experiment, run: Observed, calm: Observed) -> Iterator[str]:
-    """Yield the laws that a run with faults has broken. It may fail, if a lost rank is given as the reason."""
+    """Yield the laws that a run with faults has broken; a failure that names a lost rank breaks none."""
     error, strategy = run.outcome.error, experiment.strategy
     if isinstance(error, Deadlock):
         yield str(error)

@@ -1,4 +1,4 @@
-"""Search for the faults that break a strategy: Hypothesis draws fault scripts, and shrinks the first find."""
+"""Search for faults that break a strategy: Hypothesis draws fault scripts and shrinks the first failure."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ class Event(NamedTuple):
 
     Attributes:
         kind: the class of the fault.
-        rank: the worker, modulo their number.
+        rank: the worker's rank, modulo the world size.
         gap: the ticks since the previous event; None for the last moment of the recovery from that event, which random
             times would rarely hit.
-        length: its ticks; None for the rest of the run.
+        length: the duration in ticks; None for the rest of the run.
         is_pair: whether a cut separates two workers from the rest, instead of one.
     """
 
@@ -140,13 +140,13 @@ def search_faults(
     states must also keep the strategy's `Recovery.invariant`.
 
     Args:
-        scenarios: as plain data; a find is shrunk towards the first one.
+        scenarios: the scenarios as plain data; a failing case is shrunk towards the first scenario.
         num_scripts: the number of scripts to try in all.
         seed: determines the scripts.
         on_end: called with the error of each run, or None if it completed.
 
     Returns:
-        The find with the smallest script, or None.
+        The failing case with the smallest script, or None.
 
     Raises:
         PsgdsimError: Hypothesis is not installed, or a scenario fails without faults.
@@ -183,7 +183,7 @@ def search_faults(
 
 
 def churn_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:
-    """Return a tiny scenario in which faults matter: messages take a third of the time, and the rate decays."""
+    """Return a tiny scenario in which faults matter: messages take a third of the time, the learning rate decays."""
     schedule = {"kind": "step_decay", "every_steps": 3, "factor": 0.8}
     return {
         **tiny_scenario(strategy, world_size),

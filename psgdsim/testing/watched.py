@@ -19,7 +19,7 @@ class CancelledRunError(StrategyError):
 
 
 def end_if_endless(simulation: Simulation, limit: float) -> None:
-    """Fail a run that is in a deadlock at a time [s], or still runs at twice that time."""
+    """Fail a run that is deadlocked at time `limit` [s], or still runs at twice that time."""
     simulation.env.at(limit, simulation.programs.look)  # finds a deadlock, which the next event would hide
     simulation.env.at(2 * limit, lambda: simulation.programs.fail(0, StrategyError("the run never ends")))
 

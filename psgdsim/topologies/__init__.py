@@ -1,4 +1,11 @@
-"""Network topologies: hosts, switches, links and routes. `base` defines the interface."""
+"""Network topologies: hosts, switches, links and routes.
+
+A registered factory (`star`, `fat_tree`, `custom`, ...) turns a scenario's `topology` into a `TopologyPart`. `Hosts`
+places the ranks on hosts and asks the part to build a `Topology`, whose links and routes the simulator uses. Regular
+networks are assembled in `wiring`; user-written ones are read by `network_file` and routed by `graph`.
+
+Read `base` first: it defines the interface.
+"""
 
 from psgdsim.topologies.base import Link, Topology, TopologyPart, register_topology, topologies
 from psgdsim.topologies.clos import fat_tree, leaf_spine

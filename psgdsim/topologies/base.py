@@ -59,9 +59,9 @@ class Topology:
         grid: the dimensions of the grid of hosts, in row-major order; empty if they form no grid.
         host_of: rank -> the index of its host.
         speeds: the relative compute speed of each host; empty if all have speed 1.
-        between_hosts: if ranks have links of their own, the network without these. Routes then differ between the
+        between_hosts: if ranks have links of their own, the network without those links. Routes then differ between the
             ranks of a host, so `hosts` repeats the host's name for each of them, and `host_of` gives that index.
-        twins: pairs of a switch and a name that it shares with those among which a hash chooses a route.
+        twins: pairs of a switch and the name of its ECMP group, the switches among which a hash chooses a route.
         relay_host: the host that runs the relay, by index; None if the relay is in the network.
     """
 

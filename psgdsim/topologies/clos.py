@@ -53,7 +53,7 @@ def leaf_spine(
 def _leaf_spine(
     shape: tuple[int, int, int], rates: tuple[float, float], latency: float, multicast: Multicast
 ) -> Topology:
-    """Return the network; `rates` are those of the hosts' links and of those between switches."""
+    """Build the network; `rates` are the bandwidths of host links and of links between switches."""
     num_leaves, num_spines, per_leaf = shape
     hosts = host_names(num_leaves * per_leaf)
     leaves, spines = [f"leaf{i}" for i in range(num_leaves)], [f"spine{i}" for i in range(num_spines)]

@@ -80,7 +80,7 @@ def _network(
 
 
 def _with_first(network: Network, hosts: tuple[str, ...]) -> Network:
-    """Return a file's network with some of its hosts before the others."""
+    """Return the network with `hosts` moved to the front of its host list."""
     others = {*network.hosts}
     for name in hosts:
         if name not in others:

@@ -40,11 +40,11 @@ def read_edge_list(source: str, data: bytes, defaults: Defaults) -> Written:
 
     Args:
         source: the file's name; messages begin with it.
-        data: what is in the file.
+        data: the content of the file.
         defaults: the values for attributes that a link omits.
 
     Raises:
-        ValueError: it is not valid; the message names the line.
+        ValueError: the edge list is invalid; the message names the line.
     """
     try:
         text = decode(data)
@@ -86,7 +86,7 @@ def _from_networkx(source: str, text: str) -> _Rows:
 
 
 def _parts(row: str) -> tuple[str, str, str] | None:
-    """Return both names and the dictionary in a line of `networkx.write_edgelist` as it is by default."""
+    """Split a line in the default format of `networkx.write_edgelist` into two names and a dictionary."""
     ends, _, attributes = row.rstrip().partition("{")
     names = ends[:-1].split(ends[-1]) if ends else []
     return (names[0], names[1], f"{{{attributes}") if len(names) == 2 and attributes.endswith("}") else None

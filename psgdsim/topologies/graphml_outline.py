@@ -35,7 +35,7 @@ Edges = list[Edge]
 
 
 def outline(source: str, data: bytes) -> tuple[Nodes, Edges]:
-    """Return the nodes and edges of a GraphML document without their attributes, with `source` before messages.
+    """Return the nodes and edges of a GraphML document without attributes; `source` prefixes errors.
 
     Raises:
         ValueError: the document is not GraphML with exactly one graph, declares a document type (whose entities could

@@ -1,4 +1,4 @@
-"""Hosts that differ from each other: their speeds, their own links, and which of them runs what."""
+"""Heterogeneous hosts: their speeds, link bandwidths and roles."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _UNLISTED: Final = HostKind(count=None)
 
 
 class HostLayout(NamedTuple):
-    """The hosts that a run uses: those of the workers, then those of the servers, then that of the relay.
+    """The hosts that a run uses, in order: the workers' hosts, the servers' hosts, the relay's host.
 
     Attributes:
         kinds: the kind of each host.
@@ -56,7 +56,7 @@ class HostLayout(NamedTuple):
 
 
 def check_kinds(kinds: Sequence[HostKind]) -> None:
-    """Raise `ValueError` if some kinds contradict each other."""
+    """Raise `ValueError` if the host kinds contradict each other."""
     counts = [kind.count for kind in kinds if RELAY in kind.role]
     if counts not in ([], [1]):
         raise ValueError("hosts.kinds: expected the role relay on one host, with count: 1; got it on several")

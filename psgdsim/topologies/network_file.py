@@ -32,10 +32,10 @@ class Network(NamedTuple):
     """The description of a network.
 
     Args:
-        hosts: their names.
-        switches: their names.
+        hosts: the names of the hosts.
+        switches: the names of the switches.
         rows: the descriptions of the links.
-        source: where all of it is written, if it is one place.
+        source: the file that describes the network, if any; it prefixes error messages.
     """
 
     hosts: tuple[str, ...]
@@ -50,11 +50,11 @@ def read_network(path: str, switches: tuple[str, ...] = (), defaults: Defaults =
     Args:
         path: a GraphML file (`.graphml`) or an edge list (`.edges`, `.edgelist`, `.csv`, `.tsv`, `.txt`) of at most
             8 MiB; a relative one is looked for in the working directory.
-        switches: names, or patterns such as `leaf*`, of switches that the file does not call so.
+        switches: names, or patterns such as `leaf*`, of switches that the file does not mark as switches.
         defaults: the values for attributes that a link omits.
 
     Raises:
-        ValueError: it cannot be read, or says what is not valid; the message names the line.
+        ValueError: the file is unreadable or invalid; the message names the line.
     """
     suffix = Path(path).suffix.lower()
     if suffix not in _READERS:

@@ -1,4 +1,4 @@
-"""The names that all networks share, and the advice on those that are written in another way."""
+"""Aliases that all topologies share, and advice for names that psgdsim expresses differently."""
 
 from __future__ import annotations
 

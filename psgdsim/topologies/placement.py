@@ -50,7 +50,7 @@ class Hosts(Section):
     )
 
     def layout(self, num_ranks: int, num_servers: int = 0, multicast: Multicast = "unicast") -> HostLayout:
-        """Return the hosts of some ranks; the last `num_servers` of them are servers."""
+        """Return the hosts of `num_ranks` ranks; the last `num_servers` ranks are servers."""
         return lay_out(
             self.kinds,
             num_ranks - num_servers,

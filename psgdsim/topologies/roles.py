@@ -1,4 +1,4 @@
-"""What a host is reserved for; hosts files and `hosts.kinds` say it in the same words."""
+"""Host roles (worker, server, relay), shared by hosts files and `hosts.kinds`."""
 
 from __future__ import annotations
 

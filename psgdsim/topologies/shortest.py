@@ -35,7 +35,7 @@ class _Search:
 
     Attributes:
         ways: the best route to each node found so far.
-        edge: the frontier: all nodes at the greatest distance reached.
+        edge: all nodes at the greatest distance reached.
         num_asked: the number of queries that used this search.
     """
 

@@ -102,7 +102,7 @@ def _in_pairs(sites: Sequence[str], bandwidth: _Values, latency: _Values) -> _Li
 
 
 def _to_backbone(sites: Sequence[str], bandwidth: _Values, latency: _Values) -> _Links:
-    """Return the links from each site to a switch between all, and back."""
+    """Return the links from each site to the backbone switch, and back."""
     if isinstance(bandwidth, Sized) or isinstance(latency, Sized) or latency is None:
         raise ValueError("per_site: expected one bandwidth and one latency beside it; got a matrix")
     link = (capacity(bandwidth), latency / 2)

@@ -70,7 +70,7 @@ def host_names(count: int) -> tuple[str, ...]:
 
 
 class Wiring:
-    """The cables of a network.
+    """A builder that collects the cables of a network and turns them into a `Topology`.
 
     Attributes:
         links: two directed links per cable.

@@ -1,4 +1,4 @@
-"""The description of a network in a file, independent of the file's format."""
+"""Attribute parsers and result types that all network file formats share."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Written(NamedTuple):
 
     Args:
         places: hosts and switches by name, with whether they are switches.
-        links: what joins them.
+        links: the links between the nodes.
     """
 
     places: list[tuple[str, bool]]
@@ -54,7 +54,7 @@ def is_shared(value: object) -> bool:
 
 
 def choice(value: object, valid: tuple[str, ...]) -> str:
-    """Return one of a few words, in lower case."""
+    """Return `value` in lower case, after checking that it is in `valid`."""
     word = str(value).strip().lower()
     if word not in valid:
         raise ValueError(f"expected one of {', '.join(valid)}; got {shown(value)}")
@@ -73,12 +73,12 @@ def said(place: str, values: Mapping[str, object], known: Mapping[str, Callable[
     """Parse the known attributes, and ignore the many others that drawing tools add.
 
     Args:
-        place: where they are written; messages begin with it.
+        place: the location of the attributes, which prefixes error messages.
         values: all attributes, in any letter case.
         known: the known attributes, and their parsers.
 
     Raises:
-        ValueError: one is misspelt, or its value is not valid.
+        ValueError: an attribute is misspelt, or its value is not valid.
     """
     found = {}
     for title, value in values.items():
@@ -100,7 +100,7 @@ def _is_misspelt(key: str, known: tuple[str, ...]) -> bool:
 
 
 def link(place: str, ends: tuple[str, str], values: Mapping[str, Any], defaults: Defaults) -> Row:
-    """Return a link of which these values are known.
+    """Build a link's row from its parsed attributes and the defaults.
 
     Raises:
         ValueError: its bandwidth or latency is missing and has no default.

@@ -1,4 +1,7 @@
 """Reading and writing files: bounded reads, atomic writes, checkpoints and CSV.
 
-Begin with `files` for reading and `atomic` for writing.
+Files that a user names come in through `files`, which limits their size and decodes their text. Pytrees go out
+through `checkpoint` and result tables through `csv_files`; both write with `atomic`, so a crash leaves no partial file.
+
+Read `files` first, and then `atomic`.
 """

@@ -134,7 +134,7 @@ def _write(file: io.BufferedIOBase, leaves: Mapping[str, Stored], about: _About)
 
 
 def _header(entries: Mapping[str, _Entry], sealed: _Sealed) -> bytes:
-    """Return all that precedes the tensors."""
+    """Return the bytes that precede the tensors: the header's length, and the padded header."""
     text = msgspec.json.encode({_METADATA: {"psgdsim": msgspec.json.encode(sealed).decode()}, **entries})
     text += b" " * (-len(text) % _LENGTH_NBYTES)
     return len(text).to_bytes(_LENGTH_NBYTES, "little") + text
@@ -252,7 +252,7 @@ def _read(path: str | os.PathLike[str], data: bytes) -> tuple[dict[str, Stored],
 def _checked(
     path: str | os.PathLike[str], header: bytes, nbytes: int, source: Callable[[int, int], Any]
 ) -> tuple[dict[str, Stored], _About]:
-    """Return the tensors of a valid safetensors file if they have their sha256; `source` takes a range of the file."""
+    """Verify the sha256 of a valid safetensors file and return its tensors; `source` takes a byte range."""
     try:
         texts = msgspec.json.decode(header, type=dict[str, msgspec.Raw])
         metadata = msgspec.json.decode(texts.pop(_METADATA, b"{}"), type=dict[str, str])

@@ -28,7 +28,7 @@ _FORMULA: Final = re.compile(rf"(?!{_NUMBER}\Z)'*[=+@\t\r-]")
 
 _SOME_FORMULA: Final = re.compile(rf"[,\n](?!{_NUMBER}[,\n])\"?'*[=+@\t\r-]")
 _QUOTED: Final = re.compile(r"'[^']*'")
-"""A text in the quotes of YAML, which files without guards hold, too; it is written and read as it is."""
+"""A YAML-quoted text, which also occurs in files without escaping; it is written and read as it is."""
 
 
 def read_table(path: Path, *, is_growing: bool = False) -> dict[str, np.ndarray]:
@@ -73,7 +73,7 @@ def _read_numbers(path: Path, *, is_growing: bool) -> dict[str, np.ndarray] | No
 
 
 def _numbers_of(header: str, lines: Sequence[str]) -> list[np.ndarray]:
-    """Return the columns of some lines; none unless all are numbers. A JSON parser reads them several times as fast."""
+    """Parse lines into columns, or `[]` unless all are numeric. A JSON parser is several times as fast."""
     width = header.count(",") + 1
     text = "".join(lines).removesuffix("\n").replace("\n", ",")
     if '"' in text or "null" in text or any(line.count(",") != width - 1 for line in lines):
@@ -119,7 +119,7 @@ def table_text(columns: Sequence[str], rows: Sequence[dict[str, Any]]) -> str:
 
 
 def write_table(path: Path, columns: Sequence[str], rows: Iterable[dict[str, Any]]) -> None:
-    """Write some columns of rows as CSV, atomically and with few of them in memory; missing cells are empty."""
+    """Write the given columns of rows as CSV, atomically and in chunks; missing cells are empty."""
     cells = (list(map(row.get, columns)) for row in rows)
 
     def write(file: io.BufferedIOBase) -> None:

@@ -24,10 +24,10 @@ _BEGIN: Final = 64
 
 
 def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
-    """Return what is in a file of at most `limit` bytes.
+    """Return the content of a file of at most `limit` bytes.
 
     Raises:
-        ValueError: it cannot be read, or is larger; the message begins with the path.
+        ValueError: the file cannot be read, or is larger; the message begins with the path.
     """
     try:
         with Path(path).open("rb") as file:
@@ -53,7 +53,7 @@ def read_text(path: str | os.PathLike[str], limit: int) -> str:
 
 
 def decode(data: bytes) -> str:
-    """Return the text in bytes: UTF-8, or UTF-16 as Windows writes it, with or without a mark at the beginning.
+    """Return the text in bytes: UTF-8, or UTF-16 as Windows writes it, with or without a byte order mark.
 
     Raises:
         ValueError: it is neither; the message begins with line and column, `LINE:COLUMN: `.
@@ -84,7 +84,7 @@ def encoding_of(begin: bytes) -> str:
 
 
 def _unmarked(data: bytes) -> str:
-    """Return the encoding of a text without a mark: where every other byte is 0, it is UTF-16."""
+    """Return the encoding of a text without a byte order mark: where every other byte is 0, it is UTF-16."""
     begin = data[:_BEGIN]
     for name, zeros, others in (("utf-16-le", begin[1::2], begin[::2]), ("utf-16-be", begin[::2], begin[1::2])):
         if zeros and not any(zeros) and all(others):

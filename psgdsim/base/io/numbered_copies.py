@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 def write_or_copy(path: Path, write: Callable[[Path], None]) -> Path:
-    """Write a file, or else a copy with the next number; return the one that readers will take."""
+    """Write a file, or else a copy with the next number; return the path that readers will use."""
     older = _copies_of(path)
     try:
         write(path)

@@ -36,7 +36,7 @@ class RowLink(NamedTuple):
 
 
 class RowBlock(NamedTuple):
-    """A block's place and CRC-32, the number of rows before it in its series, and the range of its steps."""
+    """A block's offset and CRC-32, the number of rows before it in its series, and the range of its steps."""
 
     offset: int
     checksum: int
@@ -52,7 +52,7 @@ class RowFile:
         self.path = path
 
     def append(self, earlier: RowLink, rows: Sequence[Row]) -> RowBlock:
-        """Write rows, each with a `step`, as the block that follows some earlier rows; or raise `OSError`."""
+        """Write rows, each with a `step`, as the block that follows the rows of `earlier`; or raise `OSError`."""
         steps = [row["step"] for row in rows]
         content = zlib.compress(msgspec.msgpack.encode(rows, enc_hook=lambda array: array.tolist()), level=1)
         data = _HEADER.pack(*earlier, min(steps), max(steps), len(content)) + content
@@ -123,7 +123,7 @@ class HeldRowFile(RowFile):
 
 
 def _checked(file: BinaryIO, offset: int, checksum: int) -> bytes:
-    """Return the bytes of a block."""
+    """Return the bytes of a block; raise `CheckpointError` if its CRC-32 differs."""
     size = file.seek(0, os.SEEK_END)
     file.seek(offset)
     data = file.read(_HEADER.size)

@@ -17,7 +17,7 @@ BLOCK_ROWS: Final = 256
 """The most rows in a block."""
 
 STORED: Final = "stored"
-"""The key of the `RowLink` in a saved series. Later rows are under `rows`; without a link, those are all."""
+"""The key of the `RowLink` in a saved series. Later rows are under `rows`; without a link, all rows are."""
 
 _ENTRY: Final = struct.Struct("<QIQqq")
 
@@ -60,7 +60,7 @@ class RowSeries(LazyRows):
 
     @classmethod
     def restored(cls, file: RowFile | None, saved: Mapping[str, Any]) -> RowSeries:
-        """Return the series of a result of `saved`; raise `CheckpointError` if the file lacks some of its rows."""
+        """Rebuild a series from `to_state`; raise `CheckpointError` if the file lacks any of its rows."""
         series = cls(file)
         if STORED in saved:
             assert file is not None
@@ -72,7 +72,7 @@ class RowSeries(LazyRows):
 
     @classmethod
     def of(cls, file: RowFile | None, rows: Sequence[Row]) -> RowSeries:
-        """Return a new series with some rows; those that the file has already are not written again."""
+        """Return a new series of the given rows; rows that the file already has are not written again."""
         if isinstance(rows, RowSeries) and rows.file is not None and file is not None and rows.file.path == file.path:
             series = rows.copy()
             series.file = file
@@ -83,7 +83,7 @@ class RowSeries(LazyRows):
         return series
 
     def copy(self, further: Iterable[Row] = ()) -> RowSeries:
-        """Return a series with the same rows, and some further ones; this reads and writes nothing."""
+        """Return a copy of the series with `extra_rows` appended, without reading or writing the file."""
         series = RowSeries(self.file)
         series._index = self._index[:]
         series._num_stored = self._num_stored
@@ -179,7 +179,7 @@ class RowSeries(LazyRows):
 
 
 def saved_rows(link: RowLink, rows: list[Row]) -> dict[str, Any]:
-    """Return the saved form of the rows of a link and those that follow them; see `RowSeries.restored`."""
+    """Return the state of a series: the linked rows, followed by `rows`; see `RowSeries.from_state`."""
     return {STORED: tuple(link), "rows": rows} if link.num_rows else {"rows": rows}
 
 
@@ -209,7 +209,7 @@ def _between(rows: Sequence[Row], start: int, stop: int) -> Iterable[Row]:
 
 
 def chained(parts: Iterable[Sequence[Row]]) -> Sequence[Row]:
-    """Return the rows of some parts, which must no longer grow, one after the other; as a list unless many are lazy."""
+    """Concatenate sequences of rows that no longer grow; lazily if a lazy one exceeds a block."""
     parts = list(parts)
     if any(isinstance(part, LazyRows) and len(part) > BLOCK_ROWS for part in parts):
         return _Chain(parts)

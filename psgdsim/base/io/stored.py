@@ -1,4 +1,4 @@
-"""Arrays in the form in which they are saved and sent: in pieces, so that one in a file is never in memory whole."""
+"""Arrays as they are saved and sent: in pieces, so that an array in a file is never fully in memory."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class Stored:
-    """An array, or the numbers of some jax random keys.
+    """An array, or the key data of jax random keys, held in memory or in a file.
 
     Attributes:
         dtype: one of `DTYPES`.
-        shape: the array's.
+        shape: the array's shape.
         source: a numpy array with its bytes in C order, or their place in a file.
         key_kind: the PRNG implementation, for random keys.
         name: its name in the file or the message that it comes from.
@@ -59,11 +59,11 @@ class Stored:
 
     @property
     def nbytes(self) -> int:
-        """The size of its numbers [byte]."""
+        """The size of the array's data [byte]."""
         return math.prod(self.shape) * self.dtype.itemsize
 
     def pieces(self) -> Iterator[memoryview]:
-        """Yield its bytes, at most `PIECE_NBYTES` at a time; raise `OSError` if its file cannot be read."""
+        """Yield the array's bytes, at most `PIECE_NBYTES` at a time; raise `OSError` if a read fails."""
         starts = range(0, self.nbytes, PIECE_NBYTES)
         if not starts:
             return
@@ -81,7 +81,7 @@ class Stored:
                 yield memoryview(piece)
 
     def numbers(self) -> np.ndarray[Any, Any]:
-        """Return its numbers, which are read if they are in a file."""
+        """Return the data as a numpy array, reading the file if necessary."""
         memory = self._read() if isinstance(self.source, Place) else self.source
         array: np.ndarray[Any, Any] = memory.reshape(-1).view(self.dtype).reshape(self.shape)
         return array
@@ -93,7 +93,7 @@ class Stored:
         return memory
 
     def value(self) -> Any:
-        """Return it as a numpy array, or as random keys."""
+        """Return the original value: a numpy array, or random keys."""
         if self.key_kind is None:
             return self.numbers()
         return jax.random.wrap_key_data(jax.numpy.asarray(self.numbers()), impl=self.key_kind)
@@ -115,7 +115,7 @@ def stored(place: str, leaf: Any) -> Stored:
     """Return an array, a number or random keys in their saved form, without a copy where possible.
 
     Raises:
-        CheckpointError: it cannot be saved; the message begins with `place`.
+        CheckpointError: the leaf cannot be saved; the message begins with `place`.
     """
     if isinstance(leaf, Stored):
         return leaf

@@ -33,7 +33,7 @@ class Snapshots:
 
     Args:
         root: the new object.
-        shared: objects that it refers to, but that are not its state; nor are its views of tensors among them.
+        shared: objects that `root` refers to, but that are not its state. Views of shared tensors are shared too.
 
     Attributes:
         first: the snapshot of the new object.

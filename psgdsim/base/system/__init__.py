@@ -1,11 +1,14 @@
-"""All that depends on the operating system; other packages ask here, and never look at the platform themselves.
+"""Everything that depends on the operating system; other packages never test the platform themselves.
 
-platforms, windows                         which system this is; the calls of Windows that Python lacks
+`limits` reads the cores, memory and threads that this process may use, `budget` divides them among child processes,
+`processes` starts the children, and `signals` and `lifetime` end them. Read `processes` first.
+
+platforms, windows                         the kind of system; the Windows calls that Python lacks
 processes, children, search_path, streams  starting processes
-signals, lifetime, pid                     watching and ending them
-locks, files, memory                       what processes share
-limits, control_groups, affinity           what this process may use
-budget, pools                              how its children divide that
+signals, lifetime, pid                     watching and ending processes
+locks, files, memory                       resources that processes share
+limits, control_groups, affinity           the resource limits of this process
+budget, pools                              each child's share of the resources
 shell                                      quotes and wildcards
 event_loop, interfaces, machine            sockets, addresses and the identity of the machine
 """

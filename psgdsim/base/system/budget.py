@@ -16,13 +16,13 @@ from psgdsim.base.log import warn
 from psgdsim.base.system import affinity, limits, pools
 
 MIN_CORES: Final = 8
-"""The fewest cores in a share. Several children then have one together, and the system can balance their load."""
+"""The fewest cores in a share. Several children then use the same cores, and the system can balance their load."""
 
 PROCESS_NBYTES: Final = 400e6
 """The memory of a process that has trained a tiny model."""
 
 LEAST_PROCESS_NBYTES: Final = 100e6
-"""The part of that which even a fork does not share with others."""
+"""The part of `PROCESS_NBYTES` that even a forked process does not share."""
 
 THREAD_LIMIT: Final = "the limit on threads (ulimit -u, or TasksMax)"
 
@@ -38,7 +38,7 @@ class MachineShare(NamedTuple):
     num: int = 1
 
     def cores(self, of: Sequence[int]) -> Sequence[int]:
-        """Return its cores, in proportion to the number of children that have them together."""
+        """Return the cores of this child's group, in proportion to the number of children in the group."""
         together = math.ceil(MIN_CORES * self.num / max(1, len(of)))
         num_groups = max(1, self.num // together)
         starts = [group * self.num // num_groups for group in range(num_groups + 1)]
@@ -47,7 +47,7 @@ class MachineShare(NamedTuple):
         return self._part(of, first, end)
 
     def separate_cores(self, of: Sequence[int]) -> Sequence[int]:
-        """Return cores that it shares with as few others as possible, or all if they cannot be divided evenly.
+        """Return cores that this child shares with the fewest others; all if they do not divide evenly.
 
         Example:
             >>> MachineShare(1, 2).separate_cores([0, 1, 2, 3, 4]), MachineShare(3, 4).separate_cores([0, 1])
@@ -96,7 +96,7 @@ def within(share: MachineShare) -> Iterator[None]:
 
 
 def threads_of(num: int, num_cores: int) -> int:
-    """Estimate from above the threads of `num` processes that share some cores."""
+    """Return an upper estimate of the threads of `num` processes that share `num_cores` cores."""
     undivided = 2 * min(num_cores, pools.size()) + min(num_cores, _MAX_BLAS_THREADS)
     shares = [len(MachineShare(place, num).cores(range(num_cores))) for place in range(num)]
     return sum(_FIXED_THREADS + undivided + seen + 2 * min(seen, _MAX_COMPILER_THREADS) for seen in shares)

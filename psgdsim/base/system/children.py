@@ -34,13 +34,13 @@ class AsyncProcess:
         self._has_ended = asyncio.Event()
 
     def end(self, exit_code: int, reason: str = "") -> None:
-        """Record that it has ended."""
+        """Record that the process has exited."""
         self.returncode = exit_code
         self.reason = reason
         self._has_ended.set()
 
     async def wait(self) -> int | None:
-        """Wait until it has ended; return its exit code."""
+        """Wait until the process has exited, and return its exit code."""
         await self._has_ended.wait()
         return self.returncode
 

@@ -52,7 +52,7 @@ def _folders(controller: str) -> Iterator[Path]:
 
 
 def _numbers(folder: Path, *names: str) -> list[int]:
-    """Return the numbers in some files; none if one is missing or says `max`."""
+    """Return the numbers in the named files; `[]` if a file is missing or says `max`."""
     try:
         return [int(word) for name in names for word in (folder / name).read_bytes().split()]
     except (OSError, ValueError):

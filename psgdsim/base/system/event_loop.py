@@ -21,7 +21,7 @@ from psgdsim.base.system.platforms import IS_WINDOWS
 T = TypeVar("T")
 
 MAX_PEERS_ON_WINDOWS: Final = 250
-"""Its `select` takes 512 sockets, and two peers may call each other at the same time."""
+"""On Windows, `select` takes 512 sockets, and two peers may call each other at the same time."""
 
 _SIGNAL_PERIOD: Final = 0.1
 """The longest wait on Windows, where a signal does not interrupt `select` [s]."""

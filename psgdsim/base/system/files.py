@@ -28,7 +28,7 @@ BUSY_TIMEOUT: Final = 2.0 if IS_WINDOWS else 0.0
 
 
 def replace(source: Path, target: Path) -> None:
-    """Rename a file or a folder, in place of a file that has the new name."""
+    """Rename a file or a folder, replacing any file that has the new name."""
     _when_closed(lambda: source.replace(target))
 
 

@@ -30,7 +30,7 @@ def end_with_parent() -> bool:
     others in order.
 
     Returns:
-        Whether one of them did.
+        Whether a local coordinator or its fork server started this process.
     """
     parent = os.environ.pop(PARENT_VARIABLE, None)
     if parent is None:
@@ -55,7 +55,7 @@ def _end_after(pid: int) -> None:
 async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | None = None) -> AsyncIterator[None]:
     """Call a function if a block is cut short: by an exception, by SIGTERM, or by the end of this process's parent.
 
-    With `on_notice`, the first SIGTERM only calls that in the event loop, and the block continues.
+    With `on_notice`, the first SIGTERM only calls `on_notice` in the event loop, and the block continues.
     """
     loop, has_notice = asyncio.get_running_loop(), False
     is_saving = is_ending = False

@@ -48,7 +48,7 @@ def ask_to_end(process: Mapping[str, Any]) -> None:
     """Send SIGTERM to a process that `this_process` described, unless it has ended: its PID may have been reused.
 
     Raises:
-        PsgdsimError: it is on another machine, or belongs to another user.
+        PsgdsimError: the process is on another machine, or belongs to another user.
     """
     pid = process["id"]
     if process["machine"] != socket.gethostname():

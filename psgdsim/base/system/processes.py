@@ -92,7 +92,7 @@ def send_signal(process: subprocess.Popen[Any], signum: int) -> None:
 
 
 def kill_group(pid: int) -> None:
-    """On Unix, kill a detached process and all that it has started."""
+    """On Unix, kill a detached process and its process group."""
     with contextlib.suppress(OSError):
         os.killpg(pid, signals.KILL)
 

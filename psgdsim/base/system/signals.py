@@ -74,7 +74,7 @@ def die_of(signum: int) -> None:
 
 @contextlib.contextmanager
 def deadline(seconds: int) -> Iterator[None]:
-    """End this process if a block takes longer than some seconds."""
+    """End this process if a block takes longer than `seconds`."""
     with contextlib.ExitStack() as stack:
         if IS_WINDOWS:
             timer = Timer(seconds, die_of, [KILL])
@@ -131,7 +131,7 @@ class _Enough(BaseException):
 
 @contextlib.contextmanager
 def at_most(seconds: float) -> Iterator[None]:
-    """On Unix, leave a block in the main thread silently after some seconds."""
+    """On Unix, leave a block in the main thread silently after `seconds`."""
 
     def interrupt(*_: object) -> None:
         raise _Enough

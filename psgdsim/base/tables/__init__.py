@@ -1,4 +1,9 @@
-"""Tables that users supply, as spreadsheets, pandas and R save them.
+"""Readers for the tables that users supply, as spreadsheets, pandas and R save them.
 
-Begin with `schema` for small tables with known columns, and `reading` for data sets of any size and format.
+A data set of any size enters through `reading`. `formats` detects the file's format, and that format's reader
+(`delimited`, `json_tables`, `arrow`, `arrays`, `libsvm` or `workbooks`) yields a `cells.TableChunk` at a time.
+A small table with known columns enters through `schema` or `keyed`, which yield parsed rows. Both paths find the
+separator and the header of a delimited text with `dialect`.
+
+Read `reading` first for data sets, or `schema` for small tables.
 """

@@ -52,7 +52,7 @@ def map_arrays(path: Path) -> dict[str, np.ndarray]:
     """Return the array of a `.npy` file by the name `""`, or those of a `.npz` file, unpacked to temporary files.
 
     Raises:
-        ValueError: it cannot be read; the message begins with the path.
+        ValueError: the file cannot be read; the message begins with the path.
     """
     is_single = first_bytes(path).startswith(_NPY)
     try:

@@ -64,7 +64,7 @@ def map_table(files: Sequence[Path]) -> Any:
     """Return files of one format as a table of pyarrow, mapped; Parquet is unpacked to a temporary file.
 
     Raises:
-        ValueError: they cannot be read; the message begins with a path.
+        ValueError: the files cannot be read; the message begins with a path.
     """
     batches = _batches(files)
     if (first := next(batches, None)) is None:

@@ -23,7 +23,7 @@ MIN_NBYTES: Final = 2**20
 """Smaller files are read in the time that it takes to import pyarrow."""
 
 _NUM_BLOCKS: Final = 4
-"""The blocks of one piece, which are parsed side by side."""
+"""The number of blocks in one chunk; they are parsed in parallel."""
 
 _NULLS: Final = sorted({form for each in MISSING for form in (each, each.upper(), each.title())} | {"NaN"})
 _QUOTING: Final = re.compile(r'^"|[\r\n]')
@@ -65,7 +65,7 @@ def delimited(
 
 
 def _tables(lines: Lines, num_skipped: int, parse: Any) -> Iterator[Any]:
-    """Yield what a parser makes of stretches of whole lines."""
+    """Yield the pyarrow table that `parse` returns for each block of whole lines."""
     import pyarrow
 
     is_empty = True

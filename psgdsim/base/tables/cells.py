@@ -1,4 +1,4 @@
-"""The pieces that the readers of all formats yield, and the parsing of numbers in cells."""
+"""The chunks that the readers of all formats yield, and the parsing of numbers in cells."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _MAX_NUMBER: Final = 400
 
 _SYMBOLS: Final = str.maketrans("\u2212\u2019", "-'", "$€£¥%")
 _NEGATIVE: Final = re.compile(r"\((.+)\)|(.+)-")
-"""As accountants write it."""
+"""A negative number in accounting notation: `(5)` or `5-`."""
 
 Cells: TypeAlias = "np.ndarray | Sequence[str]"
 """The cells of one column: float64 with NaN for missing values, or texts."""
@@ -53,7 +53,7 @@ Wanted = Callable[[str], bool]
 
 
 class Piece(NamedTuple):
-    """Some rows of a table.
+    """Consecutive rows of a table, stored by column.
 
     Attributes:
         columns: their cells by the column's name, in the order of the file.
@@ -177,12 +177,12 @@ def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[t
     """Yield the columns in Python's values: numbers, equally long lists of them such as embeddings, or else texts.
 
     Args:
-        name: of their column.
-        values: None where one is missing.
-        first: the first value in the whole column that is not missing; it tells whether they are such lists.
+        name: the column's name.
+        values: the column's values, with None for a missing value.
+        first: the first value in the whole column that is not missing; it tells whether the values are lists.
 
     Raises:
-        ValueError: the first is such a list, and another one is not.
+        ValueError: `first` is a list of numbers, and another value is not a list of that shape.
     """
     if shape := _shape_of_numbers(first):
         missing = np.full(shape, np.nan)

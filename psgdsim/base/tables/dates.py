@@ -58,7 +58,7 @@ def seconds_of(text: str, order: str | None = None) -> float | None:
 
     Args:
         text: a cell.
-        order: of its column; see `order_of`.
+        order: the order of day and month in the cell's column; see `order_of`.
 
     Example:
         >>> seconds_of("1970-02"), seconds_of("2 Jan 1970"), seconds_of("01/02/1970")

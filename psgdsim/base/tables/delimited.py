@@ -77,7 +77,7 @@ def _is_padded(lines: Lines, found: Dialect) -> bool:
 
 
 def _top(head: list[Row], options: Options) -> tuple[int, bool]:
-    """Return `top_of`; a first row of words is data if the texts are asked for by a number that it lacks."""
+    """Like `find_first_row`, but the row is data if `options.text` is a number that is none of its cells."""
     index, is_header = top_of(head, options.header)
     is_numbered = options.header is None and options.text is not None and options.text.isdigit()
     return index, is_header and not (is_numbered and options.text not in head[index].cells)
@@ -104,7 +104,7 @@ def titles_of(head: list[Row], header: Row | None, start: int, options: Options)
 
 
 def pieces_of(rows: Iterable[Row], titles: list[str], mark: str, options: Options) -> Iterator[Piece]:
-    """Yield the rows below a header, some at a time."""
+    """Yield the rows below a header, in chunks."""
     for some in in_pieces((row, len(row) + sum(map(len, row))) for row in _body(rows, titles, options)):
         columns = zip(titles, zip(*some, strict=True), strict=True)
         yield Piece({title: column for title, column in columns if title}, mark, NO_TEXT)

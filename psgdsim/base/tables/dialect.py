@@ -30,7 +30,7 @@ class Row(NamedTuple):
 
     Args:
         line: the line in which it ends.
-        cells: without the empty ones at its end.
+        cells: the row's cells, without trailing empty cells.
         width: the number of cells, with the empty ones at its end.
         uncut: where a comment was cut off, the cells that the row has if its `#` is text.
     """
@@ -72,7 +72,7 @@ class Dialect(NamedTuple):
     """The form of one table.
 
     Args:
-        separator: between the cells.
+        separator: the character between the cells.
         is_marked: whether the file names its separator.
         head: the first rows.
         header: the row of titles, if there is one.
@@ -94,8 +94,8 @@ def detect(lines: Iterable[str], rules: Rules) -> Dialect:
     """Return the dialect of a text.
 
     Args:
-        lines: with their ends; iterated several times.
-        rules: of this kind of table.
+        lines: the text's lines with their line endings; iterated several times.
+        rules: the rules for this kind of table.
 
     Raises:
         ValueError: its first rows cannot be split; the message begins with `LINE: `.

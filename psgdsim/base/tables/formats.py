@@ -75,7 +75,7 @@ def format_of(path: Path) -> Format:
     """Return the format of a table's file.
 
     Raises:
-        ValueError: it cannot be read, or has another format; the message begins with the path.
+        ValueError: the file cannot be read, or has another format; the message begins with the path.
     """
     begin = first_bytes(path)
     if begin.startswith(arrow.BEGINS):
@@ -99,7 +99,7 @@ def format_of(path: Path) -> Format:
 
 
 def binary_name(begin: bytes) -> str | None:
-    """Return the name of the format of content that begins like this, if it is a known one that is not text."""
+    """Return the name of the known binary format that starts with these bytes, or None."""
     return next((name for name, form in _BINARY.items() if re.match(form, begin, re.DOTALL)), None)
 
 

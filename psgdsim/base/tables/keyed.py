@@ -30,7 +30,7 @@ def read_keyed(path: str | os.PathLike[str], keys: Collection[str], limit: int, 
 
     Args:
         path: the file.
-        keys: what titles may be, and may begin with before a dot. The header is the first row that has nothing else;
+        keys: the valid titles, up to their first dot. The header is the first row with only valid titles;
             a unit in brackets holds for all numbers below, and columns without a title are passed over.
         limit: how large the file may be [byte].
         max_rows: how many rows there may be.
@@ -87,7 +87,7 @@ def _has_unit(dimension: units.Dimension, unit: str) -> bool:
 
 
 def _no_header(lines: Sequence[str], keys: Collection[str]) -> str:
-    """Return what is wrong with a table in which no row is a header."""
+    """Return the error message for a table in which no row is a header."""
     first = next((line.rstrip() for line in lines if line.strip()), "")
     titles = [title for title in re.split(r"[\s,;|]+", first) if title and _keyed(title, keys) is None]
     hint = f"; {titles[0]}: {nearest(titles[0].partition('.')[0], keys)}" if titles else ""

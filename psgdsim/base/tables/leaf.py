@@ -36,7 +36,7 @@ def split_files(folder: Path) -> list[Path]:
 
 
 def samples_of(users: Mapping[str, Any]) -> Iterator[tuple[str, Any, list[Any]]]:
-    """Yield each user with its inputs and targets; a `ValueError` is what follows `PATH:`."""
+    """Yield each user with its inputs and targets; the caller prefixes a `ValueError` with `PATH:`."""
     for user, data in users.items():
         inputs, targets = (data.get(key) if type(data) is dict else None for key in "xy")
         if type(inputs) is not list or type(targets) is not list or len(inputs) != len(targets):

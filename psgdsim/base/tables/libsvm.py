@@ -35,7 +35,7 @@ class _Sample(NamedTuple):
 
 
 def is_libsvm(begin: str) -> bool:
-    """Whether a text that begins like this is in this format."""
+    """Return whether the beginning of a text is in LIBSVM's format."""
     lines = [line for line in begin.splitlines() if line.strip() and not line.lstrip().startswith("#")][:HEAD]
     lines = [line for line in lines if not _LABEL_ALONE.fullmatch(line)]
     are_sparse = [bool(_BEGIN.match(line)) for line in lines]

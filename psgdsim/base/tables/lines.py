@@ -28,7 +28,7 @@ _T = TypeVar("_T")
 
 
 def first_bytes(path: Path) -> bytes:
-    """Return how a file begins; a `ValueError` begins with the path."""
+    """Return a file's first 8 bytes; a `ValueError` begins with the path."""
     try:
         if path.exists() and not path.is_file():
             raise ValueError("it is no regular file")
@@ -71,7 +71,7 @@ class Lines:
         is_unicode: whether to refuse Windows-1252.
 
     Raises:
-        ValueError: it is no such file; the message is what follows `PATH:`.
+        ValueError: the file is not text in these encodings; the caller prefixes the message with `PATH:`.
     """
 
     def __init__(self, path: Path, *, is_unicode: bool = False) -> None:
@@ -126,7 +126,7 @@ class Lines:
         yield b""
 
     def _problem(self, encoding: str, begin: bytes) -> str | None:
-        """Return the first place that is not in an encoding: one letter in the last line may tell which it is."""
+        """Return a message on the first undecodable byte, or None; even the last line may decide the encoding."""
         if encoding.startswith("utf-8") and all(block.isascii() for block in self._blocks()):
             return None
         decoder, line, column = codecs.getincrementaldecoder(encoding)(), 1, 1
@@ -144,7 +144,7 @@ class Lines:
 
 
 def in_pieces(rows: Iterable[tuple[_T, int]]) -> Iterator[list[_T]]:
-    """Yield rows, which come with their size in the file [byte], some at a time."""
+    """Group `(row, size in the file [byte])` pairs into lists of rows of about `cells.CHUNK_NBYTES`."""
     piece, total = [], 0
     for row, nbytes in rows:
         piece.append(row)

@@ -15,12 +15,12 @@ def plain_number(text: str, unit: str, mark: str) -> str:
     """Return a number or quantity with a decimal point, without separators of thousands, and with its unit.
 
     Args:
-        text: what is in a cell; other text is returned as it is.
-        unit: of numbers without one.
+        text: the content of a cell; a text that is no number is returned as it is.
+        unit: the unit for a number that has none.
         mark: the decimal mark; empty if it is unknown.
 
     Raises:
-        ValueError: it can be read in two ways, or has another decimal mark.
+        ValueError: the number is ambiguous, or has another decimal mark.
     """
     text = " ".join(text.split())
     found = _NUMBER.match(text)

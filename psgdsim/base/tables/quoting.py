@@ -34,7 +34,7 @@ def has_plain_quotes(lines: Lines, *, has_texts: bool) -> bool:
     """Whether some cells begin with a quote that is a part of their text.
 
     Args:
-        lines: of a tab-separated file.
+        lines: the lines of a tab-separated file.
         has_texts: whether it has sentences. Weaker signs then count, too, because a sentence may be a quotation.
     """
     with lines.opened() as text:

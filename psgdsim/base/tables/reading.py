@@ -1,4 +1,4 @@
-"""Read tables with unknown columns, piece by piece: they may be larger than memory."""
+"""Read tables with unknown columns, chunk by chunk: they may be larger than memory."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ _READERS: Final[dict[Format, Callable[[Path, Options], Iterator[Piece]]]] = {
 
 
 def read_pieces(path: Path, is_wanted: Wanted, options: Options | None = None) -> Iterator[Piece]:
-    """Yield the rows of a table, some at a time.
+    """Yield the rows of a table, in chunks.
 
     Args:
         path: a file in one of the formats of `formats.Format`; those that are text may be compressed.
         is_wanted: whether a column is needed; others may come without cells.
-        options: what else the caller knows, and where guesses are recorded.
+        options: further hints about the table, and the callbacks that record guesses.
 
     Raises:
-        ValueError: it cannot be read as a table; the message begins with the path.
+        ValueError: the file cannot be read as a table; the message begins with the path.
     """
     is_empty = True
     for piece in _READERS[format_of(path)](path, replace(options or Options(), is_wanted=is_wanted)):

@@ -39,11 +39,11 @@ class Column:
     """One column that a table must or may have.
 
     Args:
-        name: what it is called; without a header, columns stand in the order in which they are asked for.
+        name: the column's title; without a header, columns come in the requested order.
         parse: returns the value in a cell, or raises `ValueError`.
-        others: further names that it may have.
+        others: other accepted titles.
         has_numbers: whether its cells are numbers or quantities.
-        unit: of numbers without one, if the header names none either.
+        unit: the unit of bare numbers, if the header names none either.
         default: the value where there is no such column or the cell is empty; such columns come last.
         is_number: in a column of numbers and texts, whether a cell is a number; texts are kept as they are.
     """
@@ -62,7 +62,7 @@ class Column:
         return self.default is _REQUIRED
 
     def unit_in(self, title: str) -> str | None:
-        """Return the unit that a title gives, as `Latency (ms)` and `latency_ms` do; None if it is not ours."""
+        """Return the unit that a title gives, as `Latency (ms)` and `latency_ms` do; None for another column."""
         words = " ".join(re.split(r"[\s_()\[\]]+", title)).strip()
         for name in (self.name, *self.others):
             if words.lower() == name:
@@ -86,10 +86,10 @@ class Layout(NamedTuple):
     """The positions of the requested columns.
 
     Args:
-        line: the header's; 0 if there is none.
+        line: the header's line number; 0 if there is none.
         width: how many cells a row has at most.
-        indices: of each column, None for one that is not there.
-        units: of bare numbers in each column.
+        indices: the index of each column; None for a missing column.
+        units: the unit of bare numbers in each column.
     """
 
     line: int
@@ -107,18 +107,18 @@ def read_table(path: str | os.PathLike[str], columns: Sequence[Column], limit: i
 
     Args:
         path: the file.
-        columns: what is needed of it; any other is an error, except for notes and row numbers.
+        columns: the expected columns; any other column is an error, except for notes and row numbers.
         limit: how large the file may be [byte].
         max_rows: how many rows there may be.
 
     Raises:
-        ValueError: it cannot be read, or has a row that is not valid; the message begins with path and line.
+        ValueError: the file cannot be read, or has a row that is not valid; the message begins with path and line.
     """
     yield from parse_table(read_text(path, limit), columns, max_rows, str(path))
 
 
 def parse_table(text: str, columns: Sequence[Column], max_rows: int, source: str) -> Iterator[Values]:
-    """Yield the rows of a table in a text, as `read_table` does; `source` is what messages call it."""
+    """Yield the rows of a table in a text, as `read_table` does; `source` names the table in messages."""
     yield from parse_one_of(text, {"": columns}, max_rows, source)[2]
 
 
@@ -182,7 +182,7 @@ def _dialect(lines: Sequence[str], columns: Sequence[Column]) -> Dialect:
 
 
 def _likeness(dialect: Dialect, columns: Sequence[Column]) -> tuple[bool, int, int]:
-    """Return whether a table has the header of these columns; or else how many rows have their width, and values."""
+    """Score a table against columns: whether it has their header, or else rows of their width, and valid rows."""
     if dialect.header is not None:
         return True, 0, 0
     return False, sum(len(row.cells) == len(columns) for row in dialect.head), _fit(dialect.head, columns)[1]

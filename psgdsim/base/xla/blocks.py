@@ -25,7 +25,7 @@ _PAGE_NBYTES: Final = 2**21
 
 
 class Blocks:
-    """The blocks of a process. Any thread may take one, and the last array in a block returns it.
+    """A process's pool of memory blocks. Any thread may allocate; a block returns with its last array.
 
     Attributes:
         is_on: whether blocks are used; they need calls of `release_idle`.
@@ -33,7 +33,7 @@ class Blocks:
 
     def __init__(self) -> None:
         self.is_on = False
-        self._free: defaultdict[int, deque[tuple[mmap.mmap, int]]] = defaultdict(deque)  # by size, with their turn
+        self._free: defaultdict[int, deque[tuple[mmap.mmap, int]]] = defaultdict(deque)  # by size, with generation
         self._turn = 0
 
     def take(self, nbytes: int) -> Any:

@@ -24,7 +24,7 @@ LIMIT: Final = 2 * 2**30
 
 
 _CHECKED: Final = ".checked"
-"""A file in the folder of entries; those older than it have been checked."""
+"""A file in the folder of entries; entries older than this file have been checked."""
 
 _ZLIB, _ZSTD = b"\x78", b"\x28\xb5\x2f\xfd"
 

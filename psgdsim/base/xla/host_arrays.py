@@ -1,4 +1,4 @@
-"""Host arrays aligned to `ALIGNMENT` bytes, which jax can use without a copy, and arithmetic with its bits."""
+"""Host arrays aligned to `ALIGNMENT` bytes, which jax can use without a copy, and bit-exact arithmetic."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def empty(nbytes: int) -> Any:
 
 
 def transient(nbytes: int) -> Any:
-    """Like `empty`, for memory that is needed again in every step (see `blocks`)."""
+    """Like `empty`, for memory that is needed again in every step (see `buffer_pool`)."""
     return BLOCKS.take(nbytes) if BLOCKS.is_on and nbytes >= MIN_NBYTES else empty(nbytes)
 
 
@@ -81,7 +81,7 @@ def side_by_side(arrays: Sequence[Any]) -> list[Any]:
 
 
 def added(one: Any, other: Any) -> Any:
-    """Return the sum of two arrays with the bits of jax's, or `NotImplemented` if numpy cannot vouch for them."""
+    """Return the sum of two arrays, or `NotImplemented` if its bits might differ from those of jax's sum."""
     one, other = np.asarray(one), np.asarray(other)
     if not (one.dtype == other.dtype == np.float32 and one.shape == other.shape):
         return NotImplemented
@@ -115,7 +115,7 @@ def scaled(arrays: Sequence[Any], factor: float) -> Any:
 
 
 def _is_like_jax(function: Callable[..., Any], one: Any, other: Any, result: Any) -> bool:
-    """Compute `function(one, other)` into `result`, and return whether jax would give the same bits.
+    """Compute `function(left, right)` into `result`, and return whether jax would give the same bits.
 
     jax flushes subnormal numbers to zero and numpy does not. That can only show in a result that is tiny but not zero.
     """

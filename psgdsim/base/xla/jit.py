@@ -66,7 +66,7 @@ class Held:
         self._arrays: dict[Any, Any] = {}  # by default device
 
     def get(self) -> Any:
-        """Return the arrays on jax's default device; within a `lifted` function, its first argument."""
+        """Return the arrays on jax's default device; within `pass_as_argument`, the traced argument."""
         if (traced := self._traced.get()) is not None:
             return traced
         device = jax.config.jax_default_device  # type: ignore[attr-defined]
@@ -97,7 +97,7 @@ def jit_of(owner: Any, function: Callable[..., Any], *facts: Hashable) -> Callab
 
     Args:
         owner: the object that the function belongs to and is built from.
-        function: a pure function of arrays, the same whenever owner, name and facts are. It lives as long as an owner
+        function: a pure function of arrays, the same whenever owner, name and keys are. It lives as long as an owner
             that keeps it.
         facts: any other values that the function depends on.
     """
@@ -132,7 +132,7 @@ class CompileClock:
     """Add up the time that jax spends on tracing and compiling in this process, from now on.
 
     Attributes:
-        seconds: so far [s].
+        seconds: the total time so far [s].
         num_programs: how many programs have been compiled, or taken from the cache on disk.
     """
 

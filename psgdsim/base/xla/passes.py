@@ -68,7 +68,7 @@ class _Walk:
         return [known.get(id(each), _LITERAL) for each in jaxpr.outvars]
 
     def store(self, variables: Sequence[Any], arrays: Sequence[_Array]) -> None:
-        """Count the pass that writes those of some values that are not in memory yet."""
+        """Count the pass that writes the given values, except values that are already in memory."""
         missing = [(variable, array) for variable, array in zip(variables, arrays, strict=False) if not array.is_stored]
         if missing:
             self._add(_read(array for _, array in missing) + _nbytes(variable for variable, _ in missing))

@@ -1,4 +1,7 @@
-"""`psgdsim codecs`: measure the size, error and speed of codecs on this machine."""
+"""`psgdsim codecs`: measure the size, error and speed of codecs on this machine.
+
+Read `bench` first: it builds and measures the codecs. This module prints its measurements.
+"""
 
 from __future__ import annotations
 

@@ -80,7 +80,7 @@ class Measurement:
         return max(0.0, 32 - self.bits) * self.dim / (self.encode_time + self.decode_time)
 
     def speedup(self, bandwidth: float) -> float:
-        """Return the speed-up of one encoded message over float32 values, on a link of some bandwidth [bit/s]."""
+        """Return the speed-up of one encoded message over float32 values, on a link of `bandwidth` [bit/s]."""
         coded = self.encode_time + self.bits * self.dim / bandwidth + self.decode_time
         return 32 * self.dim / bandwidth / coded
 

@@ -1,4 +1,8 @@
-"""`psgdsim verify`: check results on this machine against closed forms and published numbers."""
+"""`psgdsim verify`: check results on this machine against closed forms and published numbers.
+
+The module of each subject runs small experiments and yields comparisons, which this module prints as a table.
+Read `checks` first: it defines these comparisons.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +87,7 @@ def run_checks(
     num_updates: int = NUM_UPDATES,
     experiments: tuple[Sequence[str], int | None, Sequence[str]] = ((), None, ()),
 ) -> Iterator[Check]:
-    """Run the checks of some subjects (default: `SUBJECTS`); `experiments` are the arguments of `reproductions`.
+    """Run the checks of `subjects` (default: `SUBJECTS`); `experiments` are the arguments of `reproductions`.
 
     Raises:
         ScenarioError: there is no such subject.

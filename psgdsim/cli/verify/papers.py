@@ -32,7 +32,7 @@ class Paper(NamedTuple):
         source: where the values were published.
         published: the value of each setting of the scenario's sweep, by its names.
         average: combines the values of the seeds.
-        is_default: whether it runs without `--only`.
+        is_default: whether the scenario runs without `--only`.
     """
 
     quantity: str
@@ -103,7 +103,7 @@ PAPERS: Final[dict[str, Paper]] = {
 
 
 def reproductions(only: Sequence[str], num_seeds: int | None, overrides: Sequence[str]) -> Iterator[Check]:
-    """Run the scenarios with each of their settings. One that cannot run, for lack of its data say, is a failed check.
+    """Run each setting of the scenarios. A scenario that cannot run, as without its data, is a failed check.
 
     Args:
         only: names of scenarios or of their settings, such as `fedavg_mnist/iid`; empty for the default ones.
@@ -111,7 +111,7 @@ def reproductions(only: Sequence[str], num_seeds: int | None, overrides: Sequenc
         overrides: changes of every scenario, after those of the setting.
 
     Raises:
-        ScenarioError: nothing has one of the names.
+        ScenarioError: a name in `only` is unknown.
     """
     names = [f"{stem}/{setting}".rstrip("/") for stem, paper in PAPERS.items() for setting in paper.published]
     for wanted in only:

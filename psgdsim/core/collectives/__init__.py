@@ -1,5 +1,9 @@
 """Collective operations. They use only the node interface, so both modes send the same messages.
 
+A call first passes a decorator of `decorators`, which copies a user's arrays and flattens trees. The algorithm
+(`ring`, `tree`, `halving`, ...) then takes the driver's fast path if there is one, or else exchanges and adds the
+parts with the group and the kernels of `base`. Read `base` first, and then `ring`.
+
 Each docstring gives the cost for N ranks, a message of m bytes, latency alpha and bandwidth B on a non-blocking
 network, excluding headers; lg is the base-2 logarithm. Every participating rank calls the same function with the same
 settings. Use `recursive_doubling_all_reduce` for short vectors, `ring_all_reduce` or `halving_doubling_all_reduce` for

@@ -92,7 +92,7 @@ class Group:
         ranks: the participating ranks; None for all workers in ascending order.
 
     Attributes:
-        node: as given.
+        node: this rank's node.
         ranks: the ranks in order.
         size: the number of ranks.
         place: this rank's index in `ranks`.

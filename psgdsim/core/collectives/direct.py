@@ -64,7 +64,7 @@ async def direct_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks
 
 
 async def swap_listed(node: Node, payloads: Any, *, tag: str) -> Any:
-    """Send item j of a list to worker j; return the list of what the workers have sent to this one."""
+    """Send item j of a list to worker j; return the list of the payloads received from all workers."""
     return await all_to_all(Group(node), payloads, tag)
 
 

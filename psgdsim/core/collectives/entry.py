@@ -49,7 +49,7 @@ def _summing(operation: Operation, is_taken: Callable[[PyTree], bool]) -> Operat
 
 
 async def _sum_tree(operation: Callable[..., Any], node: Node, tree: PyTree, *, tag: str, **settings: Any) -> PyTree:
-    """Return the sum of a tree, given an operation on vectors; None on a rank to which that gives no sum."""
+    """Return the sum of a tree, given an operation on vectors; None on a rank that gets no sum."""
     tree = _as_values(tree)
     totals = []
     for place, vector in enumerate(await node.compute(VECTORS, tree)):
@@ -86,7 +86,7 @@ def _copying(operation: Operation, freeze: Callable[[Payload], Payload]) -> Oper
 
 
 def _plain(name: str, value: Any, freeze: Callable[[Payload], Payload]) -> Any:
-    """Return a keyword argument of a collective without anything that the program can change, or numpy's integers."""
+    """Return a collective's keyword argument with frozen arrays, and with Python's integers for numpy's."""
     if name in ("vector", "payload"):
         return freeze(value)
     if name in _LISTS_OF_RANKS and value is not None:

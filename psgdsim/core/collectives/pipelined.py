@@ -84,7 +84,7 @@ def two_trees(place: int, size: int) -> tuple[Tree, Tree]:
 
     Example:
         >>> two_trees(2, 6)
-        (Tree(parent=4, children=(1, 3)), Tree(parent=3, children=()))
+        (TreeLinks(parent=4, children=(1, 3)), TreeLinks(parent=3, children=()))
     """
     if size % 2:
         turned = _tree((place - 1) % size, size)

@@ -3,6 +3,10 @@
 A model gives the time that one rank needs for a batch of `rows` samples (default: its batch in one step). Unless a
 model says otherwise, the time is proportional to the number of samples. The tests in `tests/oracle` check the mean and
 order statistics of each model.
+
+A scenario's `compute` names a factory in `distributions`, `stragglers`, `replay` or `machine`, which returns a
+`ComputeTime`. Its `start` gives each rank a function that draws the duration of each computation. The models of
+`machine` are resolved to a constant before the run. Read `base` first.
 """
 
 from psgdsim.core.compute_times.base import ComputeTime as ComputeTime

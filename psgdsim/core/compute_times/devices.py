@@ -17,7 +17,7 @@ class DataSheet(NamedTuple):
 
     Attributes:
         peak: the speed for dense products of 16-bit matrices [FLOP/s].
-        memory_bandwidth: that of its memory [byte/s].
+        memory_bandwidth: the bandwidth of the device's memory [byte/s].
         memory: its capacity [byte], in the largest variant.
         link: its bandwidth to the other devices of a machine, per direction [byte/s].
         utilisation: the usual share of the peak in training a transformer.

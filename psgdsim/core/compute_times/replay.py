@@ -89,7 +89,7 @@ def read_factors(path: Path) -> dict[int, Factors]:
     """Return the factors by worker in a table of at most 64 MiB, as `trace_file` describes it.
 
     Raises:
-        ScenarioError: it cannot be read, is too large, or has a line that is not valid; the message says which.
+        ScenarioError: the file cannot be read, is too large, or has a line that is not valid; the message says which.
     """
     workers: dict[int, Factors] = {}
     try:

@@ -139,7 +139,7 @@ class Criterion(NamedTuple):
         return value if self.goal == "max" else -value
 
     def best(self, rows: Iterable[Mapping[str, Any]]) -> float | None:
-        """Return the best value in some rows, or None if they have none."""
+        """Return the best value in the rows, or None if they have none."""
         return max((row.get(self.metric) for row in rows), key=self.merit, default=None)
 
 

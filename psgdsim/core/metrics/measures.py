@@ -30,13 +30,13 @@ def blamed(name: str) -> Iterator[None]:
 
 
 class Predictions(NamedTuple):
-    """The targets of some test samples, and for each metric what it needs of the outputs, one row per sample."""
+    """The targets of test samples, and the outputs that each metric needs, one row per sample."""
 
     targets: np.ndarray
     columns: Mapping[str, np.ndarray]
 
     def of(self, places: np.ndarray) -> Predictions:
-        """Return those of some of the samples."""
+        """Return the predictions of the samples at the given indices."""
         return Predictions(self.targets[places], {name: column[places] for name, column in self.columns.items()})
 
 
@@ -92,7 +92,7 @@ class Measures:
                 yield f"{name}: the positive class is {shown(positive.name)}{guess}"
 
     def reduce(self, outputs: np.ndarray, targets: np.ndarray) -> dict[str, np.ndarray]:
-        """Return what each metric keeps of a batch."""
+        """Return each scored metric's values for a batch: the result of `per_sample`, or the outputs."""
         kept = {}
         for name, metric in self.metrics.items():
             if metric.score is not None:

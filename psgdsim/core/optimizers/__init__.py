@@ -1,4 +1,10 @@
-"""Optimizers (from optax) and learning-rate schedules. `base` defines the interfaces."""
+"""Optimizers (from optax) and learning-rate schedules.
+
+A scenario's `optimizer` names a factory in `plain`, `adaptive`, `orthogonal` or `averaged`, which returns an
+`Optimizer`; `pytorch` builds one from a `torch.optim` object instead. The optimizer turns a gradient into a direction,
+with the per-array settings of `arrays`. `Task.apply` scales the direction by the learning rate and by the factor of a
+schedule from `learning_rates`. Read `base` first.
+"""
 
 from psgdsim.core.optimizers.adaptive import adadelta as adadelta
 from psgdsim.core.optimizers.adaptive import adafactor as adafactor

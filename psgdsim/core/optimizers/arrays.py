@@ -42,7 +42,7 @@ class Group(Settings):
 
 @dataclass(frozen=True)
 class Arrays:
-    """What an optimizer knows about the arrays that it trains.
+    """The layout and the parameter groups of the arrays that an optimizer trains.
 
     Args:
         layout: the model's layout.
@@ -56,7 +56,7 @@ class Arrays:
         """Return the transformation that adds each array, times its weight decay, to its update.
 
         Args:
-            weight_decay: that of the arrays for which no group sets one.
+            weight_decay: the weight decay of the arrays for which no group sets one.
             mask: `(params) -> booleans`, false for arrays without that weight decay.
         """
         if not self.sets("weight_decay"):

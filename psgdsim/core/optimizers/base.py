@@ -68,7 +68,7 @@ class Optimizer:
 
     @property
     def descent(self) -> Descent | None:
-        """Its settings if it is SGD and nothing else, so that PyTorch can make its steps."""
+        """The settings if the optimizer is SGD alone, so that PyTorch can make its steps."""
         return None if self.groups else getattr(self.transform, "descent", None)
 
     def for_layout(self, layout: Layout) -> optax.GradientTransformation:
@@ -116,7 +116,7 @@ register_schedule = schedules.register
 
 
 def chained(direction: Callable[[Arrays], Any], clip_norm: float | None, weight_decay: float | None = None) -> PerArray:
-    """Return the chain: clip the gradient, add an L2 penalty's, take the direction at learning rate 1.
+    """Return a transformation that clips the gradient, adds the L2 term, and applies `direction` at rate 1.
 
     `weight_decay` is None if the direction has the weight decay.
     """

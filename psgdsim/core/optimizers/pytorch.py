@@ -26,7 +26,7 @@ STAYS: Final = -1
 
 
 def translated(optimizer: Any, scheduler: Any, names: Mapping[int, str], clip_norm: float | None = None) -> Optimizer:
-    """Return the optimizer that makes the steps of one of PyTorch's.
+    """Return the psgdsim optimizer that makes the same steps as a PyTorch optimizer.
 
     Note:
         PyTorch skips a parameter that the loss does not use. Here its gradient is 0, so decay and momentum apply.
@@ -222,7 +222,7 @@ def _check_scheduler(scheduler: Any, optimizer: Any) -> None:
 
 
 def _schedule(table: _Rates, rate: float, places: Mapping[str, int]) -> LearningRateSchedule:
-    """Return the schedule of the largest rate, which gives each group its share of that."""
+    """Return the schedule of the largest learning rate; `per_array` scales each group down to its own."""
 
     def rates_at(step: jax.Array | int) -> Any:
         result = jax.ShapeDtypeStruct((table.num_groups,), np.float32)  # type: ignore[no-untyped-call]

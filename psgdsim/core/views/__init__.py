@@ -8,5 +8,7 @@ Where ranks form groups, a view holds only whole ones. A loss strands the rest o
 and wait outside until the group is whole. Each of them then copies from the rank with the same place in another group.
 
 There is no consensus protocol: one coordinator decides, by the pure function `rules.decide`. Two sides of a network
-partition can therefore never both continue. `quorum.Quorum` keeps the facts, in the simulator and in a real run.
+partition can therefore never both continue. `quorum.Quorum` records the workers' requests (`protocol`) and losses in
+both modes, applies each decision, returns the answers, and logs the views in `history`. Read `protocol` first, and then
+`rules`.
 """

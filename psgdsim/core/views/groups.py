@@ -24,16 +24,16 @@ class Groups(NamedTuple):
         return range(first, first + self.size)
 
     def around(self, ranks: Iterable[int]) -> set[int]:
-        """Return all ranks of the groups that have one of these."""
+        """Return all ranks of every group that contains one of `ranks`."""
         return {rank for group in set(map(self.of, ranks)) for rank in group}
 
     def whole(self, ranks: Collection[int]) -> set[int]:
-        """Return those of some ranks whose whole group is among them."""
+        """Return the members of `ranks` whose whole group is in `ranks`."""
         counts = self.counts(ranks)
         return {rank for rank in ranks if counts[self.of(rank)] == self.size}
 
     def counts(self, ranks: Iterable[int]) -> Counter[range]:
-        """Return how many of some ranks each group has."""
+        """Return the number of `ranks` in each group."""
         return Counter(map(self.of, ranks))
 
     def num_lacking(self, ranks: Iterable[int], least: int) -> int:

@@ -20,7 +20,7 @@ class Change:
     """The beginning of a view.
 
     Attributes:
-        time: when training continued in it [s].
+        time: when training continued in the view [s].
         step: the step after which it begins.
         members: its workers.
         is_repeat: whether its first step had been tried before.
@@ -39,7 +39,7 @@ class Change:
 
 
 class Gap(NamedTuple):
-    """The steps that some lost workers have missed together: those after `before`, up to `last`."""
+    """The steps that the lost workers `ranks` have missed together: those after `before`, up to `last`."""
 
     before: int
     last: int
@@ -115,7 +115,7 @@ class History:
         self.members, self._stopped_at = view.members, now if view.copies else None
 
     def _lost(self) -> tuple[int, ...]:
-        """Return the members of the latest view that are none any more."""
+        """Return the members of the latest view that have since been removed."""
         before = self.changes[-1].members if self.changes else ()
         return tuple(sorted(set(before).difference(self.members)))
 

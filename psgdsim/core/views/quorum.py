@@ -23,10 +23,10 @@ class Answer(NamedTuple):
 class Quorum:
     """The membership of one run. A driver reports each event, and then acts on the result of `settle`.
 
-    Only a loss, and the last request before a commit or a view, take a look at all members.
+    Only a loss, and the last request before a commit or a view, iterate over all members.
 
     Attributes:
-        state: the facts.
+        state: the members, votes and requests on which `decide` works.
         history: the views so far.
         paused_until: during a pause, when `settle` must be called even without an event [s]; otherwise None.
         is_over: whether the run has ended, so that no further view begins.
@@ -77,7 +77,7 @@ class Quorum:
             self._take_out(group)
 
     def lose(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
-        """Record that a worker has lost its memory.
+        """Record that a worker was lost, and its state with it.
 
         Args:
             rank: the worker.
@@ -96,7 +96,7 @@ class Quorum:
             state.awaited.add(rank)
 
     def commit_all(self, step: int, now: float) -> bool:
-        """Count the steps up to one without single votes, at time `now` [s]; return whether a new view follows."""
+        """Commit all steps up to `step` without votes, at time `now` [s]; return whether a new view follows."""
         self.state.committed = step
         self.history.commit(step, now)
         return commit(self.state, step, now).is_changing
@@ -200,7 +200,7 @@ class Quorum:
         self._num_lacking = 0
 
     def _take_out(self, ranks: Sequence[int]) -> None:
-        """End the membership of some ranks, and with it the view."""
+        """End the membership of the given ranks, and revoke the view."""
         state = self.state
         state.members.difference_update(ranks)
         self.history.members = tuple(sorted(state.members))

@@ -39,7 +39,7 @@ class QuorumState:
         elasticity: the strategy's conditions.
         timeout: the longest pause [s].
         view: the latest view.
-        members: those of its members whose group has lost no rank.
+        members: the view's members whose group has lost no rank.
         is_revoked: whether the view has ended, so that no further step counts in it.
         committed: the last step that all members voted for.
         votes: the members' votes for the current step.
@@ -96,7 +96,7 @@ class QuorumState:
         return min(later.values(), default=math.inf), min(times, default=math.inf)
 
     def eligible(self, ranks: set[int], now: float) -> set[int]:
-        """Return those of some workers that may take part in the next step, at time `now` [s]."""
+        """Return the workers among `ranks` that may take part in the next step, at time `now` [s]."""
         return self.groups.whole([rank for rank in ranks if self.may_join(rank, self.committed, now)])
 
     def are_enough(self, ranks: set[int]) -> bool:
@@ -125,7 +125,7 @@ class Evict(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """Too few workers are there. Without a loss, that holds up to `until` [s], or until `num_lacking` more ask."""
+    """Too few workers are present. Barring a loss, training pauses to `until` [s] or `num_lacking` requests."""
 
     until: float
     num_lacking: int = 0
@@ -141,7 +141,7 @@ Decision = View | Commit | Evict | Pause | Fail | None
 
 
 def decide(state: QuorumState, now: float) -> Decision:
-    """Return what happens next at time `now` [s]; None while a member has yet to vote or to ask for a view.
+    """Return the next decision at time `now` [s]; None while a member has yet to vote or to ask for a view.
 
     Example:
         >>> waiting = {0: Request("regroup", 1, step=8), 2: Request("regroup", 0)}
@@ -266,7 +266,7 @@ def named(ranks: Collection[int]) -> str:
 
 
 def listed(ranks: Collection[int]) -> str:
-    """Return the numbers of some ranks, in a text that stays short.
+    """Return the ranks as a short text, with ranges if there are many.
 
     Example:
         >>> listed({3, 1, 2}), listed([*range(8, 4096), 5000]), listed(range(0, 100, 2))

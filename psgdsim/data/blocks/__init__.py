@@ -1,1 +1,7 @@
-"""Which samples form a block, which ranks hold it, and in which order they are used."""
+"""Blocks of training samples: their contents, the ranks that hold them, and the order of their samples.
+
+`partition` and `quantity` split the sample ids into blocks, and `assignment` maps the blocks to ranks. `order` turns
+a step and a block into the ids of a batch; `stream_order` does so for streams, which have no numbered samples.
+
+Read `order` first.
+"""

@@ -51,7 +51,7 @@ class Assignment:
         """Return the blocks that a rank holds, ascending; empty for a rank that holds none.
 
         Args:
-            rank: which one; or a `PerRank`, for a `PerRank` of each of their blocks.
+            rank: a rank; or a `PerRank` of ranks, in which case each entry of the result is a `PerRank` of blocks.
         """
         if type(rank) is PerRank:
             held = [self.blocks_of(each) for each in rank.items]
@@ -61,11 +61,11 @@ class Assignment:
         return self._blocks.get(rank, ())
 
     def owner(self, block: Any) -> Any:
-        """Return the smallest rank that holds a block, or that of each rank."""
+        """Return the smallest rank that holds a block; for a `PerRank` of blocks, each block's owner."""
         return pick(self.holders, block)[0]
 
     def owned_rows(self, rows: Sequence[int], world_size: int) -> Sequence[int]:
-        """Return the samples in the blocks that each rank owns, given those of each block."""
+        """Return the number of samples that each rank owns, given the number in each block."""
         if self._is_one_each and self.num_blocks == world_size:
             return rows
         owned = [0] * world_size

@@ -133,7 +133,7 @@ class SampleOrder:
         return PerRank(ids)
 
     def _hold_draws(self, blocks: tuple[int, ...], number: np.ndarray) -> None:
-        """Hold one draw of the shard of each of several blocks, whose number may differ, shape `(blocks,)`."""
+        """Cache one draw of each block; `number` has the index of each block's draw, shape `(blocks,)`."""
         if blocks not in self._joint_draws:
             longest = max(self._draw_length(block) for block in blocks)
             held = np.full((CACHED_DRAWS, len(blocks)), -1)

@@ -58,7 +58,7 @@ class StreamOrder(SampleOrder):
         return None if None in self.lengths else sum(each.samples for each in self.lengths if each)
 
     def shard(self, block: int) -> np.ndarray:
-        """Return an array with the length of a stream's samples; that of one batch if it is not known."""
+        """Return a placeholder array as long as a stream, or as one batch if the length is unknown."""
         length = self.lengths[block]
         return np.broadcast_to(np.int32(WHOLE_SHARD), self.batch_size if length is None else length.samples)
 

@@ -18,7 +18,7 @@ from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import some_rows
 
 MAX_LOADED: Final = 2**28
-"""Inputs that take more with their padding are streamed; the targets take as much again, and jax copies both [byte]."""
+"""Padded inputs above this size are streamed; the targets take as much again, and jax copies both [byte]."""
 
 
 @register_dataset("chat", gives_way=True)

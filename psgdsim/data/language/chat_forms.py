@@ -14,7 +14,7 @@ CALLS_AS_TEXT: Final = "tool calls are written as JSON, because no chat template
 
 
 def forms_of(conversation: Conversation, template: str) -> Iterator[tuple[Conversation, list[str]]]:
-    """Yield a conversation as it is, and then with more and more changes, which are given in words."""
+    """Yield a conversation with ever more changes, none at first, each time with the changes' descriptions."""
     changes: list[str] = []
     if "tool_calls" not in template and has_calls(conversation):
         conversation = with_calls_as_text(conversation)
@@ -27,7 +27,7 @@ def forms_of(conversation: Conversation, template: str) -> Iterator[tuple[Conver
 
 
 def _changed(conversation: Conversation, changes: tuple[str, ...]) -> Conversation | None:
-    """Return a conversation after some changes; None if one of them has no effect."""
+    """Apply the named changes to a conversation; return None if any change has no effect."""
     for change in changes:
         changed = _CHANGES[change](conversation)
         if changed == conversation:
@@ -109,7 +109,7 @@ def _with_written_arguments(conversation: Conversation) -> Conversation:
 
 
 def _as_users(conversation: Conversation, role: str) -> Conversation:
-    """Give the messages of a role to the user, joined with that one's neighbouring message."""
+    """Turn the messages of `role` into user messages, and merge adjacent user messages."""
     if all(message["role"] != role for message in conversation.messages):
         return conversation
     messages: list[Message] = []

@@ -42,10 +42,10 @@ class Request:
 
 
 class Chats(NamedTuple):
-    """The samples of some files.
+    """The tokenized samples of a `chat` data set.
 
     Attributes:
-        store: all of them; those of a test split come last.
+        store: all samples; the test split comes last.
         source: the record of the files; its groups are those of the store.
         num_train: the rows before a test split.
         num_tokens: one more than the largest token.
@@ -91,7 +91,7 @@ def _cache_entry(request: Request, files: Sequence[Sequence[TableFile]], source:
 
 
 def _facts(chats: Chats) -> dict[str, Any]:
-    """Return all but the vector, as plain data."""
+    """Return all fields except the token vector, as plain data."""
     return chats._asdict() | {
         "store": [chats.store.num_samples, chats.store.is_text_to_text],
         "source": vars(chats.source),

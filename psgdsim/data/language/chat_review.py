@@ -1,4 +1,4 @@
-"""What a user should know about the samples of data `chat`: an example, and signs that other tokens are learnt."""
+"""Diagnostics for data `chat`: an example sample, and warnings that unintended tokens are learnt."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _SHOWN: Final = 160
 """The most characters that the example has from each end of an answer, or of the text between two."""
 
 _NUM_SHOWN: Final = 6
-"""The most such texts."""
+"""The maximum number of segments, learnt or not, in the example."""
 
 
 class Review:
-    """Looks at each conversation and each sample once."""
+    """A collector that inspects each conversation and sample once, for the example and the warnings."""
 
     def __init__(self, encoder: Encoder) -> None:
         self._encoder = encoder
@@ -44,7 +44,7 @@ class Review:
             self._num_unknown_prompts += not are_learnt.all()
 
     def record(self, source: Source, length: int) -> None:
-        """Give a source the example and the warnings."""
+        """Store the example and the warnings in `source`."""
         source.example = self._example
         total = self._num_samples
         if self._num_cut:

@@ -50,15 +50,15 @@ class Columns(NamedTuple):
 
     @property
     def inputs(self) -> list[str]:
-        """Those that a model sees."""
+        """The columns that the model sees."""
         return [*filter(None, (self.system, self.history, *self.prompt, self.completion))]
 
 
 def chosen(file: TableFile, given: Columns, source: Source) -> Columns:
-    """Return the given columns, and for the others those with the usual names.
+    """Complete the requested columns by looking for the usual column names.
 
     Raises:
-        ValueError: there are none.
+        ValueError: the file has neither messages, nor prompts and completions.
     """
     options = Options(header=True, parts=file.parts, quoting=given.quoting, keeps_values=True)
     cells = next(read_pieces(file.path, lambda name: name.lower() == "history", options)).columns
@@ -189,7 +189,7 @@ def _history(record: Record, columns: Columns) -> list[Message]:
 
 
 def _written(cell: Any) -> str:
-    """Return a prompt or a completion as a text; a list that has other things than parts of one is written as JSON."""
+    """Return a prompt or completion as text; a list or dict that holds more than text parts becomes JSON."""
 
     def is_part(each: Any) -> bool:
         if not isinstance(each, dict):

@@ -16,7 +16,7 @@ _NUM_FACTS: Final = 4
 
 
 def packed(samples: Iterable[tuple[Sample, int, int]]) -> tuple[np.ndarray, int]:
-    """Return the vector of a `Store` and its number of samples, given each with the numbers of its row and group."""
+    """Pack `(sample, row, group)` triples; return the vector of a `ChatSampleStore` and its number of samples."""
     with tempfile.TemporaryFile() as file, tempfile.TemporaryFile() as facts:
         for sample, row, group in samples:
             file.write((2 * sample.tokens + sample.is_learnt).data)
@@ -33,7 +33,7 @@ class Store:
 
     Args:
         vector: twice each token, plus 1 if it is learnt; then each sample's `sizes`, `num_learnt`, `rows`, `groups`.
-        num_samples: their number.
+        num_samples: the number of samples.
         is_text_to_text: whether a sample's prompt is for an encoder, and its answer for a decoder.
     """
 
@@ -77,7 +77,7 @@ class Store:
         return int(np.maximum(self.sizes - self.num_learnt, self.num_learnt).max()), int(self.num_learnt.max())
 
     def inputs(self, ids: np.ndarray) -> Any:
-        """Return the padded inputs of some samples."""
+        """Return the padded inputs of the samples `ids`."""
         starts = self._starts[ids]
         sizes = self.sizes[ids]
         width = self.widths[0]
@@ -87,7 +87,7 @@ class Store:
         return np.stack([prompts, self._answers(ids, width)], axis=-1) >> 1
 
     def targets(self, ids: np.ndarray) -> Any:
-        """Return the padded targets of some samples."""
+        """Return the padded targets of the samples `ids`."""
         if self.is_text_to_text:
             return self._answers(ids, self.widths[1]) >> 1
         codes = self._padded(self._starts[ids] + 1, self.sizes[ids] - 1, self.widths[1])
@@ -98,7 +98,7 @@ class Store:
         return self._padded(self._starts[ids] + self.sizes[ids] - sizes, sizes, width)
 
     def _padded(self, starts: np.ndarray, sizes: np.ndarray, width: int) -> np.ndarray:
-        """Return stretches of the vector as rows; shifting leaves the padding as it is."""
+        """Return slices of the vector as padded rows; a right shift leaves the padding as it is."""
         padded = np.full((len(starts), width), PADDING, np.int32)
         for row, start, size in zip(padded, starts.tolist(), sizes.tolist(), strict=True):
             row[:size] = self.vector[start : start + size]

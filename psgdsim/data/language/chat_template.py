@@ -32,7 +32,7 @@ class Template:
     """The chat template of a tokenizer of `transformers`.
 
     Attributes:
-        text: the template, or all that the tokenizer has by name.
+        text: the template, or all the tokenizer's named templates.
         stops: the tokens that have ended the last turn of a conversation.
         num_dropped: by kind, the messages and calls whose text the template has left out.
     """
@@ -139,7 +139,7 @@ class Template:
         return min([num, *(each for each in starts if each >= 0)])
 
     def _after_prompt(self, write: Callable[..., str], before: list[Message], text: str) -> int | None:
-        """Return where the generation prompt after some messages ends, if the text has one there."""
+        """Return where the generation prompt after the messages `before` ends, if the text has one there."""
         if not before:
             return None
         prompt, role = write(before, add_generation_prompt=True), before[-1]["role"]
@@ -148,7 +148,7 @@ class Template:
         return len(prompt) if self._has_prompt[role] and text.startswith(prompt) else None
 
     def _with(self, conversation: Conversation, place: int, message: Message, *, is_last: bool = False) -> str:
-        """Return the text with another message in one place."""
+        """Render the conversation with the message at `index` replaced."""
         later = [] if is_last else conversation.messages[place + 1 :]
         return self._text(conversation.tools, [*conversation.messages[:place], message, *later])
 
@@ -181,7 +181,7 @@ class Template:
         return [token for token in self._tokens if stripped.endswith(token)]
 
     def _after(self, *roles: str) -> str:
-        """Return what follows the text of an answer, if messages with these roles come next."""
+        """Return the text that follows an answer, if messages with these roles come next."""
         try:
             text = self._text(None, [_ASKED, _MARKED, *(_ASKED | {"role": role} for role in roles)])
         except ValueError:
@@ -194,7 +194,7 @@ class Template:
         return self._render(tools, messages, **options)[0]
 
     def _render(self, tools: Any, messages: list[Message], **options: bool) -> tuple[str, list[Span]]:
-        """Do what `apply_chat_template` does, which gives the marks only as tokens."""
+        """Render like `apply_chat_template`, but return the `generation` marks as character spans."""
         from transformers.utils.chat_template_utils import render_jinja_template
 
         render: Any = render_jinja_template

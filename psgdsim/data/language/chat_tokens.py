@@ -35,9 +35,9 @@ class Part(NamedTuple):
     """A text that is tokenized by itself.
 
     Attributes:
-        text: all of it.
-        is_learnt: whether all its tokens are, or else the spans whose tokens are.
-        has_end: whether the end of text follows.
+        text: the whole text.
+        is_learnt: whether the tokens are learnt, or the character spans whose tokens are learnt.
+        has_end: whether the end-of-text token follows.
     """
 
     text: str
@@ -104,7 +104,7 @@ class Encoder:
         return None if token in (tokenizer.eos_token_id, tokenizer.bos_token_id, *self.stops) else token
 
     def decoded(self, tokens: Sequence[int]) -> str:
-        """Return the text of some tokens, special ones included."""
+        """Return the text of `tokens`, special ones included."""
         if self._tokenizer is None:
             return bytes(tokens).decode(errors="replace")
         return str(self._tokenizer.backend_tokenizer.decode(tokens, skip_special_tokens=False))
@@ -147,7 +147,7 @@ class Encoder:
         return [Draft([Part(a[: self._limit], is_learnt=False), Part(b, is_learnt=True)]) for a, b in pairs]
 
     def _shortened(self, conversation: Conversation) -> Conversation:
-        """Drop the messages that cannot begin within `length`, but two: a template may treat the last ones apart."""
+        """Drop messages that cannot begin within `length`, except two: templates may special-case the last."""
         ends = itertools.accumulate(max(TOKEN_CHARACTERS, len(each["content"])) for each in conversation.messages)
         num = bisect.bisect(list(ends), self._limit) + 3
         answers = [place for place in conversation.answers if place < num]
@@ -173,7 +173,7 @@ class Encoder:
     # --- from texts to tokens ---------------------------------------------------------------------------------
 
     def samples(self, drafts: Sequence[Draft]) -> list[Sample]:
-        """Tokenize some samples at once."""
+        """Tokenize a batch of drafts."""
         if self.is_text_to_text:
             return self._pairs(drafts)
         texts = [part.text[: self._limit] for draft in drafts for part in draft.parts]

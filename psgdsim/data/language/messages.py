@@ -34,7 +34,7 @@ class Conversation(NamedTuple):
 
     Attributes:
         messages: each with a `role` and a text as its `content`.
-        answers: the places of the messages to learn.
+        answers: the indices of the messages to learn.
         tools: the descriptions of the functions that the assistant may call.
         is_pair: whether the file has two plain texts, without roles.
     """
@@ -46,7 +46,7 @@ class Conversation(NamedTuple):
 
 
 def parsed(cell: Any, start: re.Pattern[str] = _OBJECTS) -> Any:
-    """Return the list that a cell with such a `start` holds as JSON or in Python's syntax, or else the cell."""
+    """Parse a cell that matches `start` as JSON or a Python literal; otherwise return the cell unchanged."""
     if isinstance(cell, str) and start.match(cell):
         for parse in (json.loads, ast.literal_eval):
             with contextlib.suppress(ValueError, SyntaxError, TypeError, RecursionError, MemoryError):

@@ -226,7 +226,7 @@ def _text_files(path: Path, tokenizer: str | None, source: Source) -> Splits[Pat
 
 
 def _no_text(file: Path) -> str | None:
-    """Return what a file holds if that is not text."""
+    """Describe the content of a binary file; return None for a text file."""
     begin = unpacked_begin(file)
     is_binary = b"\0" in begin[:512] and encoding_of(begin) == "utf-8"
     return binary_name(begin) or ("binary data" if is_binary else None)
@@ -253,7 +253,7 @@ def rows_of(
         context: tokens per row.
         test_share: share of the rows, the last ones, that is for testing.
         num_tokens: how many different tokens there may be.
-        name: of the text, for messages.
+        name: the text's name, for messages.
         stream: as in `some_rows`.
 
     Raises:

@@ -87,7 +87,7 @@ def _folder_of(name: str) -> Path:
 
 
 def identity_of(name: str | None) -> list[object] | None:
-    """Return all that decides a tokenizer's results, without loading it; None if that is not known."""
+    """Return the versions and checksums that identify a tokenizer, without loading it; None if unknown."""
     if name is None:
         return []
     try:

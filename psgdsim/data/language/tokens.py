@@ -1,4 +1,4 @@
-"""Tokens of a text that comes in pieces: its bytes, or what one of Hugging Face's `tokenizers` makes of it."""
+"""Tokenize a text that comes in pieces, as bytes or with one of Hugging Face's `tokenizers`."""
 
 from __future__ import annotations
 

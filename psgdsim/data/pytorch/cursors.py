@@ -42,7 +42,7 @@ class _Cursor(NamedTuple):
 
 
 class Recent:
-    """The entries that were used last, by stream and position."""
+    """An LRU cache of entries, by stream and position."""
 
     def __init__(self) -> None:
         self._entries: OrderedDict[tuple[str, int], tuple[Entry, int]] = OrderedDict()
@@ -68,8 +68,8 @@ class Stream:
     """A feed whose passes follow one another without end.
 
     Args:
-        name: how messages call it; it also selects its random numbers.
-        feed: its items.
+        name: the stream's name in messages; also a part of its seeds.
+        feed: the source of the items.
         num_items: the declared number of items per pass, if there is one.
         seed: the scenario's seed.
         recent: the cache of its data set.

@@ -98,7 +98,7 @@ class _Indices:
 
 
 class Batches(Feed):
-    """Any iterable of batches, which `make(number of the pass)` returns; `made` is its result for the first pass."""
+    """A feed over the iterable of batches that `make(epoch)` returns; `first_pass` is the result of `make(0)`."""
 
     def __init__(self, make: Callable[[int], Any], made: Any) -> None:
         self._make = (lambda _: made) if isinstance(made, list | tuple) else make
@@ -134,7 +134,7 @@ class Batches(Feed):
 
 
 class Dealt(Feed):
-    """An iterable of samples, of which share i gets those at i, i + `num_shares`, ...; an item has a batch for each."""
+    """A feed that gives share i the samples i, i + `num_shares`, ...; an item has one batch per share."""
 
     def __init__(self, samples: Any, num_shares: int, batch_size: int, collate: Collate, *, drop_last: bool) -> None:
         self._samples, self._collate = samples, collate

@@ -27,7 +27,7 @@ def may_hold_datasets(given: Any) -> bool:
 
 
 def holds_datasets(given: Sequence[Any], num_workers: int | None, collation: Collation) -> bool:
-    """Decide for a list that `may_hold_datasets`.
+    """Return whether the items of a list that passes `may_hold_datasets` are data sets.
 
     A conversation or a tagged sentence has the same form as a list of samples. So the items count as data sets only if
     there is one for each worker, or if they could not be collated as samples.

@@ -41,7 +41,7 @@ class _Pairs:
     """Samples as float32 or int32, with images in psgdsim's layout.
 
     Attributes:
-        shape: that of one input.
+        shape: the shape of one input.
     """
 
     def __init__(self, samples: Samples, num_outputs: int | None) -> None:

@@ -27,7 +27,7 @@ class Misfit(ValueError):
 
 @contextmanager
 def blamed(where: str) -> Iterator[None]:
-    """Report any error in a block as one of the data."""
+    """Re-raise any error in the block as a `DatasetError` that names `where`."""
     try:
         yield
     except DatasetError:
@@ -39,18 +39,18 @@ def blamed(where: str) -> Iterator[None]:
 
 
 class Split(NamedTuple):
-    """The places of some samples, and the worker of each if there is a `Dataset` per worker."""
+    """The indices of a split's samples, and each sample's worker if there is a `Dataset` per worker."""
 
     places: np.ndarray
     owners: np.ndarray | None
 
     def of(self, ids: np.ndarray) -> Split:
-        """Return some of the samples."""
+        """Return the samples at the positions `ids`."""
         return Split(self.places[ids], None if self.owners is None else self.owners[ids])
 
 
 class Samples:
-    """The samples of all `Dataset`s; a sample's place is its index in their concatenation, training ones first.
+    """The samples of all `Dataset`s, indexed as one concatenation with the training data first.
 
     Attributes:
         datasets: the `Dataset`s, by their names in messages.
@@ -97,7 +97,7 @@ class Samples:
         return bisect.bisect_right(self._starts, place) - 1
 
     def name(self, place: int) -> str:
-        """Return how messages call a sample."""
+        """Return a sample's name in messages."""
         owner = self._owner(place)
         return f"{self._listed[owner][0]}: sample {place - self._starts[owner]}"
 
@@ -137,7 +137,7 @@ class Samples:
             return [each[rows] for each in dataset.tensors]
 
     def fixed(self, places: Sequence[int], keep: Callable[[Any], Any]) -> list[Any]:
-        """Return a function of each sample, whose transforms draw the same numbers every time."""
+        """Apply `function` to each sample, read with a fixed seed so that its transforms repeat."""
         found = []
         with seeded(0):
             for each in places:

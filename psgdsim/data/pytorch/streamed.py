@@ -41,7 +41,7 @@ def is_stream(train: Any) -> bool:
 
 @dataclass(frozen=True)
 class Streams:
-    """The arguments of `from_torch` for streams."""
+    """The `load` function for streams, which holds the arguments of `from_torch`."""
 
     train: Any
     test: Any
@@ -76,7 +76,7 @@ class _Evaluated(NamedTuple):
 
 
 class _Opening:
-    """Builds the data set of some streams for one scenario."""
+    """A builder of the `StreamDataset` for one scenario."""
 
     def __init__(self, given: Streams, seed: int, demand: Demand) -> None:
         self._given = given
@@ -231,7 +231,7 @@ class _Opening:
     # --- checks -----------------------------------------------------------------------------------------------
 
     def _check_sizes(self, shares: Sequence[_Share], first: _Evaluated) -> None:
-        """Refuse a `batch_size` that a stream contradicts, and warn of one that it seems to."""
+        """Raise if a `DataLoader` contradicts `batch_size`; warn if the first batch seems to."""
         expected, factor = self._batch_size, self._demand.accumulation
         for stream, _ in shares:
             if (size := stream.feed.batch_size) not in (None, expected):

@@ -35,8 +35,8 @@ def entry_of(files: Iterable[Path], request: object, *, least: int | None = None
     """Return where a table is or would be cached; None if it is small, or there is no cache.
 
     Args:
-        files: all that may be read.
-        request: whatever else decides the result, by its `repr`.
+        files: all files that may be read.
+        request: everything else that affects the result; its `repr` is hashed.
         least: the size below which files are small; None for `MIN_NBYTES` [byte].
     """
     folder, files = own_cache(), list(files)
@@ -75,7 +75,7 @@ def _readers() -> bytes:
 
 
 def load(entry: Path) -> tuple[np.ndarray, dict[str, Any]] | None:
-    """Return the mapped matrix and the facts that `save` was given; None if the entry is missing or damaged."""
+    """Return the mapped matrix and the metadata that `save` was given; None if the entry is missing or damaged."""
     try:
         with entry.open("rb") as file:
             shape, dtype, facts = json.loads(file.readline())

@@ -18,10 +18,10 @@ URLS: Final = {
     "fashion_mnist": "http://fashion-mnist.s3-website.eu-central-1.amazonaws.com",
     "cifar10": "https://www.cs.toronto.edu/~kriz",
 }
-"""Where torchvision gets them; a file is kept only if its checksum is right."""
+"""The base URLs that torchvision uses; a file is kept only if its checksum is right."""
 
 TIMEOUT: Final = 60
-"""For each answer of the server [s]."""
+"""The timeout for each response of the server [s]."""
 
 
 def load_or_download(dataset: str, file: DataFile, folders: list[Path], advice: str, *, download: bool) -> bytes:
@@ -50,7 +50,7 @@ def load_or_download(dataset: str, file: DataFile, folders: list[Path], advice: 
 
 
 def _download(url: str, file: DataFile, path: Path) -> bytes:
-    """Keep a file only once it is whole and right, since several processes may download it at the same time."""
+    """Download and verify a file, then move it into place; several processes may do so at once."""
     try:
         import pooch
     except ImportError:

@@ -31,7 +31,7 @@ class DataFile:
     Args:
         name: its name, uncompressed; a copy called `name.gz` is as good. A name with `.gz` means the compressed bytes.
         nbytes: the length of its uncompressed content [byte].
-        sha256: of its uncompressed content, in hexadecimal.
+        sha256: the checksum of its uncompressed content, in hexadecimal.
     """
 
     name: str
@@ -39,7 +39,7 @@ class DataFile:
     sha256: str
 
     def read(self, path: Path) -> bytes:
-        """Return the uncompressed content of a copy of this file; never reads more than it should be long.
+        """Return the uncompressed content of a copy of this file; reading stops beyond `nbytes`.
 
         Raises:
             DatasetError: it cannot be read, or is not this file.
@@ -96,7 +96,7 @@ def listed_files(folder: Path, source: Source) -> list[Path]:
 
 
 def _entries(folder: Path) -> list[Path]:
-    """Return the files below a folder, and what cannot be read; a folder with several links is entered once."""
+    """Return the files and unreadable folders below a folder; a folder with several links is visited once."""
     found: list[Path] = []
     entered = set()
     errors: list[OSError] = []

@@ -41,7 +41,7 @@ def split_words(name: str) -> list[str]:
 
 
 def named_split(name: str) -> str | None:
-    """Return the split if its name is all of this name."""
+    """Return `train`, `test` or `val` if the whole name means that split, and otherwise None."""
     return found.lastgroup if (found := _WORD.fullmatch(name.lower())) else None
 
 
@@ -51,7 +51,7 @@ def without_split(name: str) -> str:
 
 
 def splits_of(names: Sequence[str]) -> list[str | None]:
-    """Return the split of each of some relative paths; a word that all have, as in `speed_test_1`, names none."""
+    """Return the split of each relative path; a word in all paths, as in `speed_test_1`, is ignored."""
     words = [split_words(name) for name in names]
     common = functools.reduce(operator.and_, map(collections.Counter, set(map(tuple, words)) or [()]))
     folders = [name.split("/")[:-1] for name in names]
@@ -70,7 +70,7 @@ class Splits(Generic[T]):
     """Files or parts of files, by their purpose.
 
     Args:
-        train: to train on.
+        train: the files to train on.
         held_out: the candidates for testing, the best first.
         is_given: whether the scenario names the only candidate.
     """
@@ -83,7 +83,7 @@ class Splits(Generic[T]):
         """Return the first candidate with labels, or nothing, and record the choice.
 
         Raises:
-            ValueError: the one that the scenario names has no labels.
+            ValueError: the candidate that the scenario names has no labels.
         """
         chosen: list[T] = []
         for each in self.held_out:
@@ -118,7 +118,7 @@ class Splits(Generic[T]):
 
 
 def by_split(items: Sequence[T], splits: Sequence[str | None], source: Source) -> Splits[T]:
-    """Return items by the splits that their names say; without a held-out split, all are for training."""
+    """Group items by their splits; without a held-out split, all items are for training."""
     train, test, val, unnamed = (
         [item for item, split in zip(items, splits, strict=True) if split == wanted]
         for wanted in ("train", "test", "val", None)
@@ -136,7 +136,7 @@ def by_split(items: Sequence[T], splits: Sequence[str | None], source: Source) -
 
 
 def files_by_split(files: Sequence[Path], folder: Path, source: Source) -> Splits[Path]:
-    """Return files in or below a folder by the splits that their paths say."""
+    """Group the files in or below a folder by the splits that their paths name."""
     return by_split(files, splits_of([file.relative_to(folder).as_posix() for file in files]), source)
 
 

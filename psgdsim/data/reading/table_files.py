@@ -42,7 +42,7 @@ _NO_TABLE: Final = re.compile(r".*\.(png|jpe?g|gif|svg|pdf|html?|py|sh|r|ipynb|y
 
 @dataclass(frozen=True)
 class TableFile:
-    """A file, or some parts of it; see `Options.parts`."""
+    """A table file, or selected sheets or arrays of it; see `Options.parts`."""
 
     path: Path
     parts: Mapping[str, str] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class TableFile:
 
 
 def find_tables(path: str, test_path: str | None, source: Source) -> Splits[TableFile]:
-    """Return what to read of a file or folder, and record the rest.
+    """Return the tables to read in a file or folder, by split, and record the skipped files.
 
     Raises:
         ValueError: there is no table; the message begins with the path.

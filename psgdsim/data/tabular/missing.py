@@ -1,4 +1,4 @@
-"""Tell the user which cells of a table the model sees as something else: missing and infinite ones."""
+"""Report a table's missing and infinite cells, which are replaced before the model sees them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from psgdsim.data.tabular.store import Column
 
 
 def record_missing(table: Table, seen: Sequence[Column], rows: np.ndarray) -> None:
-    """Record the number of such cells in some rows, for each column that the model sees."""
+    """Record the number of missing and infinite cells in `rows`, for each feature column."""
     missing, infinite = (dict(zip(table.columns, each, strict=True)) for each in table.statistics(_count, rows))
     numeric = [column for column in seen if column.kind in ("number", "date")]
     categorical = [column for column in seen if column.kind == "text" and column.codes]

@@ -25,7 +25,7 @@ from psgdsim.data.source import Source
 from psgdsim.data.tabular.store import Column, kind_of, store
 
 MAX_WORDS: Final = 1000
-"""The most different texts in a column that a model sees; each becomes an input."""
+"""The maximum number of distinct texts in a feature column; each becomes an input."""
 
 TIME_NAMES: Final = re.compile(r"t|time|timestamp|date|datetime|year|unix(_?time)?", re.IGNORECASE)
 """Columns of numbers that say when a row was measured."""

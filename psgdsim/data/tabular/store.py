@@ -26,15 +26,16 @@ class Column:
     """Encodes a column's cells as numbers: dates as seconds, texts as codes, missing values as NaN.
 
     Args:
-        name: its title.
-        kind: what it holds; if None, the first piece with values decides.
-        max_texts: how many different texts it may have.
+        name: the column's title.
+        kind: the type of the values; if None, the first piece with values decides.
+        max_texts: the maximum number of distinct texts.
         is_literal: whether `NA`, `?` and `-` are names, too.
         is_left_out: whether it only tells the order of the rows, so that cells may be unreadable.
 
     Attributes:
-        codes: of the texts so far.
-        num_blank: rows before the piece that decided. They are coded as texts, for `none` may turn out to be one.
+        codes: the code of each text seen so far.
+        num_blank: the number of rows before `kind` was decided. They are coded as texts, because `none` may be a
+            category.
         is_dash_missing: whether `-` is a missing value unless it turns out to stand beside `+`.
         date_order: see `order_of`.
     """
@@ -50,7 +51,7 @@ class Column:
     date_order: str | None = field(default=None, init=False)
 
     def encode(self, piece: Piece, kept: np.ndarray | None = None) -> np.ndarray:
-        """Return a number for each row of a piece, or for those that are kept; a `ValueError` names the column."""
+        """Return a number for each row of a piece, or each row in `row_mask`; a `ValueError` names the column."""
         cells = piece.columns[self.name]
         if kept is not None:
             cells = list(itertools.compress(cells, kept)) if isinstance(cells, Sequence) else cells[kept]
@@ -96,7 +97,7 @@ class Column:
 
 
 def kind_of(cells: Cells) -> Kind | None:
-    """Return what most of the different values are: one stray cell must not turn all numbers into names."""
+    """Return the kind of most distinct values: one stray cell must not turn all numbers into texts."""
     if not isinstance(cells, Sequence):
         return None if all(map(math.isnan, cells)) else "number"
     texts = [text for text in dict.fromkeys(cells) if text.lower() not in MISSING]
@@ -113,10 +114,10 @@ def store(
     """Return the rows that may have a target, as `Column.encode` makes them, and where each split ends.
 
     Args:
-        path: of the table, for messages.
-        splits: the pieces of each, with the names of their files.
-        columns: those of the matrix, which is mapped from a temporary file.
-        target: one of them.
+        path: the table's path, for messages.
+        splits: the pieces of each split, with the names of their files.
+        columns: the columns of the matrix, which is mapped from a temporary file.
+        target: the target column, one of `columns`.
         source: counts the rows without a target.
 
     Raises:

@@ -257,12 +257,12 @@ def _groups(found: Table) -> np.ndarray:
 
 
 def _single_rows(num_rows: int, *, in_order: bool) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
-    """Return the rows to predict, and a function that gives the input rows for some of them."""
+    """Return the rows to predict, and a function that maps rows to predict to their input rows."""
     return np.arange(num_rows) if in_order else fixed_permutation(num_rows), lambda rows: rows
 
 
 def _windows(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
-    """Return the same for time series, from early to late: the end of every series is for testing."""
+    """Return the same pair as `_single_rows` for time series, oldest first, so that series end in the test set."""
     by_group = np.argsort(groups, kind="stable")
     places = np.argsort(by_group)
     ages = places - np.searchsorted(groups[by_group], groups)
@@ -271,7 +271,7 @@ def _windows(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.
 
 
 def _targets(values: np.ndarray, found: Table, predict: str | None) -> tuple[np.ndarray, int]:
-    """Return class numbers in the order of the classes, or numbers, and how many outputs a model has for them."""
+    """Return the targets, as indices of the sorted classes or as numbers, and the number of model outputs."""
     column = found.target
     if column.kind == "text":
         if predict == "number":
@@ -362,7 +362,7 @@ def _scales(matrix: np.ndarray, train: np.ndarray) -> tuple[np.ndarray, np.ndarr
 
 
 def _moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return mean and standard deviation of each column over some rows, without what is missing; 1 instead of 0."""
+    """Return each column's mean and standard deviation (1 instead of 0) over `rows`, skipping missing cells."""
     # Sums around a first estimate of the mean, for squares of dates would lose their differences.
     zeros = np.zeros(matrix.shape[1])
     counts, sums, _ = _sums(matrix, rows[:: 1 + len(rows) // _NUM_ESTIMATING], zeros)

@@ -60,8 +60,8 @@ class Labelled(NamedTuple):
     Args:
         images: `(rows, height, width)` or `(rows, height, width, channels)`.
         labels: `(rows,)`.
-        names: of the folders, files or arrays that they come from.
-        users: the name of each one's user, in LEAF's files.
+        names: the names of the folders, files or arrays that the images come from.
+        users: the name of each image's user, in LEAF's files.
     """
 
     images: np.ndarray | Streamed
@@ -204,7 +204,7 @@ def _groups(train: Labelled, test: Labelled | None, source: Source) -> np.ndarra
 
 
 def _pixels(values: np.ndarray, scale: Scale) -> np.ndarray:
-    """Return bytes as numbers from 0 to 1 or around 0; others are taken as they are."""
+    """Scale uint8 pixels as `scale` says; other types are only cast to float32."""
     return scale_pixels(values, WHITE, scale) if values.dtype == "uint8" else values.astype("float32")
 
 
@@ -242,7 +242,7 @@ def _part(name: str) -> str | None:
 
 
 def _of_arrays(path: Path, named: Iterator[tuple[str, str, np.ndarray]], reading: _Reading) -> _Sets:
-    """Return images in arrays, which come with their place and their name in lower case."""
+    """Group `(location, lower-case name, array)` entries into the images and labels of each split."""
     found: dict[str, dict[str, list[np.ndarray]]] = {part: {} for part in ("train", "test", "val")}
     places: dict[str, list[str]] = {part: [] for part in found}
     for place, name, array in sorted(named, key=lambda each: each[1]):
@@ -262,7 +262,7 @@ def _of_arrays(path: Path, named: Iterator[tuple[str, str, np.ndarray]], reading
 
 
 def _converted(path: Path, source: Labelled, size: tuple[int, int] | None, mode: str) -> Labelled:
-    """Return arrays in the size that is asked for, and in grey if so."""
+    """Resize image arrays to `size`, and convert them to greyscale if `mode` is `L`."""
     from PIL import Image
 
     shape = source.images.shape[1:]
@@ -379,7 +379,7 @@ def _in_folders(path: Path, files: Sequence[Path], reading: _Reading) -> _Sets:
 
 
 def _unwrapped(path: Path, files: Sequence[Path]) -> tuple[Path, dict[str, list[Path]]]:
-    """Return the folder below any lone ones that are no class, as after unpacking, and the files by its folders."""
+    """Descend through single non-class folders, as archives have; return the root and its files by subfolder."""
     folders: dict[str, list[Path]] = {}
     depth = len(path.parts)
     for file in files:

@@ -20,10 +20,10 @@ FEMNIST_CLASSES: Final = 62
 
 
 def read_images(files: Sequence[Path]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the images in some files, their labels and the names of their users.
+    """Return the images in `files`, their labels and the names of their users.
 
     Raises:
-        ValueError: a file has something else; the message begins with its path.
+        ValueError: a file holds no square images of one size with class labels; the message begins with its path.
     """
     found = [(pixels, facts) for pixels, facts in map(_cached, files) if len(pixels)]
     if len(shapes := {pixels.shape[1:] for pixels, _ in found}) != 1:
@@ -91,7 +91,7 @@ def _with_arrays(data: dict[str, Any]) -> dict[str, Any]:
 
 
 def _joined(parts: Sequence[np.ndarray]) -> np.ndarray:
-    """Return bytes if all parts are bytes, and otherwise the numbers in the files."""
+    """Concatenate images: as uint8 if all parts are uint8, and otherwise as the floats in the files."""
     if len({part.dtype for part in parts}) > 1:
         parts = [part / np.float32(255) if part.dtype == np.uint8 else part for part in parts]
     return np.concatenate(parts)

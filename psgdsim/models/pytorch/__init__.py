@@ -1,5 +1,8 @@
 """Models that PyTorch computes behind jax callbacks; strategies, codecs and optimizers stay in jax.
 
-`network` and `calls` are the PyTorch side, and `bridge` is the jax side. PyTorch is imported only when such a model is
-built for its data (`building`).
+`from_torch` returns a placeholder model. Once the data is known, `building` imports PyTorch and wraps the module in a
+`TorchNetwork`. In training, `bridge` turns a jax call into a `HostCall` on plain buffers, and `calls` runs it on the
+network. `direct` and `rounds` make such calls without jax.
+
+Read `building` first, then `network`.
 """

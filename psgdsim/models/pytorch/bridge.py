@@ -21,15 +21,15 @@ from psgdsim.models.pytorch.tensors import torch
 Arrays = dict[str, Any]
 
 _CUDA: Final = 2
-"""DLPack's number for this kind of device."""
+"""DLPack's number for a CUDA device."""
 
 
 class Bridge:
-    """A network's functions for jax.
+    """A PyTorch network's functions, in a form that jax can trace and differentiate.
 
     Attributes:
         trained: the initial values of the trained parameters.
-        state: those of the state, in float32.
+        state: the initial values of the state, in float32.
     """
 
     def __init__(self, network: Network, host: Host) -> None:

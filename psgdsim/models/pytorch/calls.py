@@ -1,6 +1,7 @@
 """The functions that jax and the evaluation call on a network, as `Call`s on plain buffers.
 
-Parameters and state have their own names among a call's arrays. All other names begin with a dot, as theirs cannot.
+Parameters and state have their own names among a call's arrays. All other names begin with a dot, as no parameter's
+does.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Find the tensors that a user's code changes in place: before a run, to keep them, and in each call, to refuse."""
+"""Detect in-place changes to tensors: before a run to find the state, and in each call to reject others."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _changed_by(step: Callable[[], object], watched: Callable[[], Tensors]) -> l
 
 @contextlib.contextmanager
 def swapped(tensors: Sequence[Tensor], other: Callable[[Tensor], Tensor]) -> Iterator[None]:
-    """Give tensors other contents for a block."""
+    """Replace each tensor's data by `transform(data)` within a block."""
     own = [each.data for each in tensors]
     try:
         for each in tensors:
@@ -67,7 +67,7 @@ class Watch:
     """Notices changes to tensors from now on, at a cost that does not depend on their sizes.
 
     Args:
-        tensors: returns them by name, as they are at that time.
+        tensors: returns the current tensors by name.
         counts_writes: whether a write in place is a change even if the compared entries stay the same.
     """
 

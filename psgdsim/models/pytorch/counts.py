@@ -1,4 +1,4 @@
-"""Losses of whole batches that are means over tokens, of which samples have different numbers."""
+"""Token counts that weight a batch's mean loss when samples have different numbers of tokens."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ UNCOUNTED: Final = (
 
 
 class Counting(NamedTuple):
-    """A count, and its mean per training sample."""
+    """A function that counts the terms of a batch's loss, and the mean count per training sample."""
 
     count: Count
     mean: float
@@ -65,7 +65,7 @@ def _targets(batch: Any) -> Any:
 
 
 def _guessed(network: WithOwnLoss, *, has_own_loss: bool) -> Count | None:
-    """Return the count of psgdsim's loss. That of the user means what it does in PyTorch, so it gets a warning."""
+    """Guess the count function of psgdsim's loss; a user's loss is never reweighted, only warned about."""
     if not network.problem.has_batches or (has_own_loss and not network.problem.is_divided):
         return None
     if has_own_loss:
@@ -80,7 +80,7 @@ def _guessed(network: WithOwnLoss, *, has_own_loss: bool) -> Count | None:
 
 
 def _ignoring(part: Any, place: str = "batch") -> Iterator[str]:
-    """Yield the places of the tensors with a target that does not count."""
+    """Yield the paths, such as `batch[1]`, of the tensors that contain the ignored target -100."""
     if isinstance(part, torch.Tensor):
         if part.dtype == torch.int64 and part.layout == torch.strided and not part.is_meta and IGNORED in part:
             yield place

@@ -31,7 +31,7 @@ _MOMENTUM: Final = ".momentum "
 
 
 def gradient(network: Network, given: Tensors) -> Tensors:
-    """Return the loss and the gradient of some samples; that of a shared state is minus its change."""
+    """Return the loss and gradient of the samples `.ids`; a shared state's gradient is minus its change."""
     with torch.enable_grad():
         loss = network.loss_at(to_numpy(given[".ids"]))
     changes = {name: given[name] - _as_given(network, name) for name in split_state(given)[1]}

@@ -9,7 +9,7 @@ from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
 
 def layout_of(module: Any, parameters: Tensors) -> Layout:
-    """Return the layout of some of a module's parameters; a weight that is tied to an embedding is an embedding."""
+    """Return the layout of a module's `parameters`; a weight that is tied to an embedding is an embedding."""
     layers = list(module.modules())
     axes = {id(each): axis for layer in layers if (axis := _axis(layer)) is not None for each in _own(layer)}
     tables = (layer for layer in layers if isinstance(layer, torch.nn.Embedding | torch.nn.EmbeddingBag))

@@ -109,7 +109,7 @@ def from_torch(
 
 
 def _of_optimizer(train: Train | None, optimizer: MakeOptimizer | None) -> tuple[str, ...] | None:
-    """Return `Facts.of_optimizer`."""
+    """Return the keys of the scenario's `optimizer` that the user's code uses; None without such code."""
     if train is not None:
         return "learning_rate", "schedule"
     if optimizer is not None:

@@ -41,11 +41,11 @@ class Network:
             model's parameters.
         output_shape: the shape of one sample's outputs.
         loss_of: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
-        notes: what the user should know, one line each.
+        notes: notes for the user, one line each.
         warnings: the signs that the module is not computed as meant.
         round: the user's code for a worker's local steps, if they are one call.
         held_back: within `holding`, the module's own data of the tensors that it replaces.
-        not_repeatable: what to tell the user if two equal calls differ.
+        not_repeatable: the message for the user if two equal calls differ.
         must_repeat: whether that is an error.
         classes: as in `Prepared`.
         formats_with_units: likewise.
@@ -91,7 +91,7 @@ class Network:
     # --- what subclasses change -------------------------------------------------------------------------------
 
     def examine(self) -> None:
-        """Find out what the module returns."""
+        """Run the module once to find the shape of its outputs."""
         with torch.no_grad():
             self.output_shape = tuple(self.probe(is_training=False).shape[1:])
 
@@ -117,7 +117,7 @@ class Network:
         return loss
 
     def batch_of(self, ids: np.ndarray) -> Any:
-        """Return what `round` gets for some training samples."""
+        """Return the batch that `round_fn` gets for the training samples `ids`."""
         return ids
 
     def forward(self, inputs: Tensor) -> Any:
@@ -206,7 +206,7 @@ class Network:
         self.notes += notes
 
     def assign(self, arrays: Mapping[str, Any]) -> None:
-        """Replace parameters and buffers for good."""
+        """Replace parameters and buffers permanently."""
         for name, array in arrays.items():
             tensor = self.tensor(name)
             tensor.data = like(to_tensor(array), tensor)
@@ -281,14 +281,14 @@ class Network:
                 parameter.grad = None
 
     def rows_of(self, ids: np.ndarray) -> tuple[Any, Any]:
-        """Return the inputs and targets of some training samples; None for those that `loss` draws anew."""
+        """Return the inputs and targets of the training samples `ids`; None if `loss` draws them anew."""
         if self.problem.reader is not None and not self.problem.has_batches:
             return None, None
         inputs, targets = (to_tensor(rows[ids]) for rows in self.problem.train_rows)
         return inputs, targets.float() if targets.dtype == torch.float64 else targets  # jax has no float64
 
     def loss_at(self, ids: np.ndarray) -> Tensor:
-        """Return the mean training loss of some training samples."""
+        """Return the mean training loss of the training samples `ids`."""
         return self.loss(*self.rows_of(ids), torch.from_numpy(ids))
 
     def learnt_buffers(self) -> list[str]:
@@ -321,10 +321,10 @@ class Network:
 
     @contextlib.contextmanager
     def holding(self, arrays: Tensors, *, is_changed: bool = False) -> Iterator[None]:
-        """Put tensors into the module for a block; what they lack starts as the module's own, and is not changed.
+        """Swap `arrays` into the module within a block; other trained and state tensors get temporary copies.
 
-        Swapping the memory of a parameter keeps ties, hooks and recomputed activations working. If the block
-        `is_changed`, the parameters are copies too.
+        Swapping the memory of a parameter keeps ties, hooks and recomputed activations working. With `may_mutate`, the
+        parameters in `arrays` are copied too.
         """
         own = self.held_back = {name: self.tensor(name).data for name in (*self.trained, *self.state)}
         try:

@@ -75,7 +75,7 @@ class WithOwnLoss(Network):
         super().__init__(module, problem, device, changing)
 
     def examine(self) -> None:
-        """Find the names of an evaluation's values, and what it needs."""
+        """Find the names of the metrics, and the mode that an evaluation needs."""
         names = self._examine_loss() if self.evaluate is None else self._examine_evaluate()
         self.reports_loss = "loss" in names
         self._name_goals([name for name in names if name != "loss"])
@@ -154,7 +154,7 @@ class WithOwnLoss(Network):
         return with_weight(found["loss"], found[_COUNT].item() / (len(inputs) * self.counting.mean))
 
     def evaluated_loss(self, ids: np.ndarray) -> float:
-        """Return the loss of some training samples in an evaluation."""
+        """Return the loss of the training samples `ids` in an evaluation."""
         return float(self._evaluated(*self.rows_of(ids))["loss"].item())
 
     def scores(self, inputs: Tensor, targets: Tensor, first: int) -> Tensors:
@@ -212,7 +212,7 @@ class WithOwnLoss(Network):
         return {name: number_of("loss", name, values[name]) for name in (values if has_metrics else ["loss"])} | count
 
     def batch(self, inputs: Tensor, targets: Tensor) -> Any:
-        """Return some rows of the data as the user's code gets them."""
+        """Convert rows of the data to the batch that the user's code gets."""
         problem = self.problem
         if problem.reader is None or not problem.has_batches:
             if problem.has_masks:  # as PyTorch's embeddings and cross-entropy expect them

@@ -25,7 +25,7 @@ _STATE_DICTS: Final = ("optimizer", "scheduler")
 
 
 class Steppers(NamedTuple):
-    """The result of a `MakeOptimizer`."""
+    """The optimizers and schedulers that a `MakeOptimizer` returns."""
 
     optimizers: list[Any]
     schedulers: list[Any]
@@ -148,7 +148,7 @@ class _Attributes:
 
 
 def _owners(values: list[Any], seen: set[int]) -> Iterator[Any]:
-    """Yield the objects with a method `step` among some values, and those that they wrap."""
+    """Yield the objects with a method `step` among `values`, and any such objects that they wrap."""
     for value in values:
         if isinstance(value, list | tuple | dict):
             yield from _owners([*(value.values() if isinstance(value, dict) else value)], seen)

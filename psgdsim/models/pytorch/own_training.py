@@ -65,11 +65,11 @@ class WithOwnTraining(WithOwnLoss):
             super().examine()
 
     def batch_of(self, ids: np.ndarray) -> Any:
-        """Return the batch of some training samples."""
+        """Return the batch of the training samples `ids`."""
         return self.batch(*self.rows_of(ids))
 
     def probe(self, *, is_training: bool) -> Tensor:
-        """Return the start of each parameter after a short round; a failure is left for the first real round."""
+        """Return each parameter's first entries after a trial round; a failure is left for the first real round."""
         if not is_training:
             return super().probe(is_training=False)
         with contextlib.suppress(Exception):  # the function may need more batches, or a real worker
@@ -77,7 +77,7 @@ class WithOwnTraining(WithOwnLoss):
         return torch.zeros(0)
 
     def _tried(self, read: Callable[[], Any], num_batches: int) -> tuple[Tensor, np.ndarray]:
-        """Make a round whose changes to the trained parameters are dropped; return their starts, and its state."""
+        """Run a round on copies of the trained parameters; return their first entries and the worker state."""
         batches = Batches([np.arange(self.rows)] * num_batches, lambda _: read())
         trained = [each for each in self.module.parameters() if each.requires_grad]
         before = {id(each): each.data for each in trained}
@@ -95,7 +95,7 @@ class WithOwnTraining(WithOwnLoss):
             return starts, worker_state.packed(worker.state)
 
     def try_training(self) -> None:
-        """Make the first trial round, so that later ones are second rounds: those read what a first one has kept."""
+        """Run a first trial round, so that later trials start from the worker state that it leaves."""
         variables = VariableWatch(self._train)
         with contextlib.suppress(Exception), computing(0), self.holding({}):
             _, self._state = self._tried(lambda: self.batch(*self.samples), NUM_PROBED)

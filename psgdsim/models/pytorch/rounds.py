@@ -28,7 +28,7 @@ ROUND: Final = "round"
 
 
 def turn_of(encoded: np.ndarray) -> Turn:
-    """Return the turn in the input `.turn` of a call."""
+    """Decode the `RoundContext` in the input `.turn` of a call."""
     return msgspec.msgpack.decode(encoded.tobytes(), type=Turn)
 
 
@@ -49,7 +49,7 @@ def make_round(network: Network, given: Tensors) -> dict[str, Any]:
 
 
 def _received(network: Network, given: Tensors, initial: Tensors) -> Any:
-    """Return a frozen copy of the module as a call has given it, and otherwise with the `initial` tensors."""
+    """Return a frozen copy of the module with the call's `tensors`; missing ones come from `initial`."""
     before = {id(network.tensor(name)): like(given.get(name, data), data) for name, data in initial.items()}
     return frozen_copy(network.module, before)
 

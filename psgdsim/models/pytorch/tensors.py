@@ -18,7 +18,7 @@ SHARED_NBYTES: Final = 4 << 20
 """From this size, PyTorch reads an array in jax's memory; smaller ones are copied, in case a module changes them."""
 
 ALIGNMENT: Final = 64
-"""That of PyTorch's own tensors [byte]; its kernels may add in another order at other addresses."""
+"""The alignment of PyTorch's tensors [byte]; its kernels may add in another order at other addresses."""
 
 
 def to_tensor(array: Any) -> Tensor:
@@ -55,7 +55,7 @@ def channels_first(images: Tensor) -> Tensor:
 
 
 def like(tensor: Tensor, other: Tensor) -> Tensor:
-    """Convert a tensor; integers are rounded, as a mean of equal counters can fall slightly short."""
+    """Cast to the device and dtype of `other`; round for integers, as a mean of equal counters can fall short."""
     is_rounded = tensor.is_floating_point() and not other.is_floating_point()
     return (tensor.round() if is_rounded else tensor).to(other.device, other.dtype)
 

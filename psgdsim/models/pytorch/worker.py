@@ -1,4 +1,4 @@
-"""What a user's `train` function gets: the batches, the worker, and the module on loan."""
+"""The arguments of a user's `train` function: the module, the batches and the worker."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Worker:
         rank: its rank, from 0.
         world_size: the number of workers, with those that are lost.
         round: the round, from 1. With an asynchronous server, it is the server's step.
-        learning_rate: the scenario's, with the factor of its schedule at the start of the round.
+        learning_rate: the scenario's learning rate, times the factor of its schedule at the start of the round.
         num_samples: the size of its data; None for a stream without a length.
         total_samples: the size of all workers' data, or None.
         state: a dict that is kept between this worker's rounds, and saved with the run. It takes tensors, numpy
@@ -104,7 +104,7 @@ Round = Callable[[Batches, Worker, Turn], Any]
 
 
 def frozen_copy(module: Any, contents: Mapping[int, Tensor]) -> Any:
-    """Return a frozen copy of a module in eval mode, with other contents for some tensors, by their `id`."""
+    """Return a frozen copy of a module in eval mode; `contents` replaces the data of tensors by `id`."""
     copies = {key: data.clone() for key, data in contents.items()}
     for each in module.parameters():
         copies[id(each)] = torch.nn.Parameter(copies.get(id(each), each.data), requires_grad=False)

@@ -27,7 +27,7 @@ def refused(name: str, why: object) -> ScenarioError:
 
 
 def as_count(value: object) -> int | None:
-    """Return a large number as people write it; None if it is none.
+    """Parse a count such as `8B`; None if the value is not a count.
 
     Example:
         >>> as_count("8B"), as_count("1.4t"), as_count(124e6), as_count("gpt2")

@@ -20,7 +20,7 @@ MAX_TRIES: Final = 12
 
 
 class Need(NamedTuple):
-    """The bandwidth for `GOAL` [bit/s], which is 0 if any will do; if none will, the highest utilisation instead."""
+    """The bandwidth [bit/s] for the target utilisation (0: any); if unreachable, the highest utilisation."""
 
     bandwidth: float | None = None
     max_utilisation: float | None = None
@@ -43,7 +43,7 @@ def slowest_links(scenario: Scenario) -> Unknown | None:
 
 
 def needed(utilisation_at: Callable[[float], float], bandwidth: float, utilisation: float) -> Need:
-    """Return what a method needs, given its utilisation at one bandwidth [bit/s].
+    """Find the bandwidth for the target utilisation, given the utilisation at one bandwidth [bit/s].
 
     A step's time is convex and piecewise linear in the time of a bit, so secants from the slow side need few runs.
 

@@ -56,7 +56,7 @@ def _as_by_default(method: Method) -> Method:
 
 
 def _in_each_site(job: Job, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of a star as those of the job's sites."""
+    """Apply the settings fitted for a star topology to the local links of the job's sites."""
     if (star := settings.get("topology")) is None:
         return dict(settings)
     local = {"local_bandwidth": star["bandwidth"], "local_latency": TIME.format(TIME.parse(star["latency"]) / 2)}

@@ -62,7 +62,7 @@ class Cluster:
 
     @property
     def latency(self) -> float:
-        """That of the longest route."""
+        """The one-way latency of the longest route [s]."""
         return self.site_latency if self.sites > 1 else self.machine_latency
 
     @property
@@ -78,7 +78,7 @@ class Cluster:
         return replace(self, sites=1)
 
     def keys(self) -> dict[str, Any]:
-        """Return its keys in a scenario."""
+        """Return the scenario keys that describe the cluster."""
         loopback = {"bandwidth": self._inner, "latency": TIME.format(WITHIN_MACHINE), "per_rank": True}
         return {
             "world_size": self.sites * self.gpus,
@@ -102,14 +102,14 @@ class Cluster:
         }
 
     def title(self) -> str:
-        """Say what it is in a few words."""
+        """Describe the cluster in a few words."""
         gpus = f"{self.gpus:,} {self.device}"
         if self.per_machine < min(PER_MACHINE, self.gpus):
             gpus += f", {self.per_machine} per machine"
         return gpus if self.sites == 1 else f"{self.sites} sites of {gpus}"
 
     def assumptions(self) -> dict[str, str]:
-        """Return what it assumes, by the key of the scenario."""
+        """Return the assumptions about the cluster, by scenario key."""
         inner = f", each with {self._inner} to the others" if self.per_machine > 1 else ""
         return {
             "hosts": f"{self.per_machine} {self.device} per machine{inner} ({option('gpus_per_machine')}).",
@@ -133,7 +133,7 @@ class Cluster:
         return f"Each machine has {self._reached} ({option(self._machine_key)}), with {latency} one way."
 
     def warning(self) -> str | None:
-        """Say so if the machines' links count for less than was stated."""
+        """Return a note if the machines' stated bandwidth was capped at `MAX_NIC_BANDWIDTH`."""
         if self.machine_bandwidth <= REACHED or self.sites * self.gpus == self.per_machine:
             return None
         stated = BANDWIDTH.format(self.machine_bandwidth)
@@ -155,7 +155,7 @@ class Cluster:
 
 
 def read_cluster(given: ClusterOptions) -> Cluster:
-    """Return the cluster of some options, or raise `ScenarioError`."""
+    """Build a cluster from the options, or raise `ScenarioError`."""
     sites = read_whole("sites", given.sites, 1)
     gpus = read_whole("gpus", given.gpus, PER_MACHINE)
     if sites * gpus > MAX_WORLD_SIZE:

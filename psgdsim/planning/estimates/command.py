@@ -136,7 +136,7 @@ def estimate(
 
 
 def _divided(overrides: Sequence[str], names: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Return the overrides of the job, and those that change the named methods instead of its own."""
+    """Split the overrides into changes of the job and changes of the named methods."""
     are_usual = bool(names) and slug_of(OWN) not in map(slug_of, map(str, names))
     of_methods = [each for each in overrides if are_usual and section_of(each) in ("strategy", "codec")]
     return [each for each in overrides if each not in of_methods], of_methods
@@ -174,7 +174,7 @@ def _check(job: Job, experiment: Experiment, tokens: int | None) -> None:
 
 
 def _axis(job: Job, experiment: Experiment, over: Over | None) -> Axis:
-    """Return the values of `over`; without a key, they are those of the slowest links."""
+    """Return the axis of `over`; values without a key are bandwidths of the slowest links."""
     if over is None:
         return Axis()
     if not isinstance(over, Mapping):

@@ -32,7 +32,7 @@ def scenario_text(job: Job, method: Method) -> str:
 
 
 def write_folder(job: Job, texts: Mapping[str, str], out: str | os.PathLike[str] | None) -> Path:
-    """Write texts by their file names, and return the folder; by default the first one without other such files."""
+    """Write the scenario files and return their folder, by default the first without conflicting files."""
     try:
         folder = _free_folder(job, texts) if out is None else Path(out)
         if other := _other_file(folder, texts):

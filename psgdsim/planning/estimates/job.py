@@ -55,17 +55,17 @@ class WorkOptions(NamedTuple):
 
 @dataclass(frozen=True)
 class Job:
-    """A model without values on some machines.
+    """A model without values, and the machines that train it.
 
     Attributes:
-        title: what it is, in a few words.
-        keys: its scenario, as plain data.
-        tokens: those of a step on all workers; None if its samples are not text.
+        title: a short description.
+        keys: the job's scenario, as plain data.
+        tokens: the tokens per step on all workers; None if the samples are not text.
         accumulation: the micro-batches of a step.
-        site: the workers of a site.
-        assumptions: by the key of the scenario.
-        has_own_method: whether the user has chosen its strategy or its codec.
-        cluster: its machines, if options describe them.
+        site_size: the number of workers per site.
+        assumptions: the assumptions in words, by scenario key.
+        has_own_method: whether the user has chosen the strategy or the codec.
+        cluster: the machines, if options describe them.
     """
 
     title: str

@@ -39,7 +39,7 @@ class Method(NamedTuple):
     """A strategy with its codec.
 
     Attributes:
-        unfit: why it makes no sense for the job, if so.
+        unfit: the reason why the method does not suit the job, or None.
     """
 
     name: str
@@ -49,11 +49,11 @@ class Method(NamedTuple):
 
     @property
     def slug(self) -> str:
-        """Its name in files and arguments."""
+        """The method's name in files and arguments."""
         return slug_of(self.name)
 
     def keys(self, job: Job) -> dict[str, Any]:
-        """Return its scenario. Unless the job has a type, shards have FSDP's mixed precision."""
+        """Return the method's scenario. Unless the job sets a dtype, shards use FSDP's mixed precision."""
         model = dict(job.keys["model"])
         model.setdefault("dtype", "bfloat16" if self.strategy.get("shard") else "float32")
         name = f"{job.keys['name'][:52]}-{self.slug}"
@@ -157,7 +157,7 @@ class Shortlist:
         return {} if self._experiment.scenario.network.has_queues else dict(_NCCL)
 
     def _usual_island(self) -> int:
-        """Return a site; in a single site, the fewest machines with room for the model, or GPUs in a single machine."""
+        """Return the GPUs per island: a site, or else the fewest machines (in one machine, GPUs) with room."""
         if self._site < self._workers:
             return self._site
         per_machine = self._experiment.scenario.hosts.ranks_per_host

@@ -25,7 +25,7 @@ MOST: Final = 10**13
 
 
 class Subject(NamedTuple):
-    """A model: a name for its folder, its `model` section, its description, and its longest sequence if known."""
+    """A model's folder name, `model` section, description, and maximum sequence length if known."""
 
     name: str
     keys: dict[str, Any]
@@ -78,7 +78,7 @@ def _short_name(name: str) -> str:
 
 
 def like_trained(task: Task) -> dict[str, Any]:
-    """Return the section of a model with a task's trained arrays, each beside an equal share of its frozen values."""
+    """Return a `sized` model with a task's trained arrays, and the frozen values spread evenly among them."""
     leaves = [
         leaf for leaf in jax.tree.leaves(jax.eval_shape(task.model.layout.oriented, task.backward.shapes)) if leaf.size
     ]

@@ -1,4 +1,4 @@
-"""What an estimate says beside its table."""
+"""The notes and assumptions below an estimate's table."""
 
 from __future__ import annotations
 

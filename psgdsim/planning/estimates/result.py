@@ -40,7 +40,7 @@ class Estimate(Displayed):
         rows: one for each method that suits the job.
         notes: what the columns mean, the error to expect, and the methods that were left out.
         assumptions: by topic.
-        folder: it has each row's scenario, and the plot of `over`.
+        folder: the folder with each row's scenario, and the plot of `over`.
         axis: the setting and the values of `over`.
     """
 
@@ -95,7 +95,7 @@ class Estimate(Displayed):
         return [Styled("Assumed:", "head"), Table((), list(self.assumptions.items()))]
 
     def _table(self, names: Collection[str]) -> Table:
-        """Return some columns beside the methods, of which the fastest that fits is marked."""
+        """Return a table of the named columns, highlighting the fastest method that fits in memory."""
         rows = [_cells(row) for row in self.rows]
         fitting = [i for i, row in enumerate(self.rows) if row.fits is not False]
         if len(rows) > 1 and fitting:

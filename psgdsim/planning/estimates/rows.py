@@ -28,19 +28,19 @@ class Row:
     """One method in an estimate. A figure that the job does not determine is None.
 
     Attributes:
-        method: its name.
+        method: the method's name.
         seconds_per_step: in a long run, with the step's share of a round's exchange.
         utilisation: the share of that time in which a GPU computes gradients.
-        scenario: the file that runs it.
+        scenario: the method's scenario file.
         tokens_per_second: of all GPUs.
         days: for the given `tokens`.
         memory: the state of the model, the optimizer and the method on each GPU, without activations [byte].
         fits: whether that is within the GPU's memory.
-        bandwidth_for_90: what the slowest links need for a utilisation of 0.9 [bit/s]; None if none is enough.
+        bandwidth_for_90: the slowest links' bandwidth for a utilisation of 0.9 [bit/s]; None if none is enough.
         max_utilisation: in that case, the utilisation if those links had no limit.
-        library: the one that ships the method; None for research code.
-        break_even: how many times the baseline's steps it may need, and still end first.
-        over: its utilisation at each value of `over`.
+        library: the library that ships the method; None for research code.
+        break_even: how many times the baseline's steps the method may need, and still end first.
+        over: the utilisation at each value of `over`.
     """
 
     method: str

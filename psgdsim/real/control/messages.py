@@ -86,7 +86,7 @@ class Welcome(Message):
         rank: the worker's rank; for the relay, the number after the last.
         num_ranks: how many ranks there are.
         scenario: the whole scenario, as text.
-        name: the scenario's.
+        name: the scenario's name.
         peers: where each rank listens for frames, and after them the relay if there is one.
         run_id: random; the connections among workers are authenticated by a key derived from it.
         max_frame: the largest frame to accept [byte].
@@ -131,8 +131,8 @@ class Unreached(Message):
     """A process cannot connect to another one.
 
     Attributes:
-        peer: the rank of that one, or the number after the last for the relay.
-        cause: why not.
+        peer: the rank of the other process, or the number after the last for the relay.
+        cause: the connection error.
     """
 
     peer: int
@@ -140,7 +140,7 @@ class Unreached(Message):
 
 
 class Reach(Message):
-    """A process is to connect to one that could not connect to it.
+    """A request to connect to a peer whose own attempt to connect has failed.
 
     Attributes:
         peer: the process to connect to.
@@ -311,7 +311,7 @@ class Finished(Message):
     """A worker's program has ended.
 
     Attributes:
-        time: when [s].
+        time: when the program ended [s].
         lost: the ranks that it lost before, and why.
         num_engine_calls: the number of its collectives that went through torch.distributed.
     """
@@ -424,16 +424,16 @@ class Heartbeat(Message):
     """A heartbeat, which for a worker includes its progress.
 
     Attributes:
-        step: steps it has ended.
-        time: when it ended the last [s].
-        loss: of that step, if it has one.
-        nbytes: what it has sent [byte].
+        step: the number of finished steps.
+        time: when the last step ended [s].
+        loss: the loss of the last step, if there is one.
+        nbytes: the total that the worker has sent [byte].
         state: `waiting` if it is blocked on a message, `meeting` at a step barrier, `ended` when its program is not
             running.
         waits: what it waits for, if it is waiting.
-        messages_sent: so far, one per receiver.
-        messages_received: so far.
-        rows: of the steps that it has ended since the last one, if they are kept.
+        messages_sent: the number of messages sent so far, one per receiver.
+        messages_received: the number of messages received so far.
+        rows: the rows of the steps finished since the last heartbeat, if rows are kept.
         has_notice: whether the worker has received SIGTERM, and wants to leave.
     """
 

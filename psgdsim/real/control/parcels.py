@@ -64,7 +64,7 @@ class _Head(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Sender:
-    """Sends parcels over a channel, those of one kind in turn.
+    """Sends parcels (trees of arrays) over a channel, one of each kind at a time.
 
     A parcel is sent to its end even if its caller is cancelled: the receiver may be waiting for its arrays.
     """
@@ -99,7 +99,7 @@ class Sender:
                 await self._send_arrays(kind, (packed.arrays[name] for name in names))
 
     async def close(self) -> None:
-        """Give up the parcels that are on their way."""
+        """Cancel the transfers in flight."""
         await cancel(*self._tasks)
 
     def on_want(self, want: messages.Want) -> None:
@@ -124,14 +124,14 @@ class Sender:
 
 
 class Sink(Protocol):
-    """The destination of the bytes of some arrays."""
+    """The destination of the bytes of incoming arrays."""
 
     def add(self, data: bytes) -> None:
         """Take the next bytes."""
 
 
 Read = Callable[[Sequence[Entry], Sink], Awaitable[None]]
-"""Asks the sender of an offer for some arrays, and returns once their bytes are in the sink."""
+"""Asks the sender of an offer for the given arrays, and returns once their bytes are in the sink."""
 
 Fetch = Callable[[PartKind, Sequence[Entry], Read], Awaitable[Mapping[str, Stored] | None]]
 """Returns all arrays of an offer by name, and reads those that it lacks; None to do without the parcel."""

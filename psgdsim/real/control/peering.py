@@ -16,17 +16,17 @@ from psgdsim.real.net.handshake import Claim, Role
 from psgdsim.real.net.tcp import Listener, connect, format_address, is_loopback
 
 NUM_PORTS: Final = 64
-"""How many ports from the coordinator's on a worker tries before it takes any."""
+"""The number of ports, from the coordinator's port upwards, that a worker tries before it takes any free port."""
 
 
 def secret_of(token: bytes, run_id: str, number: int) -> bytes:
     """Return the key needed to connect to one process of a run.
 
-    Each has its own: behind an address that several machines share, another one may answer.
+    Each process has its own key: behind an address that several machines share, the wrong process may answer.
 
     Args:
         token: the run's token.
-        run_id: the run's.
+        run_id: the run's id.
         number: the rank of that process, or the number after the last for the relay.
     """
     return hmac.digest(token, f"psgdsim mesh {run_id} {number}".encode(), "sha256")
@@ -85,7 +85,7 @@ class Links:
     Args:
         welcome: lists the run's processes and identifies this one.
         coordinator: where the coordinator listens.
-        take: given each connection and whose it is; a second one of the same process takes the place of the first.
+        take: called with each peer and its connection; a second connection of a peer replaces the first.
         on_unreachable: sends the coordinator the message about a peer that cannot be reached.
         renew: called before the first connection of a peer's replacement; the former process is then refused.
     """
@@ -123,7 +123,7 @@ class Links:
             await self._is_complete
 
     def reach(self, request: messages.Reach) -> None:
-        """Connect to one that could not connect to this process."""
+        """Connect to a peer that could not connect to this process."""
         self._note(request.peer, request.incarnation)
         self._start(self._call(request.peer) if request.detour is None else self._go_round(request))
 

@@ -34,7 +34,7 @@ class Training:
         time: the finish time of the last rank, as far as it is known [s].
         has_begun: whether the warm-up is over, and the clock has started.
         is_exact: whether identical computations give identical bits on all ranks.
-        evaluations: their results so far.
+        evaluations: the evaluation results so far.
         views: decides the members, if workers may leave and join.
         downtimes: the absences of lost workers in a run without views.
     """

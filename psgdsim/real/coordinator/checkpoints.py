@@ -36,7 +36,7 @@ class Saver:
     Args:
         journal: writes the checkpoint.
         rows: the step rows, which the checkpoint refers to.
-        evaluations: their results so far.
+        evaluations: the evaluation results so far.
         counting: returns the ranks that end the steps together.
         on_saved: called with the step of the oldest checkpoint on disk, if the run has many evaluations.
     """

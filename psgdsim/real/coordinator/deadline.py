@@ -11,7 +11,7 @@ class Deadline:
     """Names the last step once a rank's clock has reached `max_time`.
 
     Attributes:
-        is_late: whether one has.
+        is_late: whether any rank's clock has reached `max_time`.
         last_step: the step that no rank had passed by then, once all have answered.
     """
 
@@ -23,7 +23,7 @@ class Deadline:
         self._passed = 0
 
     def on_message(self, member: Member, message: messages.TimeUp | messages.Passed) -> None:
-        """Take a rank's question or answer."""
+        """Handle a rank's report that time is up, or of the last step that it has passed."""
         if self.last_step is not None:
             self._membership.send_all([member], messages.LastStep(self.last_step))
         elif isinstance(message, messages.Passed):

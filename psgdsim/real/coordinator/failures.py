@@ -63,7 +63,7 @@ async def _wait_until_gone(peer: Member, timeout: float) -> None:
 
 
 async def is_common(failed: Member, present: Sequence[Member], former: Sequence[Member]) -> bool:
-    """Return whether a worker's error is one of all workers, and thus the program's and not the machine's.
+    """Return whether all workers have failed, so that the program is at fault rather than a machine.
 
     Args:
         failed: the worker.

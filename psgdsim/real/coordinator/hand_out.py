@@ -15,7 +15,7 @@ from psgdsim.real.net.connection import ConnectionEnded, cancel
 
 
 def states_of(saved: RunState, first_rank: int, heirs: Sequence[int]) -> dict[int, Any]:
-    """Return the states by rank, given the first counting rank and the ranks that must get any state."""
+    """Return the saved state for each rank; `heirs` without a saved state get another rank's."""
     personal = saved.ranks.get(first_rank, {}).get("personal", {})
     states = {rank: {"personal": {rank: local}} for rank, local in personal.items()} | saved.ranks
     # Real ranks keep whole models, so one state serves a group; it must match those that the group has already.

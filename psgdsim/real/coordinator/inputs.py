@@ -1,4 +1,4 @@
-"""The coordinator's answer to a machine whose plugins or data are not the same as its own."""
+"""The check that each machine has the same plugins and data as the coordinator."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class InputCheck:
         self._told: set[tuple[str, str]] = set()
 
     def compare(self, member: Member, found: inputs.Digests) -> None:
-        """Warn of other data. Refuse a latecomer with another plugin, because the others have the right one.
+        """Warn if a rank's data differs; refuse a rejoining rank whose plugin differs.
 
         Raises:
-            PsgdsimError: one of the first ranks has another plugin.
+            PsgdsimError: the plugin of one of the initial ranks differs.
         """
         for mismatch in inputs.mismatches(self._expected, found):
             name = mismatch.name

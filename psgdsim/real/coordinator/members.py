@@ -114,38 +114,38 @@ class Member:
 
     @property
     def name(self) -> str:
-        """Its name in messages."""
+        """The name of the process in messages."""
         return "the relay" if self.role == Role.RELAY else name_of(self.rank, is_server=self.is_server, host=self.host)
 
     @property
     def where(self) -> str:
-        """Its stage and last step, for messages."""
+        """The stage and the last step of the process, for messages."""
         return f"{self.stage}, after step {self.progress.step}" if self.progress.step else self.stage
 
     @property
     def is_reported(self) -> bool:
-        """Whether it has nothing more to report."""
+        """Whether the final report has arrived, and the models too if the process holds them."""
         return self.report is not None and (self.models is not None or not self.has_models)
 
     @property
     def silence(self) -> float:
-        """The time since its last heartbeat, if that is too long for the gap between two; otherwise 0 [s]."""
+        """The time since the last heartbeat if that exceeds `SILENT_SECONDS`; otherwise 0 [s]."""
         seconds = time.perf_counter() - self.last_heartbeat
         return seconds if seconds > SILENT_SECONDS else 0.0
 
     @property
     def time_since_failure(self) -> float:
-        """The time since it reported an error or the loss of a peer; 0 if it has not [s]."""
+        """The time since the process reported an error or the loss of a peer; otherwise 0 [s]."""
         return 0.0 if self.failed_at is None else time.perf_counter() - self.failed_at
 
     @property
     def absence(self) -> float:
-        """How long it has taken no part in training, because it is silent or has lost a peer [s]."""
+        """How long the process has not trained, because it is silent or has lost a peer [s]."""
         return max(self.silence, self.peer_silence + self.time_since_failure)
 
     @property
     def is_returning(self) -> bool:
-        """Whether it has replaced a lost process and is not training yet."""
+        """Whether the process has replaced a lost one and is not training yet."""
         return self.incarnation > 1 and self.stage != "training"
 
     @property
@@ -166,14 +166,14 @@ class Member:
         self.nbytes_before, self.device = former.lost_nbytes, former.device
 
     def note_failure(self, failed: messages.Failed) -> None:
-        """Record that its program has failed."""
+        """Record that the member's program has failed."""
         self.failed_at = time.perf_counter()
         self.peer_silence = max(self.peer_silence, failed.silence)
         if failed.lost_peer is None:
             self.failure = failed.cause
 
     def add_rows(self, rows: Sequence[dict[str, Any]]) -> None:
-        """Take the rows of its next steps."""
+        """Append the rows of the member's next steps."""
         if self.num_earlier_processes:
             rows = [row | {"incarnation": self.num_earlier_processes + self.incarnation} for row in rows]
         if rows:
@@ -182,7 +182,7 @@ class Member:
             self._confirm_rows()
 
     def store_rows(self) -> None:
-        """Write all its rows to disk."""
+        """Write all of the member's rows to disk."""
         self.rows.flush()
         self._confirm_rows()
 
@@ -194,7 +194,7 @@ class Member:
             self.channel.post(messages.RowsStored(link))
 
     def accept_parcels(self, max_nbytes: int, keep: Callable[[int, PartKind, Any], None], fetch: Fetch) -> None:
-        """Begin to take its parcels (see `parcels.Receiver`); `keep` gets its rank and those that are to be saved."""
+        """Start receiving the member's parcels; `save` gets the rank and each parcel that goes to disk."""
 
         def deliver(kind: PartKind, tree: Any) -> None:
             if kind == "models":
@@ -207,7 +207,7 @@ class Member:
         self._parcels = Receiver(self.channel, max_nbytes, deliver, fetch)
 
     def drop_parcels(self) -> None:
-        """Wait no longer for the arrays that it was asked for."""
+        """Stop waiting for the arrays that were requested from the member."""
         if self._parcels is not None:
             self._parcels.close()
 
@@ -215,7 +215,7 @@ class Member:
         """Accept one part of its report or of a parcel.
 
         Raises:
-            ProtocolError: that is too large or malformed.
+            ProtocolError: the report or parcel is too large or malformed.
         """
         if part.kind == "report":
             if (data := self._report.add(part)) is not None:

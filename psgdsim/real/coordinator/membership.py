@@ -53,7 +53,7 @@ class Layout:
     ticket: messages.Ticket | None = None
 
     def num_lacking(self, ranks: Collection[int]) -> int:
-        """Return the fewest ranks that must join these before the run can train."""
+        """Return how many more ranks must join `ranks` before the run can train."""
         return self.groups.num_lacking(ranks, self.min_workers or self.num_ranks)
 
     @property

@@ -171,7 +171,7 @@ class Rendezvous:
             await channel.receive()  # its heartbeats
 
     async def _keep_as_spare(self, channel: Channel, hello: messages.Hello) -> None:
-        """Wait until a rank is free, and the spares that came earlier have theirs."""
+        """Wait until a rank is free and all earlier spares have been assigned a rank."""
         spares = self._membership.spares
         if self._vacant and not spares:
             return

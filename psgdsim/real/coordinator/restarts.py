@@ -35,8 +35,8 @@ class Restarts:
         left: the restarts of `real.restarts` that remain.
         port: the coordinator's port, which workers that are started by hand rely on; None before the first attempt.
         run_key: tells this run from a later one at the same port.
-        loss: the loss that the run has to recover from; None before the first.
-        outage: its end, if the scenario's faults have caused it.
+        loss: the time of the failure that the run has to recover from; None before the first.
+        outage: the end of that failure, if the scenario's faults have caused it.
         history: the views of an elastic run, in all attempts.
         downtimes: likewise, the absences of lost workers in any other run.
         on_training: called with the training time when an attempt after a loss begins to train [s].

@@ -25,7 +25,7 @@ INDEX_INTERVAL: Final = 1.0
 
 
 class StepRows:
-    """The rows of one attempt, and those that it takes over.
+    """The step rows of one attempt, and the rows that it inherits from earlier attempts.
 
     Args:
         journal: has the file; without one, all rows stay in memory.

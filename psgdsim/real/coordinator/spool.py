@@ -61,7 +61,7 @@ class Spool:
         self._arriving: dict[str, asyncio.Event] = {}
 
     async def fetch(self, entries: Sequence[Entry], read: Read) -> dict[str, Stored]:
-        """Return the arrays of one rank's offer, and ask that rank for those that no other one is sending.
+        """Return the arrays of one rank's offer; request only the arrays that no other rank is sending.
 
         Raises:
             OSError: they cannot be written.

@@ -44,7 +44,7 @@ class Supervisor:
         on_heartbeat: called with the sender of each heartbeat.
 
     Attributes:
-        membership: as given.
+        membership: the processes that have joined.
         is_common_error: whether all workers have raised an error.
     """
 

@@ -97,7 +97,7 @@ class Views:
         """Dismiss the workers with a notice that are between two views, unless they alone have the model.
 
         Raises:
-            RankFailed: they alone have it, and all of them are ready to send it.
+            RankFailed: only leaving workers have the model, and all of them are ready to send it.
         """
         state, workers = self.quorum.state, self._membership.workers
         self._leaving = {member for member in self._leaving if not member.is_lost}
@@ -145,7 +145,7 @@ class Views:
                 self._supervisor.evict(member, effect.peer)
             elif not member.is_lost:
                 view, verdict = (effect.value, None) if isinstance(effect.value, View) else (None, effect.value)
-                # A step, not only its copies.
+                # The vote has committed a training step, not just the state copies for new members.
                 if verdict in (COMMITTED, CHANGING) and effect.request.step > before.step:
                     self._fresh.clear()
                     verdict = CHANGING if self._leaving else verdict

@@ -48,7 +48,7 @@ class BackendUse(NamedTuple):
 
 
 def backend_use(scenario: Scenario | None, hosts: Hosts) -> BackendUse | None:
-    """Return what to test for a scenario, or for an unknown one; None if it needs only psgdsim's connections."""
+    """Return a scenario's use of torch.distributed, or None for none; without a scenario, assume gloo."""
     names = [host.name for host in hosts.hosts]
     if scenario is None:
         return BackendUse("gloo", names, is_certain=False)
@@ -111,7 +111,7 @@ class BackendProbe:
         self._receptions: list[Reception] = []
 
     def listen(self, host: str) -> BackendEndpoint:
-        """Listen on some ports of an address."""
+        """Listen on `NUM_SAMPLES` ports that the kernel picks."""
         for _ in range(NUM_SAMPLES):
             self._receptions.append(Reception(Listener(host, 0), self._number, self._secret))
         return BackendEndpoint(host, [reception.port for reception in self._receptions], ephemeral_ports())

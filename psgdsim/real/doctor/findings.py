@@ -62,7 +62,7 @@ def findings(patients: Sequence[HostReport], here: Facts, port: int, use: Backen
     Args:
         patients: the machines.
         here: the facts of this machine, which the others should match.
-        port: the coordinator's; 0 for any free one.
+        port: the coordinator's port; 0 for any free one.
         use: the backend whose ports were tested, if any.
     """
     reached = [patient for patient in patients if patient.facts is not None]

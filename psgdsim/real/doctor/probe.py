@@ -30,7 +30,7 @@ class Begin(msgspec.Struct, tag=True):
     Attributes:
         number: which machine this is.
         names: the names of all machines, for messages.
-        port: the coordinator's.
+        port: the coordinator's port.
         is_alone: whether all machines are this one.
         is_here: whether this machine is the coordinator's.
     """

@@ -21,7 +21,7 @@ VISIT_SECONDS: Final = 7.0
 
 NUM_ROUND_TRIPS: Final = 5
 
-EVERYWHERE: Final = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - visitors have to know the secret
+EVERYWHERE: Final = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - clients must know the secret
 """The wildcard address."""
 
 MEASURE_SECONDS: Final = 0.05
@@ -68,7 +68,7 @@ class Reception:
 
     @property
     def port(self) -> int:
-        """Where it listens."""
+        """The listening port."""
         return self._listener.port
 
     async def _answer(self, connection: Connection, claim: Claim) -> None:

@@ -26,7 +26,7 @@ class Store:
         host: the address to listen on; PyTorch by itself would listen on all.
 
     Attributes:
-        port: a free one.
+        port: the port that the operating system has chosen.
 
     Raises:
         PsgdsimError: the address cannot be listened on.
@@ -49,7 +49,7 @@ class Store:
 
 @dataclass(frozen=True)
 class Backend:
-    """A rank's means to make process groups.
+    """A rank's factory of process groups.
 
     Attributes:
         name: `gloo` or `nccl`.

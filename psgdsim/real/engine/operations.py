@@ -65,7 +65,7 @@ class Operation(ABC):
 
     Attributes:
         members: the ranks, ascending.
-        description: what the others must know of the value.
+        description: the encoded structure and array layouts of the value, for the other members.
     """
 
     def __init__(self, exchange: Exchange, rank: int, value: Payload, device: str) -> None:
@@ -87,7 +87,7 @@ class Operation(ABC):
 
     @abstractmethod
     def sent_nbytes(self, described: Sequence[Description]) -> int:
-        """Return what this member would send if the backend used a ring [byte]."""
+        """Return the amount that this member would send if the backend used a ring [byte]."""
 
     def _buffer(self, nbytes: int) -> Tensor:
         """Return a new buffer of bytes that begins with this member's arrays."""
@@ -136,7 +136,7 @@ class _Sum(Operation):
 
 
 class _PartOfSum(_Sum):
-    """A reduce-scatter, as an all-reduce: the backends' own need parts of equal sizes."""
+    """A reduce-scatter, run as an all-reduce: the backends' reduce-scatter needs parts of equal sizes."""
 
     def run(self, group: Any, described: Sequence[Description]) -> Any:
         total = self._total(group, described)
@@ -197,7 +197,7 @@ class _SwapStacked(Operation):
 
 
 class _Broadcast(Operation):
-    """The first rank's payload for all."""
+    """A broadcast of the first rank's payload."""
 
     def __init__(self, exchange: Exchange, rank: int, value: Payload, device: str) -> None:
         super().__init__(exchange, rank, value if rank == exchange.ranks[0] else None, device)

@@ -22,13 +22,13 @@ MAX_TEAMS: Final = 32
 
 @dataclass(eq=False)
 class Team:
-    """This rank's side of the collectives of some ranks.
+    """This rank's state for the collectives of one set of ranks.
 
     Attributes:
         token: random. The members' tokens name the process group, so if one of them starts afresh, all connect anew.
         group: the process group, after the first collective.
         tasks: the collectives in progress.
-        loss: the error of those that `Engine.drop` has cancelled.
+        loss: the error for the collectives that `Engine.drop` has cancelled.
     """
 
     token: str = field(default_factory=lambda: secrets.token_hex(8))
@@ -41,10 +41,10 @@ class Engine:
     """The process groups of a rank, which its warm-up and its training share.
 
     Args:
-        backend: makes them.
+        backend: creates the process groups.
         mesh: the rank's connections.
         grace: how long it may take until the loss of a member is known [s].
-        exclusive_device: that of the backend.
+        exclusive_device: the device that no other member of a group may use; empty if the backend has no such rule.
     """
 
     def __init__(self, backend: Backend, mesh: Mesh, grace: float, exclusive_device: str) -> None:
@@ -56,7 +56,7 @@ class Engine:
         self._teams: dict[tuple[int, ...], Team] = {}
 
     def team(self, members: tuple[int, ...]) -> Team:
-        """Return the team of some ranks."""
+        """Return the slot of a set of ranks, and mark it as the most recently used."""
         team = self._teams.pop(members, None) or Team()
         if len(self._teams) >= MAX_TEAMS:
             idle = [ranks for ranks, each in self._teams.items() if not each.tasks]
@@ -66,7 +66,7 @@ class Engine:
         return team
 
     def group(self, team: Team, members: Sequence[int], name: str) -> Group:
-        """Return a team's process group of this name; it takes the place of another."""
+        """Return the slot's process group of this name, replacing a group of another name."""
         if team.group is not None and team.group.name == name:
             return team.group
         if team.group is not None:
@@ -77,7 +77,7 @@ class Engine:
         return team.group
 
     def drop(self, peer: int | None, cause: str) -> None:
-        """Give up the teams that have a rank, or all for None; their collectives fail with `PeerLost`."""
+        """Drop the slots that include `peer`, or all for None; their collectives fail with `PeerLost`."""
         for members in [members for members in self._teams if peer is None or peer in members]:
             team = self._teams.pop(members)
             other = next(rank for rank in members if rank != self._mesh.rank)

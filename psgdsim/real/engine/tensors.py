@@ -23,7 +23,7 @@ SUMMED_AS: Final = {
 
 
 class Layout(NamedTuple):
-    """All of an array except its numbers.
+    """The metadata of an array.
 
     Attributes:
         dtype: the name of its dtype.

@@ -40,15 +40,15 @@ A longer wait would let the errors of a crashed rank's peers pass for the cause.
 
 
 class Start(msgspec.Struct, tag=True):
-    """Asks for the ranks of this machine.
+    """A request to start ranks on this machine.
 
     Attributes:
-        numbers: which ranks.
-        residents: all ranks that live here, so that one that is started again gets its device.
-        arguments: of the Python interpreter, the same for all but for the coordinator's address, which is added.
-        address: where the coordinator is found, as `HOST:PORT`.
-        timeout: how long to try to reach it before that is reported [s].
-        devices: what they compute on, in turn; nothing for whatever there is.
+        numbers: the ranks to start.
+        residents: all ranks of this machine, so that a restarted rank gets the same device.
+        arguments: the Python interpreter's arguments for every rank; the coordinator's address is appended.
+        address: the coordinator's address, as `HOST:PORT`.
+        timeout: how long to try to reach the coordinator before reporting a failure [s].
+        devices: the devices, assigned round-robin; empty for all available devices.
     """
 
     numbers: list[int]
@@ -88,12 +88,12 @@ class Signal(msgspec.Struct, tag=True):
 
 
 class Here(msgspec.Struct, tag=True):
-    """The first report.
+    """The agent's first report.
 
     Attributes:
-        version: the psgdsim of this machine.
-        python: the interpreter that runs it.
-        caller: from which address the connection of ssh comes; empty if there is none.
+        version: the psgdsim version on this machine.
+        python: the path of the interpreter.
+        caller: the source address of the ssh connection; empty without ssh.
     """
 
     version: str
@@ -274,7 +274,7 @@ class Agent:
         self._look()
 
     def _look(self) -> None:
-        """See whether anything is left to do here."""
+        """Finish once all started ranks have ended."""
         if self._are_started and not any(child.is_running for child in self._children.values()):
             self._finish()
 

@@ -42,7 +42,7 @@ def local_login() -> AgentLogin:
 
 
 class AgentClient(ssh.AgentConnection):
-    """A connection that another thread gives orders to, once `survey` has its result.
+    """A connection to an agent; another thread may send requests once `survey` has its result.
 
     Attributes:
         survey: the machine's answer, or the reason why it is lost; an empty survey if none was requested.

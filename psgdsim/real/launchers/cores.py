@@ -12,11 +12,11 @@ from psgdsim.real.launchers import launch
 
 
 class RankCores:
-    """The cores of a rank, within those that its process has when this is created.
+    """A rank's share of the cores that its process may use when this object is created.
 
     Args:
-        rank: its number.
-        neighbours: the ranks on its machine.
+        rank: the rank.
+        neighbours: the ranks on the same machine.
     """
 
     def __init__(self, rank: int, neighbours: Sequence[int]) -> None:

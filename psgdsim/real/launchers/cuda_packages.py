@@ -59,12 +59,12 @@ def clashing() -> list[str]:
 
 
 def describe_clash(packages: Sequence[str]) -> str:
-    """Return what is wrong with the result of `clashing`."""
+    """Describe the problem with the packages that `clashing_packages` has found."""
     return f"{', '.join(packages)} overwrite each other, so jax or PyTorch gets the libraries of another CUDA version"
 
 
 def repair(packages: Sequence[str]) -> str:
-    """Return the command that leaves only PyTorch's CUDA version of some clashing packages.
+    """Return the command that leaves only PyTorch's CUDA version of the clashing packages.
 
     All of them are removed first, because removing one also deletes the files of the other.
     """

@@ -1,6 +1,6 @@
 """The environment of every process that computes: its GPU, its share of the memory, and deterministic kernels.
 
-jax reads all of it once, when it starts its backends.
+jax reads these variables once, when it starts its backends.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ DEVICE_VARIABLE: Final = "PSGDSIM_DEVICE"
 """Names the environment variable with the GPU that a rank must compute on; empty if the CPU is no error."""
 
 SAME_KERNELS: Final = "--xla_gpu_autotune_level=0"
-"""Without it, each process times several kernels and takes the fastest, so that two processes may round differently."""
+"""Without this flag, each process times several kernels and takes the fastest, so processes may round differently."""
 
 SAME_ORDER: Final = "--xla_gpu_exclude_nondeterministic_ops=true"
-"""Without it, some kernels add in another order each time."""
+"""Without this flag, some kernels add in another order each time."""
 
 _SHARE_VARIABLES: Final = ("XLA_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_MEM_FRACTION")
 """The current name and the deprecated one; jaxlib turns CUDA off if both are set."""
@@ -156,7 +156,7 @@ def split_warnings(model: Model) -> list[str]:
 
 
 def advice_for_jax() -> str:
-    """Return what to do if jax computes on the CPU of a machine with a GPU."""
+    """Return advice for when jax computes on the CPU of a machine with a GPU."""
     if not has_cuda():
         return f"run `{cuda_packages.install_jax()}`"
     if not _wants_gpus():
@@ -165,7 +165,7 @@ def advice_for_jax() -> str:
 
 
 def advice_for_torch() -> str:
-    """Return what to do if PyTorch computes on the CPU of a machine with a GPU."""
+    """Return advice for when PyTorch computes on the CPU of a machine with a GPU."""
     if cuda_packages.cuda_of_torch() is None:
         return f"run `{cuda_packages.install_torch()}`"
     return "check the model's device, and with nvidia-smi that the driver fits PyTorch's CUDA version"

@@ -45,16 +45,16 @@ _FIRST_SPECIAL_STEP: Final = 0xFFFFFFF0
 
 @dataclass(frozen=True)
 class Group:
-    """The tasks of one step, and which of them this process is.
+    """The tasks that an external launcher has started together, and this process's place among them.
 
     Attributes:
-        launcher: what has started them.
-        rank: the number of this one.
-        size: how many there are.
-        local_rank: the number of this one on its machine.
-        local_size: how many there are on its machine.
-        host: where the first one is.
-        port: where it listens.
+        launcher: the name of the launcher.
+        rank: the rank of this task.
+        size: the number of tasks.
+        local_rank: the rank of this task within its machine.
+        local_size: the number of tasks on this machine.
+        host: the machine of the first task.
+        port: the port on which the first task listens.
     """
 
     launcher: str
@@ -67,14 +67,14 @@ class Group:
 
     @property
     def is_local(self) -> bool:
-        """Whether all are on one machine."""
+        """Whether all tasks are on one machine."""
         return self.local_size == self.size
 
     def settings(self, num_ranks: int) -> list[str]:
-        """Return what the scenario says of real mode in such a group.
+        """Return the overrides of the scenario's `real` section for this group.
 
         Raises:
-            ScenarioError: there is another number of tasks, or the first is not where the others look for it.
+            ScenarioError: the number of tasks is not `num_ranks`, or the first task is not on `host`.
         """
         if num_ranks != self.size:
             raise ScenarioError(
@@ -243,7 +243,7 @@ def tasks_per_node(counts: str) -> list[int]:
 
 
 def _port(variables: Mapping[str, str], job: str) -> int:
-    """Return where the first task listens: where it is told to, or else on a port that follows from the job's name."""
+    """Return the first task's port: `MASTER_PORT`, or else a port derived from the job's name."""
     return _number(variables, "MASTER_PORT", _FIRST_PORT + zlib.crc32(job.encode()) % _NUM_PORTS, range(1, 2**16))
 
 

@@ -30,9 +30,9 @@ class ForkServer:
     """A handle to a running fork server.
 
     Attributes:
-        channel: the socket to it.
+        channel: the socket to the server.
         process: the process.
-        is_taken: locked while it serves a run.
+        is_taken: locked while the server serves a run.
     """
 
     def __init__(self, environment: Mapping[str, str]) -> None:
@@ -52,14 +52,14 @@ class ForkServer:
             )
 
     def take(self, environment: Mapping[str, str]) -> bool:
-        """Reserve it for a run unless it has ended, serves another one, or has other modules or cores than the run."""
+        """Reserve the server, unless it has ended, is in use, or has other modules or cores than the run."""
         changes = _changes(self.environment, environment)  # jax and Python have read theirs already
         has_changed = any(name.startswith(("PYTHONPATH", search_path.VARIABLE, "JAX_")) for name in changes)
         is_fit = self.folder == Path.cwd() and self._cores == affinity.allowed() and not has_changed
         return is_fit and self.process.poll() is None and self.is_taken.acquire(blocking=False)
 
     def end(self) -> None:
-        """End it, and with it all that it forked."""
+        """Kill the server, and with it all forked processes."""
         self.channel.close()
         self.process.kill()
         self.process.wait()
@@ -85,11 +85,11 @@ class Forks:
         """Fork a process; the next may be asked for when this returns.
 
         Args:
-            arguments: of the interpreter that it is to be.
-            environment: its own.
+            arguments: the interpreter arguments of the new process.
+            environment: the environment of the new process.
 
         Raises:
-            PsgdsimError: that was not possible.
+            PsgdsimError: the process could not be started.
         """
         self._begun, self._output = self._loop.create_future(), asyncio.StreamReader()
         request = forkserver.Fork(list(arguments), _changes(self._server.environment, environment))
@@ -162,7 +162,7 @@ def _changes(base: Mapping[str, str], environment: Mapping[str, str]) -> dict[st
 @contextlib.contextmanager
 def kept(environment: Mapping[str, str]) -> Iterator[None]:
     """Keep one fork server for all runs in the block, instead of one per run."""
-    global _kept  # noqa: PLW0603 - of a process there is one, and so of what it keeps
+    global _kept  # noqa: PLW0603 - one shared server per process
     before = _kept
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):  # the runs then start their processes anew

@@ -47,7 +47,7 @@ class Fork(msgspec.Struct, tag=True):
     """Asks for a process; the file descriptor that comes along is to be its standard output and error.
 
     Attributes:
-        arguments: of the interpreter, `-m MODULE ...` or `FILE ...`.
+        arguments: the interpreter's arguments, `-m MODULE ...` or `FILE ...`.
         environment: its environment's differences from the fork server's; None removes a variable.
     """
 
@@ -169,7 +169,7 @@ class ForkServer:
 
 
 def run(arguments: Sequence[str]) -> None:
-    """Do what the interpreter does with its arguments, `-m MODULE ...` or `FILE ...`."""
+    """Run `-m MODULE ...` or `FILE ...` as the Python interpreter would."""
     if arguments[0] == "-m":
         sys.argv = list(arguments[1:])
         runpy.run_module(arguments[1], run_name="__main__", alter_sys=True)

@@ -51,13 +51,13 @@ _OUTPUT_TIMEOUT = 1.0
 
 
 class Child:
-    """A process that this one started.
+    """A process that this process has started.
 
     Args:
-        number: its rank, or the number after the last for the relay.
-        name: its name in messages, such as `"rank 3"`.
-        on_output: receives each line that it prints.
-        on_exit: called when it has ended.
+        number: the child's rank; for the relay, the number after the last rank.
+        name: the child's name in messages, such as `"rank 3"`.
+        on_output: receives each line that the child prints.
+        on_exit: called when the child has ended.
     """
 
     def __init__(self, number: int, name: str, process: AsyncProcess, on_output: OnOutput, on_exit: OnExit) -> None:
@@ -68,12 +68,12 @@ class Child:
 
     @property
     def is_running(self) -> bool:
-        """Whether it has not ended yet."""
+        """Whether the process is still running."""
         return self._process.returncode is None
 
     @property
     def fate(self) -> str:
-        """How it ended."""
+        """A description of how the process has ended."""
         if self._process.reason:
             return self._process.reason
         code = self._process.returncode or 0
@@ -84,7 +84,7 @@ class Child:
 
     @property
     def exit_code(self) -> int:
-        """Its exit code; negative if it was killed by a signal."""
+        """The exit code; negative if a signal has killed the process."""
         return self._process.returncode or 0
 
     async def _run(self, on_exit: OnExit) -> None:
@@ -114,12 +114,12 @@ class Child:
         self._on_output(self, text)
 
     def send_signal(self, signum: int) -> None:
-        """Send it a signal unless it has ended."""
+        """Send a signal to the process unless it has ended."""
         if self.is_running:
             self._process.send_signal(signum)
 
     async def wait(self) -> None:
-        """Wait until it has ended and all it printed is in the log."""
+        """Wait until the process has ended and all its output is in the log."""
         await asyncio.wait({self._watch})
 
 
@@ -137,7 +137,7 @@ class Launcher:
 
     Args:
         token: passed on in the environment, never on the command line.
-        on_output: receives each line that they print.
+        on_output: receives each line that the processes print.
         on_exit: called with each process when it has ended.
     """
 
@@ -151,13 +151,13 @@ class Launcher:
         """Start a process; the next may be started when this returns.
 
         Args:
-            number: the rank that it is to ask for.
+            number: the rank that the process will request.
             name: its name in messages.
             command: the program and its arguments.
             variables: environment variables in addition to those of this process.
 
         Raises:
-            PsgdsimError: it could not be forked.
+            PsgdsimError: the process could not be forked.
         """
         own = {TOKEN_VARIABLE: self._token, RANK_VARIABLE: str(number)}
         found = child_environment({**(variables or {}), **own})
@@ -171,7 +171,7 @@ class Launcher:
         return Child(number, name, process, self._on_output, self._on_exit)
 
     def close(self) -> None:
-        """Start no more; all have ended."""
+        """Release the fork server, after all processes have ended."""
         if self._forks is not None:
             self._forks.close()
 
@@ -209,7 +209,7 @@ def join_timeout(num_ranks: int) -> float:
 
 
 def asked_rank() -> int | None:
-    """Return the rank that this process is to ask for, if it is told so."""
+    """Return the rank that the environment tells this process to request, if any."""
     text = os.environ.get(RANK_VARIABLE, "")
     return int(text) if text.isdecimal() else None
 

@@ -61,21 +61,21 @@ class Namespace:
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Be in it for the length of a block; sockets and devices that are made meanwhile stay there."""
+        """Enter the namespace for a block; sockets and devices created meanwhile stay in the namespace."""
         with _coming_back():
             enter(self.path)
             yield
 
     def set(self, name: str, value: int) -> None:
-        """Change one of its settings, such as `ipv4/ip_forward`."""
+        """Set a network sysctl of the namespace, such as `ipv4/ip_forward`."""
         with self.entered():
             Path("/proc/sys/net", name).write_text(str(value), encoding="ascii")
 
     def run(self, program: str, commands: Iterable[str]) -> None:
-        """Give commands to `ip` or `tc` in it.
+        """Run `ip` or `tc` commands in the namespace.
 
         Raises:
-            PsgdsimError: one has failed.
+            PsgdsimError: a command has failed.
         """
         text = "".join(f"{command}\n" for command in commands)
         with self.entered():
@@ -84,12 +84,12 @@ class Namespace:
             raise PsgdsimError(f"real.emulate: {program} says: {' '.join(ended.stderr.split())}: use --emulate user")
 
     def close(self) -> None:
-        """Let it end with the last process in it."""
+        """Release the namespace, which ends with its last process."""
         os.close(self._file)
 
 
 def missing() -> str:
-    """Return what this machine lacks to make namespaces and links; empty if nothing."""
+    """Return the first unmet requirement for creating namespaces and links; empty if there is none."""
     if not IS_LINUX:
         return "Linux (on Windows, WSL2)"
     if not (shutil.which("ip") and shutil.which("tc")):

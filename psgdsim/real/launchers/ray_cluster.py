@@ -98,13 +98,13 @@ class Shell:
         )
 
     def write(self, data: bytes) -> None:
-        """Write to the standard input; no bytes end it."""
+        """Write to the script's standard input; empty data closes the stream."""
         with contextlib.suppress(BrokenPipeError):
             self._process.stdin.write(data)
             (self._process.stdin.flush if data else self._process.stdin.close)()
 
     def read(self, stream: str) -> bytes:
-        """Return what comes next in `stdout` or `stderr`; no bytes at its end."""
+        """Return the next bytes of `stdout` or `stderr`; empty at the end of the stream."""
         return os.read(getattr(self._process, stream).fileno(), _READ_NBYTES)
 
     def poll(self, *, waits: bool) -> Any:
@@ -151,7 +151,7 @@ def _join_streams(shell: Any) -> int:
 
 
 def main(arguments: Sequence[str]) -> int | str:
-    """List the nodes, or do what `command` stands for; return the exit code, or what went wrong."""
+    """List the nodes, or run a script on a node (see `command`); return an exit code or an error message."""
     import ray
 
     ray.init(os.environ.get("RAY_ADDRESS", "auto"), logging_level="error", log_to_driver=False)

@@ -39,7 +39,7 @@ class KnownMachines:
     """The machines that a run has reached, in any of its attempts. Only these are worth waiting for.
 
     Args:
-        timeout: how long to wait for one that is down [s].
+        timeout: how long to wait for a machine that is down [s].
     """
 
     def __init__(self, timeout: float) -> None:

@@ -27,9 +27,9 @@ class BatchJob(NamedTuple):
     """One run in the queue.
 
     Args:
-        scenario: what to run.
+        scenario: the scenario to run.
         folder: the run folder, an absolute path; the job's files are beside it, for it has to be empty at the start.
-        options: of sbatch, as `NAME=VALUE` or `NAME`.
+        options: options for sbatch, as `NAME=VALUE` or `NAME`.
     """
 
     scenario: Scenario
@@ -96,7 +96,7 @@ class BatchJob(NamedTuple):
         """Write the batch file, and the scenario as it is now: its own file may change while the job waits.
 
         Raises:
-            PsgdsimError: they cannot be written, or those of another job are there.
+            PsgdsimError: the files cannot be written, or another job's files exist.
         """
         texts = {self.file("sbatch"): self.script(), self.file("scenario.yaml"): dump(self.scenario)}
         try:
@@ -112,7 +112,7 @@ class BatchJob(NamedTuple):
         """Write the files and submit the job; return its id.
 
         Raises:
-            PsgdsimError: see `write`; or Slurm is not there, or refuses it.
+            PsgdsimError: see `write`; or Slurm is not available, or refuses the job.
         """
         self.write()
         command = ["sbatch", "--parsable", str(self.file("sbatch"))]

@@ -43,7 +43,7 @@ SSH_FAILED: Final = 255
 """The exit code of ssh where it failed itself."""
 
 NO_LOGINS: Final = 254
-"""Its exit code if an sshd without PAM finds /etc/nologin."""
+"""The exit code of ssh if an sshd without PAM finds /etc/nologin."""
 
 CONNECT_TIMEOUT: Final = 20
 """How long a machine may take to answer [s]."""
@@ -142,7 +142,7 @@ class AgentConnection(ABC):
                 return code
 
     def _why_down(self, code: int) -> str:
-        """Return what the last login said about a machine that is down; empty if it failed for another reason."""
+        """Return the last login's message that the machine is down; empty after any other failure."""
         return _printable(reboots.why_down(self._complaints) or "") if code in (SSH_FAILED, NO_LOGINS) else ""
 
     def _pause_while_up(self, code: int, pauses: Iterator[float]) -> float | None:
@@ -228,14 +228,14 @@ class Machine(AgentConnection):
     """One machine, and the ranks that are started there.
 
     Args:
-        host: its entry in the hosts file.
+        host: the machine's entry in the hosts file.
         is_here: whether it is this machine.
         numbers: the ranks.
         residents: all ranks that live there.
-        arguments: of the Python interpreter that each becomes; the coordinator's address is appended.
+        arguments: the Python interpreter's arguments for each rank; the coordinator's address is appended.
         token: the shared secret of the run.
         ports: where the processes of the run may listen, if that is a range.
-        address: returns where the coordinator is found from there; given the address that ssh comes from, or nothing.
+        address: returns the coordinator's address for the machine, given ssh's source address (may be empty).
         is_again: whether these ranks have been started there before.
         known: the machines that the run has reached; if this is one, its logins are repeated while it is down.
 
@@ -431,12 +431,12 @@ async def log_in(
     """Start a module's process on a machine.
 
     Args:
-        host: the machine, and what is known of it.
-        module: what to run there; it has the standard streams for itself.
-        variables: its environment variables.
+        host: the machine.
+        module: the module to run, which gets the standard streams.
+        variables: the environment variables of the process.
         is_here: whether it is this machine.
         timeout: how long the machine may take to answer [s].
-        room: for how many ranks a node of Ray is to keep cores and GPUs.
+        room: the number of ranks for which a Ray node reserves cores and GPUs.
 
     Raises:
         OSError: there is no ssh.

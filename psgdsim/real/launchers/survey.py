@@ -39,9 +39,9 @@ class Survey(msgspec.Struct, tag=True):
     Attributes:
         problem: why the script cannot run there; the rest is then empty.
         interfaces: the name of the interface that has each address, without the loopback.
-        called: the address at which ssh has reached it.
+        called: the address at which ssh has reached the machine.
         caller: the address from which ssh has come.
-        named: the address of its host name.
+        named: the address of the machine's host name.
         gpus: CUDA's names of the devices in question; empty for the CPU.
         kept: the variables for which psgdsim has defaults, and that the user has set there.
         digests: the digests of the requested inputs (see `real.inputs`).

@@ -43,7 +43,7 @@ def may_be_same_job(earlier: Job, now: Job, *, has_restarted: bool) -> bool:
 
     Args:
         earlier: the job that has written a run folder.
-        now: that of this task.
+        now: the job of this task.
         has_restarted: whether this task's agent has counted a restart.
     """
     if any(earlier.get(key) != now[key] for key in ("run_id", "allocation")):

@@ -1,4 +1,4 @@
-"""Make an authority, and certificates of it for machines."""
+"""Creation of a certificate authority, and of the machine certificates that it signs."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Identity(NamedTuple):
     key: ec.EllipticCurvePrivateKey
 
     def as_pem(self) -> tuple[bytes, bytes]:
-        """Return the content of their files."""
+        """Return the certificate and the key in PEM format."""
         pem = serialization.Encoding.PEM
         key = self.key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
         return self.certificate.public_bytes(pem), key
@@ -39,8 +39,8 @@ def make_certificates(folder: Path, names: Sequence[str], days: int) -> list[Pat
     """Make a folder with a certificate for each name, which only this user can read; return these folders.
 
     Args:
-        folder: holds them, and the authority; one that is there already is used again.
-        names: of machines.
+        folder: the parent of these folders. It also holds the authority, which is reused if it exists.
+        names: the machine names.
         days: how long the certificates are valid.
 
     Raises:

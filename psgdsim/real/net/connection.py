@@ -56,8 +56,8 @@ class Write:
         has_begun: whether a part of it is written.
 
     Attributes:
-        task: carries that out.
-        has_begun: whether it was its turn.
+        task: the task that awaits `run`; None if all is written.
+        has_begun: whether the write has reached the front of the queue.
     """
 
     def __init__(self, run: Callable[[Write], Coroutine[Any, Any, None]] | None, *, has_begun: bool) -> None:
@@ -85,7 +85,7 @@ class Connection:
     """One authenticated TCP connection, on a connected, non-blocking socket.
 
     Attributes:
-        sent: bytes given to the socket, by account; what a seal adds to them is `control`.
+        sent: bytes given to the socket, by account; a seal's overhead counts as `control`.
         seal: protects all that is written and read once it is set.
         is_local: whether both ends are on this machine.
     """
@@ -93,7 +93,7 @@ class Connection:
     def __init__(self, sock: socket.socket) -> None:
         self.sent: Counter[Account] = Counter()
         self.seal: Seal | None = None
-        self._unread = memoryview(b"")  # the rest of a record that was larger than its reader's room
+        self._unread = memoryview(b"")  # the rest of a record that was larger than the reader's buffer
         self._heard = 0
         self._silence = 0.0
         self._cause = ""
@@ -147,7 +147,7 @@ class Connection:
         return data
 
     async def fill(self, view: memoryview) -> None:
-        """Read exactly as many bytes as there is room for.
+        """Read exactly `len(view)` bytes into `view`.
 
         Raises:
             ConnectionEnded: the connection ended before.
@@ -215,7 +215,7 @@ class Connection:
         return write
 
     def _write_now(self, parts: Iterable[Buffer], account: Account) -> list[Buffer]:
-        """Write what the operating system takes at once; return the rest."""
+        """Write as much as the socket accepts without blocking; return the rest."""
         rest = list(coalesce(parts))
         while rest:
             try:

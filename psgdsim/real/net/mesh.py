@@ -65,7 +65,7 @@ class Receiver(Protocol):
         """Note that a frame's body has arrived, or that it never will."""
 
     def deliver(self, header: wire.Header, payload: Any) -> None:
-        """Take a frame."""
+        """Accept a complete, decoded frame."""
 
     def lose(self, peer: int, cause: str) -> None:
         """Note that a peer is gone."""
@@ -82,7 +82,7 @@ class Mesh:
 
     Attributes:
         lost: the ranks that are gone, and why.
-        max_frame: as given.
+        max_frame: the frame size limit [byte].
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class Mesh:
         self._tasks = [asyncio.create_task(beating)]
 
     def take(self, peer: int, connection: Connection) -> None:
-        """Take the connection to a rank, or to the relay, whose number is the one after the last rank."""
+        """Add the connection to a rank, or to the relay, whose number is `num_ranks`."""
         if peer in self._returning:
             self._returning.remove(peer)
             del self.lost[peer]
@@ -137,7 +137,7 @@ class Mesh:
             self._former.append(former)
 
     def start_reading(self) -> None:
-        """Begin to take frames; before, they wait in the sockets."""
+        """Start reading frames; until then they wait in the sockets."""
         self._is_reading.set()
 
     def attach(self, phase: int, receiver: Receiver | None) -> None:
@@ -196,7 +196,7 @@ class Mesh:
         return self._peers[dst]
 
     def address_for(self, ranks: Iterable[int]) -> str:
-        """Return an address of this machine at which some ranks reach it; loopback only if that serves for all."""
+        """Return this machine's address as `ranks` reach it; loopback only if all of them use loopback."""
         hosts = [self._peers[rank].local_host for rank in ranks if rank in self._peers]
         return min(hosts, key=is_loopback)
 

@@ -33,7 +33,7 @@ class Pipe:
         return count
 
     async def fill(self, view: memoryview) -> None:
-        """Read exactly as many bytes as there is room for."""
+        """Read exactly `len(view)` bytes into `view`."""
         while view:
             view = view[await self.receive_into(view) :]
 

@@ -92,7 +92,7 @@ class TokenSeal:
 
 
 def cut(data: memoryview, nbytes: int) -> list[memoryview]:
-    """Return the consecutive parts of some data that have at most this size."""
+    """Split `data` into consecutive views of at most `nbytes` bytes."""
     return [data[start : start + nbytes] for start in range(0, len(data), nbytes)]
 
 

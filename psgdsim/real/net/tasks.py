@@ -44,11 +44,11 @@ class SpawnedJob:
         task.add_done_callback(self._tell_if_unheard)
 
     def cancel(self) -> None:
-        """Stop it where it waits; nothing happens if it has ended."""
+        """Cancel the job; nothing happens if it has ended."""
         self._task.cancel()
 
     async def wait(self) -> Any:
-        """Return its result, or raise its error; None if it was cancelled."""
+        """Return the job's result, or raise its error; None if the job was cancelled."""
         self._num_waiters += 1
         try:
             await asyncio.wait({self._task})

@@ -37,7 +37,7 @@ _ATTEMPT_TIMEOUT = 4.0
 """The connect timeout per address, long enough to retransmit two lost packets [s]."""
 
 _ABSENT = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
-"""The error text for an address that does not belong to this machine."""
+"""The error numbers for an address that does not belong to this machine."""
 
 
 class NotThere(ProtocolError):
@@ -102,7 +102,7 @@ class Listener:
     def __init__(self, host: str, port: int, *, level: int = logging.DEBUG) -> None:
         self._level = level
         self._tasks: set[asyncio.Task[None]] = set()
-        self._pending: dict[asyncio.Task[None], float] = {}  # and since when
+        self._pending: dict[asyncio.Task[None], float] = {}  # handshakes, with their start times
         self._context: ssl.SSLContext | None = None
         self._accepting: list[asyncio.Task[None]] = []
         try:
@@ -114,20 +114,20 @@ class Listener:
 
     @property
     def host(self) -> str:
-        """An address that it listens on; one that other machines can reach, if it has any."""
+        """A listening address; if possible one that other machines can reach."""
         return min((str(sock.getsockname()[0]) for sock in self._socks), key=is_loopback)
 
     @property
     def is_local(self) -> bool:
-        """Whether only this machine can reach it."""
+        """Whether only this machine can reach the listener."""
         return is_loopback(self.host)
 
     def serve(self, secret: bytes, on_connection: OnConnection) -> None:
-        """Begin to accept.
+        """Start accepting connections.
 
         Args:
             secret: the secret that the peer must know.
-            on_connection: given each authenticated connection and who it is; it owns the connection.
+            on_connection: called with each authenticated connection, which it then owns, and the peer's identity.
 
         Raises:
             ProtocolError: the certificates of this process cannot be used.

@@ -86,7 +86,7 @@ class TlsSeal:
         """Exchange certificates over a connection, and seal it.
 
         Raises:
-            ProtocolError: one side does not accept that of the other.
+            ProtocolError: one side does not accept the other's certificate.
             ConnectionEnded: the other side is gone.
         """
         room = memoryview(bytearray(MAX_HANDSHAKE_NBYTES))

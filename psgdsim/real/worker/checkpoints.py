@@ -152,7 +152,7 @@ class CheckpointSender:
             self._sending = self._parcels.offer("rank", rank)
 
     async def finish(self) -> None:
-        """Wait until all is sent."""
+        """Wait until the state in flight has been sent."""
         if self._sending is not None:
             sending, self._sending = self._sending, None
             await sending

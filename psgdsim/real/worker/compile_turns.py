@@ -40,7 +40,7 @@ class Turns:
         self._timeout = TIMEOUT
 
     def take(self, key: str) -> None:
-        """Return when the program is this process's to compile, or when the process that compiles it has finished.
+        """Take the lock to compile a program, or wait until the process that holds the lock has finished.
 
         A process that has waited does not take the lock. Ranks would otherwise compile one after the other what jax
         does not cache, such as a program with callbacks.

@@ -38,7 +38,7 @@ class _Stay:
             self._signal.set_result(signum)
 
     async def run(self, host: str, port: int) -> int:
-        """Return the exit code once there has been a signal."""
+        """Run workers until a signal arrives, and return the exit code."""
         pause = SHORTEST_PAUSE
         while not self._signal.done():
             code = await self._take_part(host, port)

@@ -37,7 +37,7 @@ _ORDER_MARK: Final = 2 * _MARK
 
 
 class _Ready(NamedTuple):
-    """A member's message to the lowest rank: its team's token, its payload's description, the time [s], its GPU."""
+    """A member's message to the lowest rank: its slot's token, its payload's description, the time [s], its GPU."""
 
     token: str
     description: Any
@@ -49,11 +49,11 @@ class _Go(NamedTuple):
     """The lowest rank's answer.
 
     Attributes:
-        name: the process group's.
-        descriptions: the distinct ones.
-        places: which of them each member has.
+        name: the name of the process group.
+        descriptions: the distinct payload descriptions.
+        places: each member's index into `descriptions`.
         latest: the member that was ready last.
-        time: when it was [s].
+        time: when that member was ready [s].
         conflict: why the backend cannot serve these members, if so. All then fail, or an elastic run would continue.
     """
 
@@ -66,7 +66,7 @@ class _Go(NamedTuple):
 
 
 class EngineNode(RealNode):
-    """One rank whose collectives go through an engine; see `RealNode` for the other arguments."""
+    """One rank whose collectives go through torch.distributed; see `RealNode` for the other arguments."""
 
     def __init__(self, engine: Engine, *arguments: Any, **settings: Any) -> None:
         self._engine = engine

@@ -114,5 +114,5 @@ class RankEvaluations:
                 await asyncio.sleep(_RETRY_SECONDS)  # while all others are lost, a receive fails at once
 
     async def close(self) -> None:
-        """Stop answering."""
+        """Stop answering requests for models."""
         await cancel(*self._answering)

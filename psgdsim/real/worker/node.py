@@ -69,7 +69,7 @@ class RealNode(Node):
         messages_sent: the number of messages sent so far, one per receiver.
         messages_received: the number of messages received so far.
         num_engine_calls: the number of collectives that went through torch.distributed.
-        modelled_nbytes: what they have sent, which no socket of psgdsim has counted [byte].
+        modelled_nbytes: the amount that these collectives have sent, which no socket of psgdsim has counted [byte].
         on_message: called with each arriving message and its frame's header.
         on_first_message: called when the first message arrives.
         on_row: called when the row of a step is complete.

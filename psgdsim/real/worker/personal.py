@@ -10,7 +10,7 @@ from psgdsim.real.net.tasks import gather
 
 
 class PersonalCopies:
-    """The copies, which `collect` brings up to date.
+    """A server's copies of its clients' local parameters, which `collect` brings up to date.
 
     It asks only the clients that have sent a message since the last time. The others have not trained, or may hang.
 

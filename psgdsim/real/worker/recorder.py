@@ -37,7 +37,7 @@ class RecordingNode(WrappedNode):
 
     _node: RealNode
 
-    # A replay makes these from single operations, so the record must have those.
+    # A replay builds these methods from single operations, so the record must hold the single operations.
     iterate = Node.iterate
     recv_each = Node.recv_each
     send_each = Node.send_each

@@ -1,4 +1,4 @@
-"""Label very unlike runs by their scenarios' names, and by as few settings as tell them apart."""
+"""Short labels for very different runs: the scenario name, and only enough settings to be unique."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LONGEST: Final = 80
 
 
 def brief_rows(found: RankedTable) -> tuple[RankedTable, str]:
-    """Return a comparison with brief settings, and a line about those that it omits, if any."""
+    """Return a table with fewer settings per row, and a note on the omitted settings, if any."""
     if not found.scenarios:
         return found, ""
     settings, line = _brief([row.settings for row in found.rows], found.scenarios, found.within)
@@ -32,7 +32,7 @@ def brief_rows(found: RankedTable) -> tuple[RankedTable, str]:
 
 
 def brief_runs(reading: Reading, needed: Collection[str]) -> Reading:
-    """Return a reading with brief settings if its labels are too long; a speed-up needs all, to find its baseline."""
+    """Drop settings if labels are too long; scaling runs keep all settings, to find their baseline."""
     if is_scaling(reading.runs) or all(len(group.name) <= LONGEST for group in groups(reading.runs, *needed)):
         return reading
     results, given = zip(*reading.runs, *reading.unfinished, strict=True)
@@ -66,6 +66,6 @@ def _brief(
 
 
 def _splits(settings: Sequence[Settings], keys: Sequence[str], key: str) -> bool:
-    """Whether a key differs between settings that are equal in some other keys."""
+    """Whether `key` differs between settings that agree in all of `keys`."""
     pairs = {(tuple(map(each.get, keys)), each.get(key)) for each in settings}
     return len(pairs) > len(dict(pairs))

@@ -74,7 +74,7 @@ def _with_short_matrices(settings: Settings) -> Settings:
 
 
 def _labels(swept: Sequence[Settings | None], documents: Sequence[Any], scenarios: Sequence[str]) -> list[Settings]:
-    """Return the names that sweeps gave to runs; none at all unless each run outside the sweeps can be named, too.
+    """Return the labels that sweeps gave to runs; all empty unless runs outside sweeps can be labelled too.
 
     Such a run takes the names of the setting that it fits, or else the name of its scenario if that is new.
     """
@@ -96,9 +96,10 @@ def _labels(swept: Sequence[Settings | None], documents: Sequence[Any], scenario
 
 
 def _fits(document: Any, alike: Sequence[Any]) -> bool:
-    """Whether a scenario differs from some others only where they differ, or in what real mode needs.
+    """Whether a scenario differs from the group `alike` only in keys that vary within the group.
 
-    That is its settings, and an object from a file in place of one from a cell.
+    Differences that real mode needs are ignored: the `real` section, and a model or data object from a file in place
+    of one from a notebook cell.
     """
     every = [*alike, document]
     further = {*_varying(every)} - {*_varying(alike)}
@@ -202,7 +203,7 @@ def _documents(results: Sequence[StoredRun], identities: Sequence[Identity | Non
 
 
 def _scripts_as_strategies(documents: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Show a script beside built-in methods as one more strategy, without the keys that only those have."""
+    """Present scripts as strategies beside built-in methods, without the keys that scripts lack."""
     scripts = [data for data in documents if data.get(SCRIPT)]
     others = [data for data in documents if not data.get(SCRIPT)]
     if not (scripts and others):

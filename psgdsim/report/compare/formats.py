@@ -148,7 +148,7 @@ def _column(name: str, found: RankedTable, *, has_unit_in_header: bool) -> list[
 
 
 def _is_new(column: Sequence[str], earlier: Cells) -> bool:
-    """Whether a column has numbers that do not repeat those of the target, as `time` does if runs stop there."""
+    """Whether a column has numbers and repeats no to-target column, as `time` does if runs stop there."""
     return any(column[1:]) and not any(" to " in other[0] and other[1:] == column[1:] for other in earlier)
 
 
@@ -212,7 +212,7 @@ def measure_text(name: str, value: Interval, size: float | None = None) -> str:
 
 
 def extent(value: Interval) -> tuple[float, float]:
-    """Return the smaller and the larger of two values; of any other number of values, their mean twice."""
+    """Return the minimum and maximum of an interval of two runs; otherwise the mean twice."""
     if not (value.is_range and value.margin > 0):
         return value.mean, value.mean
     # Without the rounding, a value of 0 would come back as 1e-17.

@@ -86,17 +86,17 @@ def short_value(value: str) -> str:
 
 
 def without(settings: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
-    """Return the settings except some keys."""
+    """Return the settings without the given keys."""
     return {key: value for key, value in settings.items() if key not in keys}
 
 
 def runs_of(found: Iterable[Group], *omitted: str) -> list[Run]:
-    """Return the runs of some groups, without some keys in their settings."""
+    """Return the runs of all groups, with the `omitted` keys removed from their settings."""
     return [Run(result, without(group.settings, omitted)) for group in found for result in group.runs]
 
 
 class Reading(NamedTuple):
-    """The runs in some folders.
+    """The runs loaded from the folders that a user named, with warnings.
 
     Attributes:
         runs: the completed or stopped runs, without duplicate simulations; if there are none, the runs named
@@ -104,7 +104,7 @@ class Reading(NamedTuple):
         unfinished: the other runs: failed, killed or still running.
         warnings: warnings about omitted runs, a mix of kinds of bytes, and those of `provenance`, one line each.
         provenance: the warnings about a mix of versions, and about emulations that fell behind.
-        plan: the question of the plan that the runs answer, if they are those of one.
+        plan: the plan's question and answer, if the runs belong to a plan.
     """
 
     runs: list[Run]
@@ -114,7 +114,7 @@ class Reading(NamedTuple):
     plan: Listing | None = None
 
     def announced(self) -> Reading:
-        """Log the warnings of `provenance`, and return the reading."""
+        """Log the warnings of `provenance`, and return `self`."""
         for line in self.provenance:
             logger.warning(line)
         return self
@@ -130,10 +130,10 @@ class HasSources(Protocol):
 
 
 def folders_in(given: Iterable[Source]) -> list[Folder]:
-    """Return the folders in some arguments, which may be lists or results.
+    """Flatten paths, results and nested lists into a list of folders.
 
     Raises:
-        PsgdsimError: one is none of these.
+        PsgdsimError: a source has another type.
     """
     found: list[Folder] = []
     for each in given:

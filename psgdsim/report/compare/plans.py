@@ -29,9 +29,9 @@ class Listing(NamedTuple):
 
     Attributes:
         winners: the winner of each range, in words.
-        runs: the settings of the runs that it lists, by their folders' names.
-        best: those of them that belong to a winner, or to a method that it does not tell from the winner.
-        objective: what it minimises, `time` or `bytes`.
+        runs: the settings of the listed runs, by folder name.
+        best: the listed runs of a winner, or of a method that is tied with the winner.
+        objective: the quantity that the plan minimises, `time` or `bytes`.
     """
 
     metric: str
@@ -44,15 +44,15 @@ class Listing(NamedTuple):
 
     @property
     def varied(self) -> str | None:
-        """The key that the plan is made over, if its runs have several values of it."""
+        """The key that the plan varies; None if all listed runs have the same value."""
         return self.over if len({each.get(self.over) for each in self.runs.values()}) > 1 else None
 
     def place(self, run: Path) -> int:
-        """Return the position of one of its runs; at each value, those of better methods come first."""
+        """Return a run's index in the listing; at each value, the runs of better methods come first."""
         return list(self.runs).index(run.name)
 
     def write(self, folder: Path) -> None:
-        """Write it to the plan's folder."""
+        """Write the listing to the plan's folder."""
         write_text(folder / LISTING, json.dumps(self._asdict(), indent=2) + "\n")
 
 
@@ -77,7 +77,7 @@ def read_listing(folder: str | os.PathLike[str]) -> Listing | None:
 
 
 def plan_among(folders: Sequence[str | os.PathLike[str]]) -> Listing | None:
-    """Return the listing of a plan, if its folder is the only one."""
+    """Return the plan's listing if `folders` is a single plan folder, else None."""
     return read_listing(folders[0]) if len(folders) == 1 else None
 
 
@@ -87,7 +87,7 @@ def is_plan(folder: Path) -> bool:
 
 
 def counted_runs(plan: StoredSweep, runs: Iterable[Path]) -> list[Path]:
-    """Return those of a plan's runs that it lists, or else the last of each candidate and seed in its table."""
+    """Return the runs in a plan's listing; without a listing, the last run of each candidate and seed."""
     if listing := read_listing(plan):
         return [folder for folder in runs if folder.name in listing.runs]
     found: dict[object, Path] = {}

@@ -1,4 +1,4 @@
-"""Settings that spend different epsilons are no rivals: more noise always costs accuracy."""
+"""Privacy budgets. Settings with different epsilons are not comparable: more noise costs accuracy."""
 
 from __future__ import annotations
 
@@ -21,6 +21,6 @@ def epsilon_of(result: StoredRun) -> float:
 
 
 def is_trade_off(epsilons: Iterable[float]) -> bool:
-    """Whether some epsilons are different budgets; NaN stands for none, as infinity does."""
+    """Whether the epsilons are different budgets; NaN and infinity both mean no privacy."""
     known = [math.inf if math.isnan(each) else each for each in epsilons]
     return max(known, default=0) > _ALIKE * min(known, default=0)

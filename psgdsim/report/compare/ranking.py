@@ -28,7 +28,7 @@ _SENT: Final = MEASURES["sent [MB]"]
 
 
 def key_as_swept(name: str, runs: Sequence[Run]) -> str:
-    """Return the key under which some runs have a setting that the user calls by any of its names."""
+    """Return `name` if the runs' settings use that spelling, else the standard spelling of the key."""
     return name if any(name in run.settings for run in runs) else standard_key(name)
 
 
@@ -44,7 +44,7 @@ def varying_keys(runs: Sequence[Run], option: str, given: str | None) -> tuple[s
 
 @dataclass(frozen=True)
 class Ranking:
-    """The order of the settings of some runs.
+    """The order of seed groups by one measure.
 
     Attributes:
         reading: the runs.
@@ -97,7 +97,7 @@ class Ranking:
         return self._until("time")(run)
 
     def sent(self, run: StoredRun) -> float:
-        """Return the bytes until the target [MB]. A plan's runs stop there, and it counts what was under way."""
+        """Return the bytes until the target [MB]; a plan's runs stop there, so bytes in flight count too."""
         if (plan := self.reading.plan) and (plan.metric, plan.target) == (self.metric, self.target):
             return _SENT(run) if math.isfinite(self.seconds(run)) else math.inf
         return self._until("bytes")(run)
@@ -123,7 +123,7 @@ class Ranking:
         return 0.0, closest.mean if closest.num else math.inf, time.mean
 
     def best_of(self, keys: Collection[str]) -> list[Group]:
-        """Return each setting at its best values of some keys, the best first."""
+        """Return each setting at its best values of `keys`, the best setting first."""
         firsts: dict[frozenset[tuple[str, str]], Group] = {}
         for group in self.ranked:
             firsts.setdefault(frozenset(without(group.settings, keys).items()), group)
@@ -161,7 +161,7 @@ class Ranking:
         return not any(own) or (is_worse and is_significant(_chance(group, best, cost)))
 
     def _least_cost(self, run: StoredRun) -> float:
-        """Return the cost of a run; one that missed the target would have needed at least all that it spent."""
+        """Return a run's cost; if the run missed the target, its total time or bytes as a lower bound."""
         cost = self._cost(run)
         if self.target is None or math.isfinite(cost):
             return cost
@@ -182,7 +182,7 @@ def _chance(group: Group, other: Group, measure: Measure) -> float:
 
 
 def split(found: Sequence[Group], keys: Sequence[str]) -> dict[str, list[Group]]:
-    """Return the settings for each value of some keys, under a label such as `bandwidth=1 Gbit/s`; numbers ascend."""
+    """Split groups by their values of `keys`, under labels like `bandwidth=1 Gbit/s`; numbers ascend."""
 
     def values(group: Group) -> Mapping[str, str]:
         return {key: group.settings.get(key, "") for key in keys}

@@ -24,7 +24,7 @@ ENOUGH: Final = 20
 
 
 class _Arrival(NamedTuple):
-    """The step and the time [s] of the evaluation that reached the target, and those of the one before it.
+    """The step and time [s] of the evaluation that reached the target, and of the previous evaluation.
 
     A run that missed the target has its end as both: it would have needed at least that long. `number` counts the
     earlier evaluations.
@@ -68,7 +68,7 @@ def rarity_warnings(ranking: Ranking, pairs: Sequence[tuple[Group, Group]]) -> I
 
 
 def _are_tied(arrivals: Sequence[_Arrival]) -> bool:
-    """Whether all seeds may have arrived together, because the same or neighbouring evaluations have noticed them."""
+    """Whether all seeds crossed the target at the same or neighbouring coarse evaluations."""
     if len(arrivals) < 2 or not all(each.is_coarse for each in arrivals):
         return False
     numbers = [each.number for each in arrivals]
@@ -89,7 +89,7 @@ def _remedy(ranking: Ranking, found: Sequence[Group]) -> str:
 
 
 def _arrivals(ranking: Ranking, group: Group) -> list[_Arrival]:
-    """Return the arrival of each run; none unless the ranking is by a target that evaluations notice."""
+    """Return when each run crossed the target; empty unless a target of an evaluated metric ranks them."""
     target, metric = ranking.target, ranking.metric
     if target is None or metric is None or not is_evaluated(group.runs, metric):
         return []

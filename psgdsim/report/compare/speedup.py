@@ -26,12 +26,12 @@ Curve = dict[int, Interval]
 
 
 def baseline(runs: Sequence[Run], among: Sequence[Run] = ()) -> Group:
-    """Return the fastest setting on one worker: of the runs, or else the one that their sweep has added.
+    """Return the fastest one-worker setting of the runs, or else the baseline that their sweep has added.
 
-    Only if there is neither, it is taken from the runs `among`, such as those of other panels.
+    If neither exists, the baseline comes from `among`, such as the runs of other panels.
 
     Raises:
-        PsgdsimError: there is none.
+        PsgdsimError: no run on one worker took time.
     """
     why = f"there is no run with world_size=1: sweep with {_option()}"
     if not any(run.result.summary.get("seconds", {}).get("compute") for run in runs):
@@ -67,12 +67,12 @@ def is_scaling(runs: Sequence[Run]) -> bool:
 
 
 def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group]:
-    """Return the baseline of each mode that has one. Emulated runs and simulations may share one: they have one clock.
+    """Return the baseline of each mode; emulated and simulated runs have the same clock and may share it.
 
-    Calibrated simulations take the measured one, so that two speed-ups differ only as their runs do.
+    Calibrated simulations use the real baseline, so that two speed-ups differ only as their runs do.
 
     Raises:
-        PsgdsimError: no mode has one.
+        PsgdsimError: no mode has a baseline.
     """
     shared = baseline(runs, among)
     real = [run.result for run in of_mode([*runs, *among], "real")]
@@ -137,7 +137,7 @@ def curves_of(runs: Sequence[Run], measure: Callable[[StoredRun], float]) -> dic
 
 
 def models_text(runs: Sequence[StoredRun]) -> str:
-    """Return how many models some runs train at once, such as `1 to 70 models`; empty if each trains one."""
+    """Return how many models the runs train at once, such as `1 to 70 models`; empty for single models."""
     counts = sorted({num_models(run) for run in runs})
     if counts[-1] == 1:
         return ""

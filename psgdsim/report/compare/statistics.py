@@ -36,12 +36,12 @@ class Interval(NamedTuple):
 
     @property
     def is_range(self) -> bool:
-        """Whether to show the range of the values: with two, the confidence interval is 13 times as wide as that."""
+        """Whether to show the values' range: for two values, the confidence interval is 13 times as wide."""
         return self.num == 2
 
     @property
     def spread(self) -> float:
-        """The half-width to show around the mean: that of the range of two values, or else the margin.
+        """The half-width to show around the mean: half the range of two values, or else the margin.
 
         Example:
             >>> round(interval([1.0, 2.0]).spread, 9)

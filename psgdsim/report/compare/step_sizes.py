@@ -1,4 +1,4 @@
-"""At one learning rate, a strategy that makes more updates from the same samples moves further."""
+"""Warnings about strategies that share a learning rate but make different numbers of updates."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class _Setting(NamedTuple):
 
     @classmethod
     def of(cls, group: Group) -> _Setting | None:
-        """Return the setting of some runs, or None if the size of their steps is unknown."""
+        """Return the setting of a group, or None if its updates per step are unknown."""
         scenario = scenario_data(group.runs[0].folder)
         known = [num for run in group.runs if (num := updates_per_step(run.summary, scenario))]
         rate = (scenario.get("optimizer") or {}).get("learning_rate")
@@ -60,7 +60,7 @@ class _Setting(NamedTuple):
 
     @property
     def is_plain_sgd(self) -> bool:
-        """Whether it has no momentum or adaptive steps, with which a scaled learning rate does not even runs out."""
+        """Whether all optimizers are plain SGD; only then does scaling the learning rate equalise runs."""
         optimizers = self.scenario["optimizer"], self.server_optimizer
         return all(optimizer["kind"] == "sgd" for optimizer in optimizers if optimizer)
 

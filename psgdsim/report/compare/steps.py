@@ -68,7 +68,7 @@ def ranking_measure(runs: Sequence[StoredRun]) -> str:
 
 
 def step_notes(runs: Sequence[StoredRun]) -> Iterator[str]:
-    """Yield where the time per step is not a run's time divided by its steps, and where it is not steady."""
+    """Yield notes if the time per step differs from time divided by steps, or is not a steady state."""
     if _has_gains(runs):
         yield (
             "time per step, utilisation and the ranking are those of a long run; time and samples/s also count the "

@@ -174,7 +174,7 @@ def compare(
 
 
 def options_for(sources: Sequence[Source], given: Options) -> Options:
-    """Return the options that a call is given; without any, those of the comparison that is its only source."""
+    """Return the options; if none is set and the only source is a comparison, that comparison's options."""
     if len(sources) == 1 and isinstance(sources[0], RankedTable) and all(each is None for each in given):
         return sources[0].options
     return given
@@ -206,7 +206,7 @@ def compare_runs(
     chosen = [group for group, best in pairs if tuned or group is best]
     edges = [line for key in tuned or {RATE} - {*within} for line in ranking.edge_warnings(chosen, key)]
     behind = list(itertools.starmap(ranking.is_behind, pairs))
-    if answered:  # it gave poor ones a single seed
+    if answered:  # the plan ran poor candidates with a single seed
         behind = [group is not best and group.runs[0].folder.name not in answered.best for group, best in pairs]
     return RankedTable(
         tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
@@ -307,7 +307,7 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
 def _measures(
     reading: Reading, target: float | None, loss: float | None, metric: str | None
 ) -> tuple[Ranking, dict[str, Measure], str]:
-    """Return the ranking, the measures to show, and the name of the one that it ranks by."""
+    """Return the ranking, the measures to show, and the name of the ranking measure."""
     check_target(target, metric)
     check_target(loss, "test_loss")
     if target is not None and loss is not None:
@@ -339,7 +339,7 @@ def _measures(
 
 
 def _shown(results: Sequence[StoredRun], metric: str | None) -> dict[str, Measure]:
-    """Return the measures that some runs have, whatever ranks them."""
+    """Return the measures that the runs have, independent of the ranking."""
     added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
     measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
     has_no_test_set = first_metric(results, ("test_loss", "train_loss")) == "train_loss"

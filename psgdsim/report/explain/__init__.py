@@ -1,4 +1,9 @@
-"""Find the bottlenecks of a run, and predict them for other settings."""
+"""The bottlenecks of a run, and predictions for other settings.
+
+`records` reads a run's timeline, or simulates one. `critical_path` finds the events that the run waited for,
+`causes` attributes them to links, ranks or codecs, and `explanation` sums the time per cause. `remedies` adds
+advice that fits the scenario. Read `explanation` first.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +76,7 @@ class WhatIf(NamedTuple):
 
 
 class _OfElasticRun(WhatIf):
-    """Its steps have the samples of fewer workers. Further fields would break callers that unpack a `WhatIf`."""
+    """A `WhatIf` with mean worker counts. More tuple fields would break callers that unpack it."""
 
     workers: float
     workers_before: float

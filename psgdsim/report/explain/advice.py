@@ -27,7 +27,7 @@ RISING: Final = 0.01
 
 
 class Finding(NamedTuple):
-    """A sentence about runs, and one about what to try."""
+    """An observation about runs, and advice, in one sentence each."""
 
     what: str
     advice: str = ""
@@ -72,7 +72,7 @@ def findings(found: Sequence[Group]) -> Iterator[Finding]:
 
 
 def _merged(kind: _Kind, symptoms: Sequence[tuple[str, _Symptom]], num_settings: int) -> Finding:
-    """Return the finding of the setting with the highest score, and name it in advice that does not fit all."""
+    """Return the finding of the highest-scoring setting; name the setting in the advice if advice differs."""
     name, worst = max(symptoms, key=lambda pair: pair[1].score)
     where = f"in {len(symptoms)} of {num_settings} settings, most with {name}" if len(symptoms) > 1 else f"with {name}"
     fits_all = all(each.advice == worst.advice for _, each in symptoms)
@@ -108,7 +108,7 @@ def _diverged(run: StoredRun) -> _Symptom | None:
 
 
 def _script_diverged(run: StoredRun) -> _Symptom | None:
-    """Only a loss that is no longer finite counts: that of a few batches may rise by chance, and a GAN's by design."""
+    """Detect only a non-finite loss: a batch's loss may rise by chance, and a GAN's by design."""
     losses = _curves(run, "train_loss").get(0, [])
     if not any(map(math.isfinite, losses)) or math.isfinite(losses[-1]):
         return None

@@ -56,7 +56,7 @@ class Cause(NamedTuple):
     """The bottleneck of a run during some interval.
 
     Args:
-        kind: one of those above, or the name of a kernel.
+        kind: a constant such as `LINK`, or the name of a kernel.
         owner: the rank, as `rank 3`, the link, or the relay's host; empty if it does not matter which.
     """
 
@@ -73,7 +73,7 @@ class Part(NamedTuple):
 
 
 def advice_text(goal: str, remedies: Sequence[str] = ()) -> str:
-    """Return the sentence that recommends some remedies for a goal; without any, one that fits every scenario."""
+    """Return a sentence that recommends the remedies for a goal; by default a generic remedy."""
     *others, last = remedies or [_ALWAYS[goal]]
     return f"{goal}, try {', '.join(others)}, or {last}." if others else f"{goal}, try {last}."
 
@@ -165,7 +165,7 @@ def parts(piece: Piece, network: Network | None, relay: str | None = None) -> It
 
 
 def with_redundancy(gradients: Part, usual: int, redundancy: float) -> Iterator[Part]:
-    """Split the time of some gradients into the share that other workers compute too, and the rest.
+    """Split an interval of gradient computation into a redundant share and the rest.
 
     The time beyond the `usual` one [ns] stays with the rank, because a straggler's delay need not shrink with its load.
     """
@@ -177,7 +177,7 @@ def with_redundancy(gradients: Part, usual: int, redundancy: float) -> Iterator[
 
 
 def with_recoveries(part: Part, recoveries: Sequence[tuple[int, int]]) -> Iterator[Part]:
-    """Split a part, and blame the time within recoveries on them; they are ascending intervals [ns]."""
+    """Split an interval and attribute its overlaps with `recoveries` (ascending [ns]) to recovery."""
     time = part.start
     for start, end in recoveries[bisect_right(recoveries, time, key=itemgetter(1)) :]:
         if start >= part.end:

@@ -30,8 +30,8 @@ class Piece(NamedTuple):
     """A part of a critical path.
 
     Args:
-        start: when it began [ns].
-        end: when it ended [ns].
+        start: the start time [ns].
+        end: the end time [ns].
         rank: the rank that computed, sent or idled.
         event: the event; None if the timeline has none for this interval.
         dst: the receiver of a message; -1 for a multicast or if this is not a message.
@@ -82,7 +82,7 @@ class _Rank:
         return self._slots[start:stop]
 
     def receiving(self, start: int, end: int) -> int:
-        """Return for how much of an interval the messages were arriving that ended within it [ns]."""
+        """Return the time [ns] spent in an interval receiving the messages that end within it."""
         slots = self._slots[bisect_right(self.ends, start) : bisect_right(self.ends, end)]
         total = sum(slot.end - max(slot.start, start) for slot in slots if slot.event.kind == "receive")
         return min(total, end - start)
@@ -152,7 +152,7 @@ class CriticalPath:
                 time = waited.start
 
     def _unrecorded(self, rank: int, time: int) -> Piece | None:
-        """Return a rank's wait for a message sent at `time`. A real process that is killed takes its events along."""
+        """Return a rank's wait for a message sent at `time` by a killed process, whose events are lost."""
         found = self._ranks[rank].last(time)
         before = found[-1].end if found else 0
         if before >= time - TICK:
@@ -173,7 +173,7 @@ class CriticalPath:
         return Piece(self._ranks[rank].begin(slot), end, rank, event)
 
     def _of_collective(self, rank: int, slot: _Slot) -> Piece:
-        """Return what the member of a collective has waited for: the slowest member's bytes, and then the hops."""
+        """Return the segment that a collective's member waited for: the slowest send, then the hops."""
         sends = self._slowest.get((slot.event.name, slot.start))
         slowest = self._least_blamed(sends) if sends else Piece(slot.start, slot.start, rank)
         if slowest.end >= slot.end - TICK:
@@ -181,7 +181,7 @@ class CriticalPath:
         return Piece(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=HOPS))
 
     def _of_message(self, rank: int, slot: _Slot) -> Piece:
-        """Return a message from when it was sent; for a copy of a multicast, that is before it left the relay."""
+        """Return a message's segment from its send time; for a multicast, from the send to the relay."""
         piece = Piece(slot.start, slot.end, slot.event.peer, slot.event, rank)
         for dst in (rank, -1):
             starts = self._sent.get((slot.event.peer, dst, slot.event.name), [])

@@ -159,7 +159,7 @@ class Bound(NamedTuple):
 
 @dataclass(frozen=True, repr=False)
 class Explanation(Displayed):
-    """The bottlenecks of a run. It prints as `psgdsim explain` does, and goes wherever the run's folder goes.
+    """The bottlenecks of a run: prints like `psgdsim explain`, and is accepted as the run's folder.
 
     Args:
         seconds: how much of the run is explained, from its beginning or from where a real run was resumed.
@@ -169,7 +169,7 @@ class Explanation(Displayed):
         folder: the run's folder; None for the simulation of a what-if.
         subject: the run's scenario and mode, in words.
         later_rounds: the number of rounds after the end of the timeline, which are not explained.
-        later_seconds: their duration.
+        later_seconds: the duration of the unexplained rounds.
         is_full: whether `trace: full` would explain no more rounds.
         waits: the lines of a script that the ranks have waited for, the longest first. If its run has no timeline,
             they are all there is, and there are no bounds.
@@ -216,7 +216,7 @@ class Explanation(Displayed):
         return f"the first {self.rounds} of {self.rounds + self.later_rounds} steps, {seconds} s of {whole} s"
 
     def caveats(self) -> Iterator[str]:
-        """Yield what the timeline lacks, and how to record it; nothing if all steps are explained."""
+        """Yield notes on gaps in the timeline and how to fill them; nothing if all steps are explained."""
         if self.other_traffic:
             yield f"Besides, {self.other_traffic}. Try a longer checkpoint.every."
         if self.waits and not self.bounds:
@@ -329,7 +329,7 @@ def _last_step(record: Record) -> Step:
     """Return the last step end that the events cover.
 
     Raises:
-        PsgdsimError: there is none.
+        PsgdsimError: the timeline covers no whole step.
     """
     limit = min(max(event.end for event in events) for events in record.events.values()) if record.is_cut else math.inf
     steps = [step for step in record.steps if step.time <= min(limit + ROUNDING, record.end)]
@@ -366,7 +366,7 @@ def _joined(marks: Iterable[tuple[int, int, str]]) -> Iterator[tuple[int, int, s
 
 
 class _Slow(NamedTuple):
-    """The time of some gradients on the path, and that at the mean of all ranks and at the median of the others [s]."""
+    """Gradient time on the critical path [s]: actual, at all ranks' mean, and at the others' median."""
 
     took: float
     at_mean: float

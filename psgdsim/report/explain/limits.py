@@ -48,7 +48,7 @@ def _advice(run: StoredRun, goal: str) -> str:
 
 
 def _on_critical_path(run: StoredRun) -> Bound | None:
-    """Return the bottleneck, cached; it uses the run's own tables, because those of a long run take seconds to read."""
+    """Return the critical path's bottleneck, cached. Reuses the tables of `run`, which are slow to read."""
     key = run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns, run.summary["steps"]
     with suppress(KeyError):
         return _limits[key]

@@ -39,9 +39,9 @@ class Clock(NamedTuple):
 
     Args:
         seconds: the run's duration.
-        steps: its number of steps.
-        record: its events; None if there are too many ranks to record them.
-        world_size: its number of workers.
+        steps: the number of steps.
+        record: the trace's events; None if there are too many ranks to record them.
+        world_size: the number of workers.
         membership: as in `summary.json`; None unless the run is elastic.
     """
 

@@ -1,4 +1,4 @@
-"""Advice that fits a scenario: changes that it does not have yet, and that its strategy, codec and network accept.
+"""Advice that fits a scenario: new settings that the strategy, the codec and the network accept.
 
 The remedies follow from the strategy's declarations and parameters. Each is checked by validating the scenario with it.
 """
@@ -59,7 +59,7 @@ _IN_A_SCRIPT: Final = {
 
 
 class Remedy(NamedTuple):
-    """Something to try, and the overrides that make it, such as `strategy.period=16`."""
+    """A suggestion in words, and the overrides that apply it, such as `strategy.period=16`."""
 
     what: str
     changes: tuple[str, ...]
@@ -77,7 +77,7 @@ class Advisor:
 
     Args:
         data: the scenario as plain data.
-        network: its network; None if the run did not use it.
+        network: the scenario's network; None if the run did not use it.
         step_seconds: the mean time of its steps [s].
         detect_seconds: in a real run without emulation, the longest time that a loss took to show [s].
         redundancy: the mean number of workers that compute each sample.
@@ -162,7 +162,7 @@ class _Setup:
         return is_plain and has_one_model and self.has_known_codec and not is_guarded and strategy.models.shard is None
 
     def first_accepted(self, remedies: Iterable[Remedy]) -> Iterator[Remedy]:
-        """Yield the first of some alternatives with which the scenario is valid, if any."""
+        """Yield the first remedy with which the scenario is valid, if any."""
         return islice(filter(self._accepts, remedies), 1)
 
     def accepted(self, what: str, *changes: str) -> Iterator[Remedy]:
@@ -282,7 +282,7 @@ def _hierarchy(setup: _Setup) -> Iterator[Remedy]:
 
 
 def _variant(setup: _Setup, what: str, kind: str, **parameters: object) -> Iterator[Remedy]:
-    """Yield a change of some parameters if the strategy has them, and otherwise a strategy of a kind that does."""
+    """Yield a remedy that sets `parameters`, switching to the strategy `kind` if the current one lacks them."""
     if parameters.keys() <= setup.parameters.keys() and setup.has_known_codec:
         yield from setup.accepted(what, *(f"strategy.{name}={value}" for name, value in parameters.items()))
     elif setup.is_replaceable:
@@ -300,7 +300,7 @@ def _codec(setup: _Setup) -> Iterator[Remedy]:
 
 
 def _local_work(setup: _Setup) -> Iterator[Remedy]:
-    """Yield more computation between two exchanges."""
+    """Yield a remedy that adds local computation between two exchanges."""
     for key in ("period", "local_steps", "local_epochs"):
         if isinstance(value := setup.parameters.get(key), int):
             yield from setup.accepted("more local work between exchanges", f"strategy.{key}={2 * value}")

@@ -1,4 +1,9 @@
-"""Fidelity: simulated times compared with measured ones."""
+"""Fidelity: simulated times compared with measured times.
+
+`probe` and `link_probe` measure machines, and `calibration` turns the measurements into scenario keys; `job` fits
+such keys to a job's step times. `pairs` compares a scenario in both modes, `curves` a sweep, and `published`
+simulates measurements from other projects. Read `pairs` first.
+"""
 
 from psgdsim.report.fidelity.job import FittedRow, StepFit, fit_steps
 from psgdsim.report.fidelity.measurement import Measurement, Outcome

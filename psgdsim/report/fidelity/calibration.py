@@ -133,7 +133,7 @@ class Calibration:
         yield from (f"    - {{count: 1, speed: {speed:.3g}}}  # rank {rank}" for rank, speed in enumerate(self.speeds))
 
     def _batch_time(self, rows: int) -> str:
-        """Return the keys for the time of a batch: what grows with its samples, and the rest."""
+        """Return the YAML keys for a batch's time: the part that grows with the samples, and the overhead."""
         whole = self.batch.median
         if self.cluster is None or self.cluster.sample_time is None:
             return f"median: {rounded(TIME, whole)}"
@@ -193,7 +193,7 @@ def calibrate(
 
 
 def calibrate_on(given: Scenario, hosts: Hosts | None, cluster: MeasuredCluster | None) -> Calibration:
-    """Time the work of a scenario on this machine or on some others; `cluster` has their links if there are several."""
+    """Time a scenario's work on this machine or on `hosts`; `cluster` has the links of several hosts."""
     resolved = _undisturbed(given)
     if hosts is not None and resolved.real.emulate == "none":
         resolved = _fitting(scenario.read(resolved, [*_IDEAL, *_on_machines(hosts)]), hosts)
@@ -241,7 +241,7 @@ def _with_server(resolved: Scenario) -> list[str]:
 
 
 def _fitting(resolved: Scenario, hosts: Hosts) -> Scenario:
-    """Return a scenario with as many of its workers as the machines take."""
+    """Return the scenario with the largest number of workers, up to its own, that fits on the hosts."""
     for size in range(min(resolved.world_size, sum(host.room for host in hosts.hosts)), 0, -1):
         with suppress(ScenarioError):  # its strategy refuses this size
             if not hosts.is_pinned and fits(smaller := scenario.read(resolved, [f"world_size={size}"]), hosts):
@@ -313,7 +313,7 @@ def fit_servers(resolved: Scenario, real: StoredRun, speed: float = 1.0) -> Spre
 
 
 def _ratios(real: StoredRun, unit: Outcome, column: str, num_ranks: int) -> list[np.ndarray]:
-    """Return for each of the first ranks the seconds per unit of work, step by step."""
+    """Return the seconds per unit of work in each step, for each of the first `num_ranks` ranks."""
     work = {(row["rank"], row["step"]): row[column] for row in unit.rows}
     ratios: list[list[float]] = [[] for _ in range(num_ranks)]
     for rank, step, seconds in zip(*(real.steps[name].tolist() for name in ("rank", "step", column)), strict=True):

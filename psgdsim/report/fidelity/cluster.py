@@ -30,13 +30,13 @@ FULL: Final = 0.9
 MAX_RECEIVERS: Final = 3
 
 GUESS: Final = "# Guess: "
-"""How a comment begins that tells of a value that could not be measured."""
+"""The prefix of a YAML comment about a value that could not be measured."""
 
 _OPPOSITE: Final = {"uplink": "downlink", "downlink": "uplink"}
 
 
 def rounded(dimension: Dimension, value: float) -> str:
-    """Return a quantity with three digits, as a scenario has it."""
+    """Format a quantity for a scenario file, with three significant digits."""
     return dimension.format(float(f"{value:.3g}"))
 
 
@@ -45,12 +45,12 @@ class MeasuredCluster:
     """Several machines with their links.
 
     Attributes:
-        hosts: the machines in the order of their ranks. One whose ranks are no neighbours is there several times.
-        links: what was measured on each, by its name.
+        hosts: the machines in the order of their ranks. A machine is repeated if its ranks are not consecutive.
+        links: the measured link of each machine, by name.
         loopback: the link between two ranks of one machine; None if each has one rank.
         speeds: the relative compute speed of each machine that takes ranks, by name.
         burst: how far apart a sender's simultaneous messages have ended [byte]; 0 if that is unknown.
-        sample_time: what one more sample adds to a gradient, at speed 1 [s]; None if that is unknown.
+        sample_time: the gradient time per additional sample, at speed 1 [s]; None if that is unknown.
     """
 
     hosts: Hosts
@@ -75,7 +75,7 @@ class MeasuredCluster:
         return median_high(self.rate(host.name, direction) for host in self.hosts.with_role(WORKER))
 
     def rate(self, name: str, direction: str) -> float:
-        """Return a machine's rate [bit/s]; if the others could not fill its link, the higher one of both directions."""
+        """Return a machine's rate [bit/s]; the faster direction's if its peers could not saturate the link."""
         link = self.links[name]
         is_open = len(self.links) > 2 and self._is_lower_bound(name, direction)
         return max(link.uplink, link.downlink) if is_open else float(getattr(link, direction))
@@ -85,7 +85,7 @@ class MeasuredCluster:
         return bool(getattr(self.links[name], direction) >= FULL * others)
 
     def fan_out(self, names: Iterable[str]) -> list[str]:
-        """Return a sender among some machines, and then receivers that can take all that it sends."""
+        """Return the machine with the slowest uplink, followed by receivers whose downlinks can keep up."""
         sender, *others = sorted(dict.fromkeys(names), key=lambda name: self.links[name].uplink)
         receivers = [name for name in others if self.links[name].downlink >= FULL * self.links[sender].uplink]
         return [sender, *receivers[:MAX_RECEIVERS]]

@@ -1,4 +1,4 @@
-"""The errors of simulated speed-up curves against measured points, as a table and as a picture."""
+"""The errors of simulated speed-up curves against measured points, as a table and as a plot."""
 
 from __future__ import annotations
 
@@ -45,13 +45,13 @@ _Runs = Mapping[tuple[str, int], Sequence[StoredRun]]
 
 
 class CurvePoint(NamedTuple):
-    """A method at one size; what was not measured is NaN.
+    """A method at one world size; values that were not measured are NaN.
 
     Attributes:
-        method: the settings that tell it from the others.
+        method: the settings that distinguish the method.
         world_size: the number of workers.
         simulated_s: the mean time of a simulated step [s].
-        measured_s: that of a real one.
+        measured_s: the mean time of a real step [s].
         error: positive if the simulation is too slow, relative to the measurement.
         simulated_speedup: one model's samples per second, relative to the measured ones of a single worker.
         measured_speedup: likewise.
@@ -71,11 +71,11 @@ class CurveComparison(Displayed):
     """A simulated sweep beside a measured one. It prints as a table of errors.
 
     Attributes:
-        folder: where all of it is.
+        folder: the folder with both sweeps, the calibrations, the table and the plot.
         simulated: the simulations.
         real: the real runs.
         calibrations: the files that describe the machines.
-        guesses: what these could not measure.
+        guesses: notes on values that the calibrations could not measure.
     """
 
     folder: Path
@@ -134,7 +134,7 @@ class CurveComparison(Displayed):
 
     @property
     def wrong_pairs(self) -> list[tuple[CurvePoint, CurvePoint]]:
-        """Those of `ordered_pairs` that the simulation has in the other order."""
+        """The pairs of `ordered_pairs` that the simulation orders differently."""
         return [(a, b) for a, b in self.ordered_pairs if a.simulated_speedup <= b.simulated_speedup]
 
     @property
@@ -143,7 +143,7 @@ class CurveComparison(Displayed):
         return [*outcome.failures(self.simulated), *outcome.failures(self.real)]
 
     def document(self) -> dict[str, Any]:
-        """Return it as plain data."""
+        """Return the comparison as plain data."""
         return {
             "points": [finite(point._asdict()) for point in self.points],
             "baseline": finite(self.baseline._asdict()),
@@ -172,7 +172,7 @@ class CurveComparison(Displayed):
         return found
 
     def save(self) -> None:
-        """Write the table and the picture into the folder."""
+        """Write the error table and the plot into the folder."""
         from matplotlib.backends.backend_agg import FigureCanvasAgg
         from matplotlib.figure import Figure
 

@@ -60,7 +60,7 @@ def compare_curves(
     quiet: bool = False,
     announce: Callable[[str], None] | None = None,
 ) -> CurveComparison:
-    """Calibrate some machines, simulate a sweep for them, and run on them the sizes that fit.
+    """Calibrate the machines of a hosts file, simulate a sweep, and run the sizes that fit in real mode.
 
     The calibration replaces the scenario's network and compute times. The same call continues after an interruption.
 
@@ -110,7 +110,7 @@ def _is_measured(key: str) -> bool:
 
 
 def _without_measured_keys(jobs: Sequence[Job]) -> list[Setting]:
-    """Return the settings that still differ on the same machines, without the labels that no longer tell any apart."""
+    """Return the distinct settings after dropping calibrated keys and labels that no longer vary."""
     if dropped := dict.fromkeys(key for job in jobs for key in job.settings if _is_measured(key)):
         warn("replaced-setting", f"the calibration replaces these settings of the sweep: {', '.join(dropped)}")
     distinct: dict[frozenset[tuple[str, str]], Setting] = {}
@@ -123,7 +123,7 @@ def _without_measured_keys(jobs: Sequence[Job]) -> list[Setting]:
 
 
 def _measurable(source: WithObjects, jobs: Sequence[Job], hosts: Hosts) -> list[Job]:
-    """Return the jobs that fit on the machines; raise what would make their real runs fail."""
+    """Return the jobs that fit on the machines; raise any error that would fail their real runs."""
     for job in jobs:
         refuse_script(job.resolved)
         preflight.check(job.resolved, "real", None)
@@ -147,7 +147,7 @@ class _Calibrations:
 
     @property
     def guesses(self) -> list[str]:
-        """What the calibrations could not measure, or the simulation could not use."""
+        """Notes on values that could not be measured, or that the simulation could not use."""
         lines = (line for file in self.files for line in file.read_text(encoding="utf-8").splitlines())
         found = list(dict.fromkeys(line.removeprefix(GUESS) for line in lines if line.startswith(GUESS)))
         if self._has_chunks:
@@ -155,7 +155,7 @@ class _Calibrations:
         return found
 
     def job(self, mode: str, setting: Setting) -> Job:
-        """Return the job that has some settings, on the calibrated machines."""
+        """Return the job for a setting, with the calibration included."""
         resolved = job_with(self._source, setting, mode, _AS_THEY_ARE).resolved
         changes = [f"include={as_yaml(str(self._file_for(resolved)))}", *_AS_THEY_ARE]
         if resolved.strategy.build().needs.plain_ring:
@@ -192,7 +192,7 @@ def _work(resolved: Scenario) -> dict[str, object]:
 
 
 def _sweep(calibrations: _Calibrations, wanted: Sequence[Job], folder: Path, hosts: Hosts | None) -> SweepResult:
-    """Run some jobs and their baselines: for real on the machines if there are any, and else simulated."""
+    """Run jobs and their baselines: in real mode if `hosts` is given, else simulated."""
     mode = "sim" if hosts is None else "real"
     make_job = partial(calibrations.job, mode_in_key(mode, hosts))
     jobs = list(named([make_job(job.settings) for job in wanted]))

@@ -70,14 +70,14 @@ _NO_TRAINING: Final = {
 
 
 class HostLink(NamedTuple):
-    """The link of a machine.
+    """The measured link of a machine.
 
     Attributes:
-        uplink: what it has sent to all others together [bit/s].
-        downlink: what it has received from them [bit/s].
-        round_trip: the median over them [s].
-        send_buffer: the largest message that its socket has taken at once [byte]; only the first machine tries.
-        has_stalled: whether every stream for one of its rates has stalled.
+        uplink: the total rate to all other machines [bit/s].
+        downlink: the total rate from all other machines [bit/s].
+        round_trip: the median round-trip time to the other machines [s].
+        send_buffer: the largest message that the socket took at once [byte]; only measured on the first machine.
+        has_stalled: whether all tries stalled for the uplink or for the downlink.
     """
 
     uplink: float
@@ -95,7 +95,7 @@ class StreamRate(NamedTuple):
 
 
 async def _ask(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
-    """Send some bytes to a peer, and wait for some from it; return the size of the larger frame."""
+    """Send `up_nbytes` to a peer or request `down_nbytes`, await the reply, and return the larger frame size."""
     question = np.ones(up_nbytes, np.uint8) if up_nbytes else down_nbytes
     await node.send(peer, question, tag="ask")
     answer = await node.recv(peer, tag="answer")
@@ -117,7 +117,7 @@ async def _round_trip(node: Node, peer: int) -> float:
 
 
 async def _rate(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
-    """Return the rate to or from some peers together; a stream that stalls is repeated."""
+    """Return the total rate to or from the peers; a stream that stalls is repeated."""
     tries = []
     for _ in range(TRIES):
         tries.append(await _stream(node, peers, round_trip, is_upload=is_upload))
@@ -188,7 +188,7 @@ async def _measure_own_link(node: Node) -> None:
 
 
 async def program(node: Node, task: Task) -> None:
-    """Measure the link of each rank in turn; each records its own."""
+    """Measure and record the link of each rank in turn."""
     params = (await node.compute(task.init, 0, None)).params
     if not await node.checkpoint(1, [params]):  # the warm-up ends here
         return

@@ -21,10 +21,10 @@ class Measurement(NamedTuple):
 
     Args:
         what: a short description.
-        seconds: how long it took.
-        source: where it was published.
+        seconds: the measured time.
+        source: the publication.
         scenario: a scenario that should take equally long.
-        perfect: its time with perfect scaling, where communication is free [s]; None for a bare exchange.
+        perfect: the time with perfect scaling, where communication is free [s]; None for a bare exchange.
         steps: measured step times of smaller clusters by workers [s], to which `simulate` first fits the scenario.
     """
 

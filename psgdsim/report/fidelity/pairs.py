@@ -133,7 +133,7 @@ def compare(
 
 @contextlib.contextmanager
 def folder_for(out: str | os.PathLike[str] | None) -> Iterator[Path]:
-    """Yield the folder that was asked for, or one that is removed afterwards."""
+    """Yield `out`, or a temporary folder if `out` is None."""
     with tempfile.TemporaryDirectory() as folder:
         yield Path(folder if out is None else out)
 

@@ -44,11 +44,11 @@ FAN_OUTS: Final = 6
 """How often the gap between simultaneous messages is timed."""
 
 IDLE: Final = 0.25
-"""The pause before each of those, after which TCP starts anew, as it does between two steps [s]."""
+"""The pause before each fan-out, after which TCP starts anew, as it does between two steps [s]."""
 
 
 class Spread(NamedTuple):
-    """The quartiles of what was measured."""
+    """The quartiles of repeated measurements."""
 
     low: float
     median: float
@@ -66,9 +66,9 @@ class Timings(NamedTuple):
     Attributes:
         nbytes: the size of a large message [byte].
         round_trip: a small message to the last rank, and one back.
-        burst: `BURST` small ones, and one back.
-        send_alone: a large one, and a small one back.
-        send_together: a large one from each rank to the next.
+        burst: `BURST` small messages, and one reply.
+        send_alone: a large message, and a small reply.
+        send_together: a large message from each rank to the next.
         gradient_alone: a gradient while the others wait.
         gradient_together: a gradient while the others also compute.
         handling: the CPU time to send and receive one small message, after a gradient has evicted the caches.
@@ -182,7 +182,7 @@ async def _program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
 
 
 def measure(resolved: Scenario, hosts: Hosts | None) -> Timings:
-    """Time the ranks of a scenario that ends after `max_steps` alone, two at least.
+    """Probe a scenario's ranks, at least two; `max_steps` must be the scenario's only stop rule.
 
     Raises:
         PsgdsimError: the run failed.
@@ -191,7 +191,7 @@ def measure(resolved: Scenario, hosts: Hosts | None) -> Timings:
 
 
 def measure_machines(resolved: Scenario, cluster: MeasuredCluster) -> tuple[Timings, MeasuredCluster]:
-    """Time all ranks that some machines take; return the cluster with its speeds, burst and time per sample."""
+    """Probe all ranks of a cluster; return the timings, and the cluster with speeds, burst and sample time."""
     used = [host for host in cluster.hosts.hosts if host.role != (RELAY,)]
     used = [with_workers(host, host.room if len(used) > 1 else max(2, host.room)) for host in used]
     names = [host.name for host in used for _ in range(host.room)]
@@ -212,7 +212,7 @@ def measure_machines(resolved: Scenario, cluster: MeasuredCluster) -> tuple[Timi
 
 
 def _sample_time(row: Mapping[str, float], speed: float) -> float | None:
-    """Return what one more sample adds to a gradient while all compute, from the row of a rank with some speed [s]."""
+    """Return the gradient time per extra sample [s] at speed 1, from a rank's row, while all ranks compute."""
     if "fewer_samples" not in row:
         return None
     share = 1 - row["few_alone median"] / row["gradient_alone median"]

@@ -26,15 +26,15 @@ Probe = Callable[[Node, Task], Coroutine[Any, Any, None]]
 
 
 def with_workers(host: Host, num: int) -> Host:
-    """Return a machine that takes some workers, whatever its hosts file has reserved it for."""
+    """Return a copy of a host that takes `num` workers, whatever its role in the hosts file."""
     return host.model_copy(update={"ranks": num, "role": (WORKER,), "stands_for": ()})
 
 
 def run_probe(program: Probe, command: Sequence[str], plain: Scenario, hosts: Hosts | None) -> list[dict[str, Any]]:
-    """Return what each rank has recorded in its last step.
+    """Run a probe in real mode, and return the last recorded row of each rank.
 
     Args:
-        program: what the ranks run.
+        program: the program of each rank.
         command: a module that calls `serve_probe` with that program, and its arguments.
         plain: the scenario.
         hosts: the machines; None for this one.
@@ -54,7 +54,7 @@ def run_probe(program: Probe, command: Sequence[str], plain: Scenario, hosts: Ho
 
 
 def serve_probe(program: Probe, address: str) -> int:
-    """Be a rank of `run_probe`, whose coordinator is at `HOST:PORT`; return the exit code."""
+    """Run one rank of `run_probe`, whose coordinator is at `HOST:PORT`; return the exit code."""
     host, _, port = address.rpartition(":")
     return main.main(
         host.strip("[]"), int(port), build=lambda welcome: _running(program, main.build_experiment(welcome))

@@ -75,7 +75,7 @@ def simulate(measurements: Iterable[Measurement]) -> Iterator[Outcome]:
 
 
 def _fitted(measurements: Iterable[Measurement]) -> Iterator[Measurement]:
-    """Fit the scenarios that have `steps`, once for all that differ only in their number of workers."""
+    """Fit the scenarios that have `steps`; scenarios that differ only in world size share one fit."""
     fits: dict[str, Mapping[str, Any]] = {}
     for each in measurements:
         if each.steps is None:

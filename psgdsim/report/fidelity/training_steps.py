@@ -133,7 +133,7 @@ def _scaled_up(rows: Sequence[_Row]) -> Iterator[Measurement]:
 
 
 def _micro_batch(row: _Row, source: str, compute: Mapping[str, Any], perfect: float) -> Measurement:
-    """Return one micro-batch of a step: in all rows that have several, each sends the same."""
+    """Return the measurement of one micro-batch; all micro-batches of a step send the same bytes."""
     loopback = {"bandwidth": NVLINK[row["gpu"].partition("_")[0]], "per_rank": True}
     settings = {
         "strategy": {**NCCL["strategy"], "shard": {"stage": 3 if row["sharding"] == "FULL_SHARD" else 2}},

@@ -54,9 +54,9 @@ def of_run(summary: Mapping[str, Any], *, is_personal: bool = False) -> Iterator
 
 
 def finalists(found: RankedTable, part: Sequence[int]) -> list[int]:
-    """Return the rows of a ranking that neither the seeds nor the evaluations tell from its first.
+    """Return the rows of a ranking that are tied with the first row, given the seeds and the evaluation interval.
 
-    If that has one seed, only rare evaluations add other rows.
+    If the first row has one seed, rows are tied only because of rare evaluations.
     """
     first = found.rows[part[0]]
     has_seeds = first.num > 1 and first.measures[found.by].num
@@ -122,7 +122,7 @@ def _is_better_but_unfinished(found: RankedTable, row: int) -> bool:
 
 
 def of_settings(found: RankedTable, rows: Sequence[int]) -> Iterator[Answer]:
-    """Yield the headline numbers of some rows: the range of their means, or of their values if they have two seeds."""
+    """Yield the headline numbers of the given rows: the range of the means, or of both of two seeds."""
     owner = f" of {found.metrics_of}" if found.metrics_of else ""
     labels = {
         found.by: found.by.replace("rows/s", "samples per second") + owner,

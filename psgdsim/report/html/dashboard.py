@@ -125,7 +125,7 @@ def _content(place: Path, _changed: float) -> str:
 
 
 def _opened(run: StoredRun) -> StoredRun:
-    """Return the cached run, with the tables that it has already loaded, unless it has changed."""
+    """Return the cached copy of a completed run, whose tables are already loaded; other runs as given."""
     return _remembered(run.folder, index.state(run.folder).changed) if run.summary["status"] == "completed" else run
 
 

@@ -134,7 +134,7 @@ def of_overlay(found: Sequence[Group]) -> Iterator[Plot]:
 
 
 def against_epsilon(found: Sequence[Group], metric: str | None) -> Iterator[Plot]:
-    """Yield the final score over the epsilon, if the settings differ in that; one without noise is a level line."""
+    """Yield a plot of final score over epsilon, if epsilons differ; no noise is a horizontal line."""
     if metric in (None, EPSILON) or not is_trade_off(epsilon_of(group.runs[0]) for group in found):
         return
     label, factor = in_words(label_of(str(metric))), 100 if str(metric).startswith("test_accuracy") else 1
@@ -159,7 +159,7 @@ def against_epsilon(found: Sequence[Group], metric: str | None) -> Iterator[Plot
 
 
 def over_settings(ranking: Ranking, tuned: Sequence[str], label: str, among: Sequence[Run]) -> Iterator[Plot]:
-    """Yield the measure that ranks the settings over each swept number, the other tuned keys at their best."""
+    """Yield a plot of the ranking measure over each numeric swept key, other tuned keys at their best."""
     runs = ranking.reading.runs
     keys = [key for key in swept_keys(runs) if all(math.isfinite(magnitude(run.settings.get(key, ""))) for run in runs)]
 
@@ -218,7 +218,7 @@ def speedups(runs: Sequence[Run], among: Sequence[Run]) -> Iterator[Plot]:
 def _speedups(runs: Sequence[Run]) -> dict[str, dict[int, Interval]]:
     """Return the speed-up of each setting over its number of ranks; nothing without a baseline."""
     sizes = {run.result.summary["world_size"] for run in runs}
-    with suppress(PsgdsimError):  # there is none, it has failed, or it is still to come
+    with suppress(PsgdsimError):  # the baseline is missing, has failed, or has not run yet
         return series.speedup_curves(runs) if len(sizes) > 1 else {}
     return {}
 
@@ -248,7 +248,7 @@ def _add_curve(figure: Figure, xs: np.ndarray, ys: np.ndarray, look: Mapping[str
 
 
 def _progress(found: Sequence[Group], metric: str, x: Quantity, styles: Mapping[str, Style] | None = None) -> Figure:
-    """Draw the median run of each setting, and those of its other seeds faintly."""
+    """Draw the median run of each setting, and the other seeds faintly."""
     title, unit = series.AXIS_LABELS[x], _UNITS[x]
     name = in_words(label_of(metric, [group.runs[0] for group in found]))
     factor, label, form = (100, f"{name} [%]", "%{y:.1f} %") if metric == "test_accuracy" else (1, name, "%{y:.4g}")

@@ -40,7 +40,7 @@ class State(NamedTuple):
         changed: time of the last change [s since 1970].
         scenario: the name of a run's scenario; empty for a sweep.
         seconds: a run's training time so far [s], or None.
-        nbytes: what a run's ranks have sent so far [byte], or None.
+        nbytes: the amount that a run's ranks have sent so far [byte], or None.
     """
 
     status: str
@@ -127,7 +127,7 @@ def _state_of_run(folder: Path, changed: float) -> State:
 
 
 def settings(folders: Mapping[str, Path], states: Mapping[str, State]) -> dict[str, str]:
-    """Return by name what distinguishes each run from the others: its scenario, and its settings within that."""
+    """Return a label for each run: the scenario and the settings that distinguish it from the other runs."""
     by_scenario: dict[str, list[str]] = {}
     for name, each in states.items():
         if each.scenario:
@@ -149,7 +149,7 @@ def _labels(folders: Sequence[Path]) -> Sequence[str]:
 
 @lru_cache(maxsize=64)
 def _cached_labels(folders: tuple[Path, ...], _versions: tuple[int, ...]) -> Sequence[str]:
-    """Return the settings in which runs differ; a list is refreshed every few seconds, and may have thousands."""
+    """Return the runs' labels, cached: a list refreshes every few seconds and may have thousands of runs."""
     found = differences([load_run(folder) for folder in folders])
     return [Group(each, ()).name if each else "" for each in found]
 

@@ -32,7 +32,7 @@ def save_report(
         out: the page to write.
         target: a test accuracy, as in `compare`. Without it, the report also shows the time to the scenario's target,
             or else to 95 % of the best final accuracy, in whole percent.
-        title: its heading; by default the name of the scenario, or of the first folder if there are several scenarios.
+        title: the heading; by default the name of the scenario, or of the first folder if there are several scenarios.
         metric: the metric to use instead of the test accuracy, as in `compare`.
         best_of: as in `compare`; by default the learning rate, if it is swept for several methods.
         by: as in `compare`; by default the swept keys that describe the machines, such as the bandwidth.

@@ -1,4 +1,4 @@
-"""The question of a report: the target, what is tuned, and the conditions within which settings are ranked."""
+"""The options of a report: the target, the tuned keys, and the keys that split the ranking."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Question(NamedTuple):
     by: str | None = None
 
     def completed(self, runs: Sequence[Run]) -> Question:
-        """Return the question with the report's own choices, which `guesses` puts into words."""
+        """Return the options with defaults chosen from the runs; `describe_defaults` explains the choices."""
         target, metric = self.target, self.metric
         own = own_target(run.result for run in runs)
         if target is None and own is not None and metric in (None, own[0]):

@@ -86,7 +86,7 @@ def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
     found = _compared(reading, question)
     by_time = found if timed == question else _compared(reading, timed)
     further = None if by_time.by == found.by else by_time
-    if further is not None and timed.stops_runs(runs):  # `compare` disowns this ranking, too, and names that target
+    if further is not None and timed.stops_runs(runs):  # `compare` also advises ranking by this target
         yield "<p>The runs stop at their target, so their final values do not rank them. By the time to the target:</p>"
         question, found, further = timed, further, found
     every = {frozenset(group.settings.items()): group for group in groups(runs)}
@@ -129,7 +129,7 @@ def _over_settings(
 
 
 def _tables(reading: Reading, question: Question, found: RankedTable, further: RankedTable | None) -> Iterator[str]:
-    """Yield the table behind the verdict, and one by a further measure with the warnings that only it has."""
+    """Yield the table behind the verdict, and the `further` table with its additional warnings."""
     what = "Settings" if question.best_of else "All settings"
     yield f"<h2>{what}, the best first by {_measure_in_words(found)}</h2>{_cells(found)}"
     if question.best_of:
@@ -172,7 +172,7 @@ def _headline(found: RankedTable, ranked: Sequence[Group], question: Question) -
 def _curves(
     found: RankedTable, ranked: Sequence[Group], question: Question, over: list[figures.Plot], among: Sequence[Run]
 ) -> Iterator[str]:
-    """Yield the plots over the swept settings, then those of the best ones: of the middle ranking if not all fit."""
+    """Yield plots over the swept keys, then of the best settings (the middle ranking's if not all fit)."""
     speedups = list(figures.speedups(runs_of(ranked, *keys_in(question.best_of)), among))
     if over or speedups:
         yield "<h2>Over the swept settings</h2>" + _plots([*over, *speedups], "h3")

@@ -34,7 +34,7 @@ class Server(ThreadingTCPServer):
     """Serves the dashboard of a folder to any client that has its token; port 0 takes a free one.
 
     Raises:
-        PsgdsimError: it cannot listen there, or plotly is not installed.
+        PsgdsimError: the address cannot be bound, or plotly is not installed.
     """
 
     daemon_threads, allow_reuse_address = True, True

@@ -43,17 +43,17 @@ _PALETTE: Final = (
 _FIXED_COLOURS: Final = {method.title: method.colour for method in METHODS if method.colour}
 
 _FOR_SETTINGS: Final = range(6)
-"""The places for curves that name no method, such as learning rates: the brightest colours."""
+"""The palette slots for curves that name no method, such as learning rates: the brightest colours."""
 
 _FOR_OTHERS: Final = (9, 10, 11, 12, 13, 14, 16)
-"""The places for unknown methods: none is grey, blue, or the colour of one of the five most common methods."""
+"""The palette slots for unknown methods: not grey, blue, or the colours of the five most common methods."""
 
 _SHADES: Final = (0, -0.5, 0.45, -0.8, 0.25)
 """The share of white (positive) or black (negative) in the colours of one method's variants."""
 
 
 def method_styles(names: Iterable[str], results: Iterable[StoredRun] = ()) -> dict[str, Style]:
-    """Return the style of each curve of a figure. It follows from the curve's method, not from its position.
+    """Return the style of each curve of a figure, chosen by the curve's method and not by its position.
 
     A common method has a fixed colour, however its name is spelled. Its variants, such as `top-k` and `top-k 1 %`,
     differ in marker and line; in a figure without other methods, also in shade. Any other name gets a colour that is
@@ -92,7 +92,7 @@ def _styles(curves: Sequence[_Curve]) -> dict[_Curve, Style]:
     is_single = len({*methods.values()}) == 1
     if is_single and _FIXED_COLOURS.keys().isdisjoint(
         methods.values()
-    ):  # it has no fixed colour, so its variants get some
+    ):  # the only method has no fixed colour, so each variant gets a different colour
         methods = {curve: curve[1] for curve in curves} if len(curves) > 1 else methods
     places, styles, seen = _places({*methods.values()}), {}, Counter[str]()
     for curve, method in methods.items():
@@ -104,7 +104,7 @@ def _styles(curves: Sequence[_Curve]) -> dict[_Curve, Style]:
 
 
 def styles_of(found: Sequence[Group], among: Sequence[Run] = ()) -> dict[str, Style]:
-    """Return the styles of some settings, by their names.
+    """Return the style of each seed group, by group name.
 
     Colour and marker belong to the method, so they are the same in all plots of the runs `among` (default: these
     settings). Curves of one method, on other machines or at other learning rates, differ in line and fill.
@@ -124,21 +124,21 @@ def styles_of(found: Sequence[Group], among: Sequence[Run] = ()) -> dict[str, St
 
 
 def _methods(runs: Sequence[Run]) -> list[Group]:
-    """Group runs by method. With a single method, its learning rates or else its machines take that role."""
+    """Group runs by method; if there is a single method, by learning rate or else by hardware."""
     machines = [key for run in runs for key in run.settings if key.partition(".")[0] in CONDITIONS]
     choices = (groups(runs, *omitted) for omitted in ({*machines, RATE}, {*machines}))
     return next((found for found in choices if len(found) > 1), groups(runs))
 
 
 def _variation(style: Style, num: int) -> Style:
-    """Return the style of a method's further curve. Only from the ninth on must the marker change."""
+    """Return the style of curve `num` of a method. The marker changes only from the ninth curve on."""
     line = STYLES[(STYLES.index(style["linestyle"]) + num) % len(STYLES)]
     marker = MARKERS[(MARKERS.index(style["marker"]) + num // (2 * len(STYLES))) % len(MARKERS)]
     return style | {"linestyle": line, "marker": marker, "fillstyle": "none" if num // len(STYLES) % 2 else "full"}
 
 
 def _method_in(name: str) -> str:
-    """Return the common method that a name mentions outside its keys, or else its first part that is no setting."""
+    """Return the common method that a label mentions, or else the label's first part without a key."""
     words = re.sub(r"[\W_]+", " ", re.sub(r"\w+(=|: )", "", name)).lower().strip()
     common = [method for method, colour in _FIXED_COLOURS.items() if re.search(rf"\b({colour.spellings})\b", words)]
     if common:
@@ -172,7 +172,7 @@ def _kinds(part: Any) -> list[str]:
 
 
 def _places(methods: Collection[str]) -> dict[str, int]:
-    """Give each method the colour that its name asks for, or else the first free one."""
+    """Give each method its preferred palette slot, or else the first free slot."""
     owners: dict[int, str] = {}
     for method in sorted(methods, key=lambda method: (method not in _FIXED_COLOURS, len(method), method)):
         owners.setdefault(_wish(method), method)

@@ -115,7 +115,7 @@ def _draw_measured(axes: Axes, measured: _Curves, curves: _Curves, styles: Mappi
 
 
 def _cut_bands(axes: Axes, curves: _Curves, margins: _Curves, colours: Mapping[str, str]) -> None:
-    """End the axis a little below the curves: on a logarithmic one, a band that reaches zero has no end."""
+    """End the y axis just below the curves: a band that reaches zero has no end on a log scale."""
     lowest = min([1, *(value for curve in curves.values() for value in curve.values() if value > 0)])
     axes.set_ylim(bottom=max(axes.get_ylim()[0], lowest / 4))
     points = [(name, size, mean) for name, curve in curves.items() for size, mean in curve.items()]
@@ -229,8 +229,8 @@ def plot_timeline(
 ) -> Axes:
     """Draw what each rank computes, sends and receives over time, from `trace.json`; faults lie behind, hatched.
 
-    Network events get their own row below the ranks. Of a run without events whose workers come and go, it shows
-    when each of them trains. If the timeline ends before the run, the time after it is grey.
+    Network events get their own row below the ranks. For a run without events whose workers change, the plot shows
+    when each worker trains. If the timeline ends before the run, the time after it is grey.
 
     Args:
         result: the run.
@@ -306,7 +306,7 @@ def _end_of(bars: Sequence[Mapping[str, Any]]) -> float:
 
 
 def _named_rows(num: int) -> list[int]:
-    """Return the rows that have room for a name; the last one, a server or the network, always has it."""
+    """Return the timeline rows to label; the last row, a server or the network, is always labelled."""
     stride = math.ceil(num / _MAX_NAMED_ROWS)
     return [*range(0, num - stride, stride), num - 1]
 

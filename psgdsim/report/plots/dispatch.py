@@ -106,7 +106,7 @@ def plot(
         The axes; of several panels, the first.
 
     Raises:
-        PsgdsimError: there is no such kind, or the runs are not what it needs.
+        PsgdsimError: there is no such kind, or the runs do not suit the kind.
     """
     given = folders_in(folders)
     if kind is None and len(given) > 1 and isinstance(given[-1], str) and _is_kind(given[-1]):
@@ -126,10 +126,10 @@ def plot(
     options = {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv}
     _check(kind, options | {"all_models": all_models or None})
     tuned, within = tuned_and_split(reading.runs, best_of, by)
-    if csv is None:  # its columns are the settings
+    if csv is None:  # a CSV file needs all settings as columns
         reading = brief_runs(reading, [*tuned, *within, *([over or SIZE] if kind in _FITS["over"][0] else [])])
     if is_default and kind == "accuracy" and not any((y, x, best_of)) and _have_one_evaluation(reading.runs):
-        y = first_metric([run.result for run in reading.runs], ["loss"])  # that of each step; the others are dots
+        y = first_metric([run.result for run in reading.runs], ["loss"])  # other metrics would be single dots
     metric = y or _metric(reading.runs, kind, is_free=is_default and target is None)
     if metric is not None and kind != "workers":
         require_metric(
@@ -164,7 +164,7 @@ def _seconds(until: float | str | None) -> float | None:
 def _with_own_target(
     runs: Sequence[Run], kind: str | None, over: str | None, y: str | None, target: float | None
 ) -> tuple[str | None, float | None]:
-    """Return the metric and the target; a plot over a setting takes those of the scenario, unless it has others."""
+    """Return the metric and the target; a plot over a setting defaults to the scenario's target."""
     if kind not in (None, "target") or over is None or target is not None:
         return y, target
     own = own_target(run.result for run in runs)
@@ -237,7 +237,7 @@ def _check_layout(
 
 
 def _metric(runs: Sequence[Run], kind: str, *, is_free: bool) -> str | None:
-    """Return the metric that a kind of plot draws by default; if it `is_free`, the first that the runs have."""
+    """Return the default metric of a kind of plot; with `is_free`, the first metric that the runs have."""
     results = [run.result for run in runs]
     if kind in ("loss", "loss-bytes"):
         return judging(results, first_metric(results, LOSSES) or "test_loss")
@@ -247,7 +247,7 @@ def _metric(runs: Sequence[Run], kind: str, *, is_free: bool) -> str | None:
 
 
 def _tune(reading: Reading, keys: Sequence[str], metric: str | None, target: float | None) -> list[Group]:
-    """Return each setting at its best values of some keys, in the order of the sweep, and log the choice."""
+    """Return each setting at its best values of `keys`, in sweep order, and log the choice."""
     results = [run.result for run in reading.runs]
     if target is None:
         metric, target = own_target(results) or (metric or first_metric(results), None)

@@ -15,7 +15,7 @@ def save_plot(axes: Axes, file: Path) -> None:
     """Save a plot in the format given by the file's extension.
 
     Raises:
-        PsgdsimError: it cannot be written, or there is no such format.
+        PsgdsimError: the file cannot be written, or there is no such format.
     """
     import matplotlib as mpl
 

@@ -1,4 +1,4 @@
-"""The kinds of plot: how each draws the runs of one panel, and the numbers that it draws."""
+"""The kinds of plot, each with a function that draws a panel and one that yields the plotted numbers."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ class Kind(NamedTuple):
     """A kind of plot.
 
     Args:
-        draw: draws runs with a title, on some axes or on a new figure.
-        numbers: yields the numbers that it draws; None if they are a table of the run folder.
+        draw: draws runs with a title, on the given axes or on a new figure.
+        numbers: yields the plotted numbers; None if the run folder already has them as a table.
         is_shared: whether panels share their y axis.
         is_stacked: whether panels need the whole width.
     """

@@ -18,12 +18,12 @@ _HEAD: Final[dict[str, Any]] = {"markersize": 12, "markerfacecolor": "none", "ma
 
 
 def is_unnamed(labels: Sequence[str]) -> bool:
-    """Whether there is one curve, of runs that no setting tells apart."""
+    """Whether the only label is `all`, the name of runs that differ in no setting."""
     return list(labels) == ["all"]
 
 
 def legend_below(axes: Axes, *, is_own: bool) -> None:
-    """Put the legend below the x label. A figure that `is_own` grows for it; the caller's keeps its size."""
+    """Put the legend below the x label. With `owns_figure` the figure grows; else it keeps its size."""
     figure: Any = axes.figure
     handles, labels = axes.get_legend_handles_labels()
     if is_unnamed(labels):

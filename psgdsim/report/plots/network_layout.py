@@ -22,11 +22,11 @@ class Cable:
 
     Args:
         src: a host or switch.
-        dst: another.
+        dst: the other end.
         bandwidth: of each direction [bit/s].
         latency: one way [s].
-        is_one_way: whether it is only the direction from `src` to `dst`.
-        lane: how many cables between the same two are listed before it.
+        is_one_way: whether the cable is only the direction from `src` to `dst`.
+        lane: the cable's index among the cables between the same two nodes.
     """
 
     src: str
@@ -90,7 +90,7 @@ def _neighbours(topology: Topology) -> Mapping[str, list[str]]:
 
 
 def _grid(topology: Topology) -> dict[str, Point]:
-    """Return a grid, rows from the top; of three dimensions the first goes into the depth."""
+    """Lay out the hosts as a grid, rows from the top; the first of three dimensions is drawn as depth."""
     *outer, rows, columns = topology.grid
     points = {}
     for i, host in enumerate(topology.hosts):
@@ -108,7 +108,7 @@ def _circle(names: Sequence[str], radius: float, centre: Point = (0.0, 0.0)) -> 
 
 
 def _levels(topology: Topology, near: Mapping[str, list[str]]) -> list[list[str]]:
-    """Return the hosts, the switches next to hosts, those next to them, and so on."""
+    """Return the nodes by their distance from the nearest host; level 0 has the hosts."""
     level = dict.fromkeys(topology.hosts, 0)
     queue = deque(topology.hosts)
     while queue:
@@ -126,7 +126,7 @@ def _levels(topology: Topology, near: Mapping[str, list[str]]) -> list[list[str]
 
 
 def _stars(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[str, Point]:
-    """Return the switches on a circle, or alone in the middle, and around each its hosts."""
+    """Place the switches on a circle, or a single switch in the middle, with their hosts around them."""
     hosts, switches = levels
     own = {switch: [name for name in near[switch] if name in set(hosts)] for switch in switches}
     radius = max(1.0, max(len(group) for group in own.values()) / 6)
@@ -143,7 +143,7 @@ def _stars(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[s
 
 
 def _layers(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[str, Point]:
-    """Return the levels one above the other, each as wide as the hosts, a switch above the middle of what is below."""
+    """Stack the levels at equal width, ordering switches by the mean position of their lower neighbours."""
     width = float(max(len(names) for names in levels))
     height = max(1.0, width / 7)
     across: dict[str, float] = {}

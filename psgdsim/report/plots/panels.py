@@ -32,13 +32,13 @@ def draw(
     ax: Axes | None,
     size: str | None,
 ) -> Axes:
-    """Draw the runs of each label in a panel, and return the first; a single panel has the empty label."""
+    """Draw a panel for each label's runs, and return the first panel; a single panel has the empty label."""
     import matplotlib as mpl
     import matplotlib.pyplot as plt
 
     if "" in parts and size is None:
         return kind.draw(parts[""], request, title, ax)
-    # Outside the context, which would undo the settings with which a notebook's first figure lets all later ones show.
+    # Created outside `rc_context`, which would undo the display settings that a notebook's first figure makes.
     figure = plt.figure(layout="constrained")
     with mpl.rc_context({"font.size": _FONT, "legend.fontsize": _FONT - 1} if size else {}):
         panels = _new_panels(figure, kind, len(parts), size)
@@ -63,7 +63,7 @@ def _new_panels(figure: Figure, kind: Kind, num: int, size: str | None) -> list[
 
 
 def _shrink(axes: Axes) -> None:
-    """Make lines and labels fit a small figure. Ticks are created when it is saved, so they get a fixed size."""
+    """Make lines and labels fit a small figure. Ticks are created on saving, so they get a fixed size."""
     axes.tick_params(labelsize=_FONT - 1)
     legend = axes.get_legend()
     for line in (*axes.lines, *(legend.get_lines() if legend else ())):

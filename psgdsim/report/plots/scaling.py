@@ -52,7 +52,7 @@ def other_differences(runs: Sequence[Run]) -> list[str]:
 def plot_scaling(
     runs: Sequence[Run], among: Sequence[Run], title: str | None, ax: Axes | None, *, all_models: bool
 ) -> Axes:
-    """Draw the speed-up of some runs; `among` has those of all panels, which share their styles and their labels."""
+    """Draw the speed-up of one panel's runs; `among` has the runs of all panels, for styles and labels."""
     omitted = keys_of_mode(among)
     runs, among = _without(runs, omitted), _without(among, omitted)
     units = baselines(runs, among)
@@ -90,7 +90,7 @@ def _named(curves: Mapping[str, Curve], labels: Mapping[str, str], field: str) -
 def _label_lines(
     runs: Sequence[Run], units: Mapping[str, Group], *, has_curves: bool, all_models: bool
 ) -> Iterator[str]:
-    """Yield the label of the y axis: whose speed-up it is, and over what."""
+    """Yield the lines of the y label, which name the measured models and the baseline."""
     if not models_text([run.result for run in runs]):
         yield "speed-up over one worker"
     else:

@@ -35,7 +35,7 @@ def plot_target(
     """Draw the time to a metric's value with a margin of 95 % confidence over seeds.
 
     Over a setting, or over ranks if the runs differ in their number; else a line for each setting, the quickest first.
-    Runs that never reach it are marked at their end. `among` has the runs of all panels, which share their styles.
+    Runs that miss the target are marked at their end. `among` has the runs of all panels, which share their styles.
 
     Raises:
         PsgdsimError: the models of the runs do not classify, or no run has the metric.
@@ -96,5 +96,5 @@ def _rank(reach: Reach) -> tuple[float, float]:
 
 
 def _explain(axes: Axes, marker: str) -> None:
-    """Say in the legend what hollow markers are."""
+    """Add a legend entry for the hollow markers of runs that missed the target."""
     axes.plot([], [], marker=marker, color="black", label="ended without reaching it", **ENDED)

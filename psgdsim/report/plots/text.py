@@ -23,7 +23,7 @@ _PART: Final = re.compile(r"\{kind: (\w+)(?:, ([^{}]*))?\}")
 
 
 def in_words(name: str) -> str:
-    """Return a scenario key or a metric, or a phrase with some, in plain words.
+    """Spell out the scenario keys and metric names in a text as plain words.
 
     Only the most common keys are shortened. The others keep their whole path, so that no two look alike.
 

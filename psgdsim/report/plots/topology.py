@@ -34,8 +34,8 @@ class RouteRow:
     Attributes:
         src: the sending rank.
         dst: the receiving rank.
-        path: the hosts and switches that it passes, both ends included.
-        links: the names of the links that it crosses.
+        path: the hosts and switches on the route, both ends included.
+        links: the names of the links on the route.
         latency: one way [s].
         bandwidth: the bandwidth without competing traffic [bit/s]; infinite without a limit.
     """
@@ -172,7 +172,7 @@ def _pen(points: Mapping[str, Point]) -> float:
 
 
 def _hides(points: Mapping[str, Point], cable: Cable) -> bool:
-    """Whether a straight line would pass behind another host or switch; not asked of large networks."""
+    """Whether a straight cable would pass behind another host or switch; False in large networks."""
     if len(points) > MAX_LABELLED:
         return False
     (x0, y0), (x1, y1) = points[cable.src], points[cable.dst]

@@ -30,8 +30,8 @@ def plot_utilisation(
 ) -> Axes:
     """Draw how much the busiest links of a simulated run were used over time, and the mean of all others.
 
-    Each has a row as high as its capacity, with its mean over the run at the end; the time has the unit of
-    `plot_timeline`, so that one can stand below the other.
+    Each link has a row as high as its capacity, with its mean over the run at the end; the time has the unit of
+    `plot_timeline`, so that the two plots can be stacked.
 
     Args:
         result: the run.

@@ -1,4 +1,8 @@
-"""What the caller of `run`, `resume`, `sweep` and `plan` sees meanwhile: messages, and one line of progress."""
+"""The console output of `run`, `resume`, `sweep` and `plan`: messages, and one progress line.
+
+`console` routes log messages and progress to the caller's callbacks or to a `ProgressLine`, which writes to a terminal
+or a notebook cell (`screens`). Read `progress` first.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +22,9 @@ class Console(NamedTuple):
     """The callbacks of one call.
 
     Attributes:
-        progress: for the steps of a run, if anything takes them.
-        stage: for its stages, likewise.
-        say: for a message that only repeats what `announce=` has got piece by piece.
+        progress: receives the steps of a run; None if no progress is shown.
+        stage: receives the name of each stage, or None.
+        say: prints a message whose parts `announce=` has already received.
     """
 
     progress: Progress | None
@@ -29,7 +33,7 @@ class Console(NamedTuple):
 
 
 def _ignore(_line: str) -> None:
-    """Take a message, so that `logging` does not print it either."""
+    """Discard a message, so that `logging` does not print it either."""
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from psgdsim.base.display import as_code
 
 
 class Screen(Protocol):
-    """One line of text."""
+    """A display for one line of text that can be rewritten."""
 
     def write(self, line: str) -> None:
         """Replace the line."""

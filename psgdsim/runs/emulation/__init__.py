@@ -1,8 +1,8 @@
 """Real runs on one machine, with the scenario's links, compute times and faults.
 
-This is the coordinator's side, which needs both drivers. Ranks (`real.worker.paced_node`) tell it (`group`) what they
-start, and continue when the simulated `cluster` has finished it. With `kernel`, messages cross real links instead
-(`kernel_links`).
+This is the coordinator's side, which needs both drivers. Ranks (`real.worker.paced_node`) report each operation to the
+process `group`, and continue when the simulated `cluster` has finished that operation. With `kernel`, messages cross
+real links instead (`kernel_links`). Read `group` first.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def group_factory(experiment: Experiment, *, has_hosts: bool) -> Callable[..., P
     """Return the constructor of a real run's process group, emulated or not, for all its attempts.
 
     Raises:
-        ScenarioError: it cannot be emulated as it asks to be.
+        ScenarioError: the scenario cannot be emulated as `real.emulate` requests.
     """
     if experiment.scenario.real.emulate == "none":
         return partial(ProcessGroup, known=KnownMachines(experiment.scenario.real.join_timeout))

@@ -87,7 +87,7 @@ class StandIn(SimNode):
 
 
 class _Programs(Programs):
-    """The idle programs of the stand-ins; each fault that strikes them is passed on to the real rank."""
+    """The idle programs of the mirror nodes; each simulated fault is passed on to the real rank."""
 
     _run: SimulatedCluster
 
@@ -146,7 +146,7 @@ class SimulatedCluster(Simulation):
         self._listener(rank, notice, self.env.now)
 
     def start(self, on_notice: OnNotice, at: float = 0.0) -> None:
-        """Start at a time [s]; of the faults before it, only those that still last are reported."""
+        """Start at time `at` [s]; earlier faults are reported only if they are still active."""
         if not at:
             self._listener = on_notice
         self.begin()

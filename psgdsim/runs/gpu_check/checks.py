@@ -1,4 +1,4 @@
-"""Which trials are run, and the verdict on each."""
+"""The list of GPU trials, and the comparison of their results with the CPU's."""
 
 from __future__ import annotations
 

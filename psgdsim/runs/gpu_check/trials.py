@@ -39,7 +39,7 @@ class Trial(NamedTuple):
     """A short run.
 
     Attributes:
-        library: what computes the model; `collectives` tries all of those instead of training.
+        library: the library that computes the model; `collectives` tests every collective instead of training.
         mode: `sim` or `real`.
         device: `cpu` or `cuda`.
         engine: the scenario's `real.collectives`.
@@ -52,11 +52,11 @@ class Trial(NamedTuple):
 
     @property
     def trains(self) -> bool:
-        """Whether its result is a model, to be compared with the CPU's."""
+        """Whether the trial trains a model, to be compared with the CPU's."""
         return self.library != "collectives"
 
     def scenario(self) -> dict[str, Any]:
-        """Return the content of its scenario file."""
+        """Return the content of the trial's scenario file."""
         of_jax = {"model": {"kind": "cnn", "kernel_size": 3, "hidden": [32], "activation": "tanh"}}
         of_torch = {"model": {"kind": f"{_PLUGIN}.on_{self.device}"}, "plugins": [_PLUGIN]}
         of_collectives = {"strategy": {"kind": "every_collective"}, "plugins": [_COLLECTIVES_PLUGIN], "max_steps": 1}
@@ -86,7 +86,7 @@ def train(trial: Trial, folder: Path) -> Trained:
     """Run a trial with its files in a new folder.
 
     Raises:
-        PsgdsimError: it has failed, crashed or hung; the message has the cause.
+        PsgdsimError: the trial has failed, crashed or hung; the message has the cause.
     """
     folder.mkdir()
     (folder / _SCENARIO).write_text(json.dumps(trial.scenario()), encoding="utf-8")

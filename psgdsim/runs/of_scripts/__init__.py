@@ -1,1 +1,6 @@
-"""The run of a scenario with a `script`: get its record, time that, and write the usual run folder."""
+"""Runs of scenarios with a `script`: record the script, time the record, and write the usual run folder.
+
+`workload` starts the ranks where `placement` puts them, and gets their record from `psgdsim.scripts`. `clock` simulates
+the record; in real mode, `measured` takes the recorded times. `outcome` then adds the losses and the logged metrics.
+Read `workload` first.
+"""

@@ -23,7 +23,7 @@ FLOPS_PER_BYTE_OF_CPU: Final = 5
 
 
 class Timed(NamedTuple):
-    """A simulation, and the time for which a rank has waited for each line of the script, on average [s]."""
+    """The simulation of a record, and a rank's mean waiting time at each line of the script [s]."""
 
     experiment: Experiment
     outcome: Outcome
@@ -31,7 +31,7 @@ class Timed(NamedTuple):
 
 
 def without_steps(scenario: Scenario) -> Experiment:
-    """Return the experiment of a scenario's stand-ins, for what is known of a run before its script has run."""
+    """Return an experiment with placeholder parts, for use before the script has run."""
     return replace(_built(_for_clock(scenario, scenario.max_steps), is_timed=False), scenario=scenario)
 
 
@@ -108,7 +108,7 @@ def _without_pauses(scenario: Scenario) -> Scenario:
 
 
 def _device(scenario: Scenario, record: Record) -> Accelerator | None:
-    """Return the device that gives the computations their times or their proportions; None for those measured."""
+    """Return the device that sets the absolute or relative compute times; None for measured times."""
     compute = scenario.compute.build()
     if compute.is_measured:
         if not record.has_values or any(own.device not in ("cpu", "") for own in record.ranks):

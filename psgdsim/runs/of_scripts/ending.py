@@ -1,4 +1,4 @@
-"""The step with which the run of a script ends, and the key of the scenario that says so."""
+"""The stop rules of a script's run: find the last step, and the scenario key that ends the run."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def interval_of(scenario: Scenario) -> int | None:
 
 
 def end_of(scenario: Scenario, record: Record, mode: Mode) -> End:
-    """Return where a record is cut, except by the `max_time` of a simulation."""
+    """Return the step at which the stop rules cut a record, ignoring the `max_time` of a simulation."""
     ends = _at_target(scenario, record)
     if scenario.max_steps is not None:
         ends.append(End(scenario.max_steps, "max_steps"))
@@ -82,7 +82,7 @@ def unknown_target(scenario: Scenario, evals: Sequence[Mapping[str, Any]]) -> st
 
 
 class Enough:
-    """Tells a running script's record whether the run has ended; it looks less often as the record grows."""
+    """The test of whether a running script can stop; the record is checked less often as it grows."""
 
     def __init__(self, scenario: Scenario, mode: Mode) -> None:
         self._scenario = scenario

@@ -19,7 +19,7 @@ LOOPBACK: Final = {
 
 
 def place_variables(node: int, num_nodes: int, local_rank: int, per_node: int, given: Container[str]) -> dict[str, str]:
-    """Return the variables with which `torchrun` tells a process its machine, on which the `given` ones are set."""
+    """Return the node variables that `torchrun` would set; `preset` names the variables already set."""
     numbers = {
         "GROUP_RANK": node,
         "GROUP_WORLD_SIZE": num_nodes,
@@ -61,7 +61,7 @@ def _devices(gpus: Sequence[str], local_rank: int) -> dict[str, str]:
 
 
 def network_variables(surveys: Mapping[str, Survey], network: str) -> dict[str, dict[str, str]]:
-    """Return by machine the address of the rendezvous, which is on the first, and the interface for gloo."""
+    """Return each machine's variables: the rendezvous address (on the first machine) and gloo's interface."""
     if len(surveys) == 1:
         return {name: dict(LOOPBACK) for name in surveys}
     callers = [each.caller for each in surveys.values()]
@@ -76,7 +76,7 @@ def network_variables(surveys: Mapping[str, Survey], network: str) -> dict[str, 
 
 
 def _address(name: str, own: Survey, network: str, callers: Sequence[str]) -> str:
-    """Return a machine's address: the user's choice, one that ssh has used, that of its name, or its only one."""
+    """Return a machine's address: the user's choice, else ssh's, the host name's, or the only address."""
     by_interface = {interface: address for address, interface in own.interfaces.items()}
     chosen = [network, own.kept.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]]
     only = list(own.interfaces) if len(own.interfaces) == 1 else []

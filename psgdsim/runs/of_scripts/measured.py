@@ -33,7 +33,7 @@ def as_measured(scenario: Scenario, record: Record, num_steps: int) -> Timed:
 
 
 def _count(scenario: Scenario, record: Record, steps: list[int]) -> Timed:
-    """Simulate some steps for their bytes, which the back end does not tell."""
+    """Simulate the given steps to count their bytes, which the back end does not report."""
     is_on_cpu = all(own.device in ("cpu", "") for own in record.ranks)
     script = script_of(scenario).model_copy(update={"backend": "gloo" if is_on_cpu else "nccl"})
     compute = Scenario.model_fields["compute"].default
@@ -43,7 +43,7 @@ def _count(scenario: Scenario, record: Record, steps: list[int]) -> Timed:
 
 
 def _report(counted: RankReport, own: RankRecord, originals: list[int]) -> RankReport:
-    """Return a rank's report, given for each step the first one like it, and the report of those first ones."""
+    """Return a rank's report; `originals` maps each step to the first equal step, which `counted` covers."""
     totals = [0, *(row["bytes"] for row in counted.rows)]
     sent = {step: totals[i + 1] - totals[i] for i, step in enumerate(sorted(set(originals)))}
     rows, nbytes, before = [], 0, 0.0

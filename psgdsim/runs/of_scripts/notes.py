@@ -1,4 +1,4 @@
-"""What the user should know about a script's run: what was assumed, guessed or left out."""
+"""Notes for the user on a script's run: assumptions, guesses and omissions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NOTABLE: Final = 0.01
 
 
 def notes_on(scenario: Scenario, record: Record, timed: Timed, mode: Mode) -> Iterator[Diagnostic]:
-    """Yield one line for each."""
+    """Yield one line for each assumption, guess or omission."""
     yield from with_code(
         "script-recording",
         (f"script: {note}" for note in dict.fromkeys(note for own in record.ranks for note in own.notes)),

@@ -68,7 +68,7 @@ def _add_values(outcome: Outcome, scenario: Scenario, record: Record, ends: dict
 
 
 def summary_of(scenario: Scenario, record: Record, timed: Timed, end: End) -> dict[str, Any]:
-    """Return the entries of `summary.json` in which a script's run differs from that of its stand-ins."""
+    """Return the entries of `summary.json` that come from the record instead of the placeholder parts."""
     outcome = timed.outcome
     goals = tables.goals_of(record)
     found: dict[str, Any] = {

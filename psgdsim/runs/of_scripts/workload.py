@@ -53,7 +53,7 @@ _STOP_RULES: Final = ("max_steps", "target", "target_accuracy")
 
 
 class _RecordResult(NamedTuple):
-    """A record, if there is one; the error that has cut it short; the run that it was taken from; and warnings."""
+    """A record (if any), the error that ended the recording, the run that supplied the record, and warnings."""
 
     record: Record | None
     error: Exception | None = None
@@ -94,7 +94,7 @@ class ScriptWorkload(Workload):
         return f"{self._script.name}, which was not run", []
 
     def build(self, _start: Start, /) -> Experiment:
-        """Return the experiment of the scenario's stand-ins."""
+        """Return an experiment with placeholder parts."""
         return clock.without_steps(self.scenario)
 
     def mode_warnings(self) -> Iterator[Diagnostic]:
@@ -129,7 +129,7 @@ class ScriptWorkload(Workload):
         return outcome
 
     def conclude(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
-        """Summarize the run with the record's values in place of the stand-ins'."""
+        """Summarize the run, with the record's values instead of the placeholder model's."""
         summary = summarize(run.experiment, self.mode, replace(outcome, evals=[]), wall)
         del summary["data"]
         return summary | self._summary_entries
@@ -159,7 +159,7 @@ class ScriptWorkload(Workload):
 
 
 def _of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out folders, which may be written in several ways, and the seed, which also draws the clock's times."""
+    """Return the execution settings without folders (spelled in many ways) and the seed (also for timing)."""
     path = Path(data["script"]["path"] or "").name
     return of_execution(data) | {"script.path": path, "script.record": None, "seed": None}
 
@@ -220,7 +220,7 @@ def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Li
 
 
 class _Follower:
-    """Shows the progress of a running script, keeps its record safe from a kill, and decides when it has ended."""
+    """A callback that shows a script's progress, saves the record periodically, and decides when to stop."""
 
     def __init__(self, resolved: Scenario, mode: Mode, live: Live) -> None:
         self._name = script_of(resolved).name

@@ -62,7 +62,7 @@ class Strand:
         """Do nothing: the record determines where the cancellation is delivered."""
 
     async def wait(self) -> Any:
-        """Return its result, or raise its error."""
+        """Return the coroutine's result, or raise its error."""
         await _answered("wait", strands=[self])
         return self.result
 
@@ -101,19 +101,19 @@ class ReplayNode(Node):
         experiment: the recorded experiment.
         rank: the rank of the process.
         incarnation: the number of this process among those with the same rank.
-        entries: its record, after `begin`.
+        entries: the record of the process, after `begin`.
         post: the in-flight messages of all ranks.
 
     Attributes:
         upcoming: the next entry; None at the end of the record.
         waiting: the coroutines that have not ended, by the number of the call in which they wait.
-        step: the last step that it finished.
+        step: the last finished step.
         models: the models last passed to `checkpoint`.
         state: the state last passed to `checkpoint`.
         kernels: the number of calls of each kernel.
         num_hashed: the number of kernel results that were compared with hashes.
         num_messages: the number of messages received.
-        has_ended: whether its program has finished.
+        has_ended: whether the program has finished.
     """
 
     def __init__(
@@ -145,7 +145,7 @@ class ReplayNode(Node):
 
     @property
     def error(self) -> Exception | None:
-        """The error that ended its program, if any."""
+        """The error that ended the program, if any."""
         return self._program.error
 
     @property

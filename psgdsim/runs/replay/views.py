@@ -16,7 +16,7 @@ class Wait(NamedTuple):
     Attributes:
         call: the pending call, such as `recv 'push'`.
         place: the file and the line of the program.
-        variables: the local variables of its functions; those of inner ones hide others of the same name.
+        variables: the local variables of the coroutine's frames; inner frames shadow outer frames.
     """
 
     call: str
@@ -28,12 +28,12 @@ class Process(NamedTuple):
     """One process of a run.
 
     Attributes:
-        rank: its rank.
+        rank: the rank of the process.
         incarnation: the number of this process among those with the same rank, starting at 1.
         status: `running`, `ended`, `not started`, `record ends` (it was lost or stopped), or `failed: ` and why.
-        step: the last step that it finished.
+        step: the last finished step.
         state: the state last passed to `Node.checkpoint`, if any.
-        waits: its coroutines.
+        waits: the waiting coroutines.
     """
 
     rank: int

@@ -68,7 +68,7 @@ def write_outcome(
         outcome: the driver's result.
         log: the lines of `log.txt`.
         written: called with the name of each file once it is written.
-        meaning: that of the model before the run.
+        meaning: the model's metadata before the run.
 
     Returns:
         The error for each file that could not be written, by file name.
@@ -132,13 +132,13 @@ def _writers(
 
 
 def _write_rows(columns: Sequence[str], rows: Callable[[], Iterable[dict[str, Any]]], path: Path) -> None:
-    """Write some columns and then all others; the rows are read twice, and never held in memory together."""
+    """Write a table with `columns` first; the rows are read twice, and never all held in memory."""
     names = dict.fromkeys(columns) | dict.fromkeys(name for row in rows() for name in row)
     write_table(path, list(names), rows())
 
 
 def named_params(models: Sequence[Any]) -> list[tuple[str, Any]]:
-    """Return the arrays of some models with their names in `params.npz`."""
+    """Return the arrays of the models with their names in `params.npz`."""
     if len(models) == 1:
         return trees.named_leaves(models[0])
     return [(f"model{i}/{name}", leaf) for i, model in enumerate(models) for name, leaf in trees.named_leaves(model)]

@@ -21,7 +21,7 @@ BEFORE: Final = "before"
 """The earlier results, while the run is being resumed."""
 
 LAST_COMPLETED: Final = "last_completed"
-"""The results of a completed run whose extension was stopped, until one completes."""
+"""The results of a completed run whose extension was stopped, until an extension completes."""
 
 FAILED: Final = "failed_resume"
 """The results of an attempt that did not replace the earlier ones."""
@@ -31,7 +31,7 @@ SUMMARY: Final = "summary.json"
 SCENARIO: Final = "scenario.yaml"
 
 SETTINGS: Final = (SCENARIO, identity.AS_WRITTEN, identity.FILE)
-"""The files that describe an attempt; it exists with `scenario.yaml`, which is written last and removed first."""
+"""The files that describe an attempt; `scenario.yaml` marks its existence, so is written last and removed first."""
 
 RESULTS: Final = (
     *(SUMMARY, "live", "steps.csv", "evals.csv", "worker_evals.csv", "links.csv", "link_series.csv", "trace.json"),
@@ -74,7 +74,7 @@ def set_aside(folder: Path) -> None:
 
 
 def continue_output(folder: Path) -> None:
-    """Begin the ranks' output files with what they printed before the run was resumed."""
+    """Start the ranks' output files with the output from before the run was resumed."""
     with suppress(FileNotFoundError):
         shutil.copytree(folder / BEFORE / "output", folder / "output", dirs_exist_ok=True)
 

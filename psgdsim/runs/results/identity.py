@@ -43,13 +43,13 @@ AS_WRITTEN: Final = "as_written.yaml"
 """The scenario with its overrides and includes, but without any default filled in."""
 
 OBJECT: Final = "the object given as "
-"""With `model` or `data`, the name of such an object among the inputs."""
+"""The prefix of the input name of a Python object; `model` or `data` follows."""
 
 LOCAL_PART: Final = "the code of "
-"""With its family and name, the name among the inputs of a part that a notebook cell or a script has defined."""
+"""The prefix of the input name of a part from a notebook cell or a script; the part's family and name follow."""
 
 CODE: Final = (PLUGIN, OBJECT, LOCAL_PART)
-"""How the names of the inputs begin that are code, and not data."""
+"""The name prefixes of the inputs that are code rather than data."""
 
 
 @dataclass(frozen=True)
@@ -120,7 +120,7 @@ class Identity:
         ]
 
     def _local_parts(self) -> dict[str, Part | None]:
-        """Return the parts that have the names of the run's local ones, by their names among the inputs."""
+        """Return the part that is now registered for each of the run's local parts, by input name."""
         found = {}
         for name in self.inputs:
             family, _, quoted = name.removeprefix(LOCAL_PART).rpartition(" ")
@@ -157,7 +157,7 @@ def read_identity(folder: Path) -> Identity | None:
 
 
 def device_kinds(devices: Iterable[str]) -> str:
-    """Return the kinds of some devices, without their numbers.
+    """Return the kinds of the devices, without their numbers.
 
     Example:
         >>> device_kinds(["gpu 0 (NVIDIA A100)", "gpu 1 (NVIDIA A100)", "cpu"])

@@ -70,7 +70,7 @@ def seems_alive(path: Path, *, has_locks: bool) -> bool:
 def await_silence(path: Path, *, has_locks: bool | None = None) -> bool:
     """Wait for a process's heartbeat or for the timeout; return whether the process is dead.
 
-    `has_locks` says whether the file system has locks, if the caller has tried to take this one.
+    `has_locks` says whether the file system has locks, if the caller has already tried to lock the file.
     """
     if has_locks is None:
         with suppress(OSError), path.open("rb") as file:

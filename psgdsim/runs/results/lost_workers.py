@@ -45,7 +45,7 @@ def downtimes_of(summary: Mapping[str, Any]) -> list[Downtime]:
 
 
 def _entry(ranks: Sequence[int], before: int, last: int, *, is_back: bool) -> Entry:
-    """Describe some ranks that have missed the rounds after `before`, up to `last`."""
+    """Describe ranks that have missed the rounds after `before`, up to `last`."""
     return {"ranks": list(ranks), "after_round": before, "missed_rounds": max(0, last - before), "is_back": is_back}
 
 
@@ -59,7 +59,7 @@ def _from_views(experiment: Experiment, history: History, *, is_completed: bool)
 
 
 def _rounds_until(experiment: Experiment, steps: Collection[int], last_step: float) -> dict[int, int]:
-    """Return the number of votes up to each of some steps; the run's last step always has one."""
+    """Return the number of votes up to each of `steps`; the run's last step always has a vote."""
     is_local = experiment.strategy.recovery.is_local
     rounds = {0: 0}
     previous = 0
@@ -85,7 +85,7 @@ def _from_downtimes(experiment: Experiment, outcome: Outcome, steps: int) -> Ite
 
 
 def _steps_until(rows: Iterable[Mapping[str, Any]], times: Sequence[float]) -> dict[float, int]:
-    """Return the last step that has ended by each of some ascending times [s], in one pass over the rows."""
+    """Return the last step that has ended by each of the ascending `times` [s], in one pass over the rows."""
     latest = [0] * (len(times) + 1)
     for row in rows:
         index = bisect_left(times, row["time"])

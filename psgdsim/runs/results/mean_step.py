@@ -14,7 +14,7 @@ from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
 Basis = Literal["steady", "disturbed", "short"]
-"""Whether a step is that of a long run; or else the mean of a run with faults or changes, or of less than a round."""
+"""The source of a step time: the steady state, the mean with faults or changes, or the mean of less than a round."""
 
 
 def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, Any]:
@@ -34,7 +34,7 @@ def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str,
 
 
 def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> float | None:
-    """Return the mean step of the run's whole rounds, after those that fill a pipeline or TCP's window [s]."""
+    """Return the mean step time [s] over whole rounds, after a pipeline or TCP's window has filled."""
     from psgdsim.sim.step_time import opening_rounds
 
     strategy = experiment.strategy

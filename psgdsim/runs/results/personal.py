@@ -30,7 +30,7 @@ def _without_state(kept: dict[str, Any]) -> dict[str, Any]:
 
 
 def write(path: Path, personal: Personal) -> None:
-    """Write what the clients have kept."""
+    """Write the clients' local parameters and states."""
     local = parameters_of(personal)
     clients = sorted(local)
     arrays: dict[str, Any] = {"clients": np.array(clients)}
@@ -41,7 +41,7 @@ def write(path: Path, personal: Personal) -> None:
 
 
 def read(path: Path) -> Personal:
-    """Return what `write` was given."""
+    """Read the clients' local parameters and states."""
     with np.load(path, allow_pickle=False) as archive:
         clients = archive["clients"].tolist()
         stacked, states = (

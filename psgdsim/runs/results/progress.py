@@ -65,7 +65,7 @@ def used_gradients(outcome: Outcome, world_size: int) -> dict[float, float]:
 
 
 def _used_shares(outcome: Outcome) -> dict[int, float]:
-    """Return the share of each worker's work that a server has used, if one has counted that."""
+    """Return the share of each worker's work that a server has used, if a server counts that share."""
     work = {worker: counts for report in outcome.reports for worker, counts in report.work.items()}
     return {worker: used / received for worker, (received, used) in work.items() if received}
 
@@ -151,7 +151,7 @@ def step_times(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:
 def model_steps(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Map each row of `steps.csv` to the index of its model step, or to `len(steps)` if it has none.
 
-    `steps` are some steps of the model, ascending, and `times` their completion times [s].
+    `steps` are steps of the model, ascending, and `times` their completion times [s].
     """
     rows = run.steps
     if not is_lock_step(run):
@@ -179,7 +179,7 @@ def step_means(run: StoredRun, name: str, places: np.ndarray, num_steps: int) ->
 
 
 def sent_until(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
-    """Return the bytes that all ranks had sent by some steps of the model; arguments as in `model_steps`."""
+    """Return the bytes that all ranks had sent by the given model steps; arguments as in `model_steps`."""
     rows = run.steps
     order = np.lexsort([rows["time"], rows["rank"]])
     ranks, nbytes = rows["rank"][order], rows["bytes"][order]

@@ -1,4 +1,4 @@
-"""How the figures of a run came about: which versions computed it, and whether its bytes and times hold."""
+"""The provenance of results: the versions that computed a run, and whether its bytes and times are valid."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from psgdsim.runs.results.remarks import read_remarks
 
 
 def provenance_warnings(runs: Collection[StoredRun]) -> list[Diagnostic]:
-    """Return the warnings that belong to any table or plot of some runs."""
+    """Return the warnings that must accompany any table or plot of the runs."""
     return with_code("outdated-run", [version_mix(runs), lateness(runs)])
 
 
@@ -38,7 +38,7 @@ def has_modelled_bytes(run: StoredRun) -> bool:
 
 
 def versions_of(run: StoredRun) -> list[str]:
-    """Return the version that began a run, and the one that ended it if that is another; none if it is unknown."""
+    """Return the distinct psgdsim versions that began and ended a run; empty if unknown."""
     identity = read_identity(run.folder)
     found = [identity and identity.version, run.summary.get("versions", {}).get("psgdsim")]
     return list(dict.fromkeys(version for version in found if version))
@@ -71,7 +71,7 @@ def count_versions(runs: Iterable[StoredRun]) -> str:
 
 
 def version_mix(runs: Iterable[StoredRun]) -> str | None:
-    """Return a warning if several versions computed some runs, otherwise None."""
+    """Return a warning if the runs come from several psgdsim versions, otherwise None."""
     known = [(run, versions) for run in runs if (versions := versions_of(run))]
     if len({(version, is_of_early_release(run.summary)) for run, versions in known for version in versions}) < 2:
         return None

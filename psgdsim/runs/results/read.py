@@ -180,7 +180,7 @@ class StoredRun:
         return unpacked(kept[WORKER_STATE]) if WORKER_STATE in kept else {}
 
     def _rank(self, client: int | str) -> int:
-        """Return the rank of a client, given that or its name."""
+        """Return the rank of a client that is given by rank or by name."""
         if isinstance(client, str) and client in self.clients:
             return self.clients[client]
         if client not in range(num := self.summary["world_size"]):
@@ -194,7 +194,7 @@ class StoredRun:
         return int(client)
 
     def _kept(self, needed: str) -> Personal:
-        """Return what all clients have kept, given what such a run has."""
+        """Return the content of `personal.npz`; `needed` names the required setting if the file is missing."""
         try:
             return self._personal
         except FileNotFoundError:
@@ -285,7 +285,7 @@ class StoredRun:
 
 
 def objects_for(run: object, model: Model | None, data: Data | None) -> Objects:
-    """Return the objects that a call is given; a result in place of a folder brings its own."""
+    """Return the model and data objects of a call; a `StoredRun` supplies its objects as defaults."""
     from psgdsim.scenario.reading.objects import given_objects
 
     held = run._objects if isinstance(run, StoredRun) else {}  # noqa: SLF001 - of this module

@@ -36,7 +36,7 @@ def reopen(folder: Path) -> StoredRun:
 
 
 def find(folder: Path) -> StoredRun:
-    """Open a run like `load_run`, also one that has its settings but no status."""
+    """Open a run like `load_run`, even if the run has only its settings and no status."""
     try:
         return load_run(folder)
     except PsgdsimError:

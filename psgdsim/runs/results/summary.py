@@ -184,7 +184,7 @@ def _error(error: Exception) -> dict[str, Any]:
 
 
 def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int) -> dict[str, Any]:
-    """Return what faults and checkpoints have cost, and how traces were read."""
+    """Return the entries on the cost of faults and checkpoints, and on availability traces."""
     history = outcome.membership
     calm = outcome.calm
     found = dict[str, Any]()
@@ -210,7 +210,7 @@ def _parameters(experiment: Experiment) -> dict[str, Any]:
 
 
 def _privacy(experiment: Experiment, steps: int | None) -> dict[str, Any]:
-    """Return the accountant with the epsilon spent, which a stopped run has in no evaluation."""
+    """Return the accountant's settings and the epsilon spent, which a stopped run's evaluations lack."""
     accountant = experiment.task.measures.accountant
     if accountant is None:
         return {}

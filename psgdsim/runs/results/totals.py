@@ -20,7 +20,7 @@ class Totals(NamedTuple):
 
     Attributes:
         wall: the wall time [s].
-        compiling: the part of it spent compiling [s].
+        compiling: the part of the wall time spent compiling [s].
         control_nbytes: a real run's control traffic [byte].
         restarts: a real run's restarts.
         views: the views of a real elastic run.

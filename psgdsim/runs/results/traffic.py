@@ -1,4 +1,4 @@
-"""The bytes of a run: what its programs have sent, and what has crossed the links of its hosts."""
+"""The byte counts of a run: the bytes sent by the programs, and the bytes on the hosts' links."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _counts(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, An
 
 
 def _total(outcome: Outcome, count: Literal["payload_nbytes", "remote_nbytes"]) -> int:
-    """Add up a count. That of a lost process is estimated from the rank's report, or else from the first one."""
+    """Sum a counter over all ranks; estimate a lost process from its rank's report, or else the first report."""
     reported: int = sum(getattr(report, count) for report in outcome.reports)
     shares = {each.rank: getattr(each, count) / each.sent_nbytes for each in outcome.reports if each.sent_nbytes}
     usual = next(iter(shares.values()), 0.0)
@@ -57,13 +57,13 @@ def _total(outcome: Outcome, count: Literal["payload_nbytes", "remote_nbytes"]) 
 
 
 def _on_real_links(experiment: Experiment, outcome: Outcome) -> int | None:
-    """Return what the machines have sent to each other; None if psgdsim's sockets do not tell."""
+    """Return the bytes sent between machines; None if psgdsim's sockets cannot count them."""
     real = experiment.scenario.real
     return _total(outcome, "remote_nbytes") if real.collectives == "tcp" and real.emulate == "none" else None
 
 
 def _on_simulated_links(experiment: Experiment, outcome: Outcome) -> int | None:
-    """Return what has left the hosts, if one of them is a relay; otherwise they send only what the programs do."""
+    """Return the bytes that left the hosts if a host is the relay; otherwise None, as the programs sent all."""
     if not (experiment.scenario.hosts.kinds and any(report.relay_nbytes for report in outcome.reports)):
         return None
     topology = experiment.topology.build(experiment.num_ranks)

@@ -36,7 +36,7 @@ def scenario_of(folder: Path, objects: Objects) -> scenario.Scenario:
 
 
 def requested_scenario(folder: Path, objects: Objects) -> scenario.Scenario:
-    """Read the scenario of a run with its own `compute`; the time that replaced it would not follow a change."""
+    """Read a run's scenario with `compute` as requested; the derived time would not follow overrides."""
     stored, began = scenario_of(folder, objects), read_identity(folder)
     if began is None or "compute" not in began.derived:
         return stored
@@ -60,7 +60,7 @@ def task_of(folder: Path, objects: Objects, *, needs_data: bool = False) -> Task
 
 
 def kept_meaning(folder: Path) -> Meaning | None:
-    """Return the meaning that a run has kept; None for a plain one, and for one of psgdsim 0.13 or earlier."""
+    """Return a run's stored model metadata; None if it is trivial, or for psgdsim 0.13 or earlier."""
     try:
         return meaning.in_folder(folder)
     except ValueError as error:
@@ -88,7 +88,7 @@ def with_state(folder: Path, task: Task, params: Params) -> Params:
 
 
 def scaled_outputs(scale: meaning.Scale) -> str:
-    """Return what the user of a model for a scaled target must know."""
+    """Return a note on how to convert a model's scaled outputs to the target's units."""
     return f"its outputs are scaled: {scale.names[0]} = {scale.means[0]:.9g} + {scale.spreads[0]:.9g} * output"
 
 

@@ -31,7 +31,7 @@ class _Tally(msgspec.Struct):
     staleness: dict[float, float] = {}
 
     def plus(self, other: _Tally, factor: float = 1.0) -> _Tally:
-        """Return the sum of this tally and a multiple of another."""
+        """Return these counts plus `factor` times the other counts."""
         sums = []
         for own, added in zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True):
             sums.append({key: own.get(key, 0) + factor * added.get(key, 0) for key in own | added})
@@ -39,7 +39,7 @@ class _Tally(msgspec.Struct):
 
 
 class _Ledger(msgspec.Struct):
-    """The workers' tallies up to a step of the servers."""
+    """The workers' counts up to a step of the servers."""
 
     step: int = 0
     ranks: dict[int, _Tally] = {}
@@ -66,7 +66,7 @@ def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
 
 
 def _tallies(outcome: Outcome, ranks: set[int]) -> dict[int, _Tally]:
-    """Return what some ranks have counted in one attempt, with their lost processes."""
+    """Return the counts of the given ranks in one attempt, including their lost processes."""
     samples = Counter[int]()
     for row in outcome.lost_rows:
         samples[row["rank"]] += row.get("samples", 0)

@@ -1,8 +1,8 @@
-"""Many runs of one scenario: every combination of some settings, in one folder with one table.
+"""Many runs of one scenario: every combination of the swept settings, in one folder with one table.
 
 sweep.csv       a row for each run: its settings and its results
 SETTING,.../    its run folder
-baseline/       the runs on one worker that it has added for speed-ups
+baseline/       the runs on one worker that the sweep has added for speed-ups
 outdated/       the runs that `recompute_old` has replaced
 
 `plan` expands the settings into jobs, `reuse` finds the finished jobs, and `workers` run the rest on one of the

@@ -16,7 +16,7 @@ from psgdsim.scenario.sweep import standard_axes
 def earlier_jobs(source: Source, axes: Mapping[str, Sequence[str]], mode: str, folder: Path) -> list[Job]:
     """Return the runs in a folder's table if the axes only add a value to them; else none.
 
-    That is so if they give one new value to a key that the table varies, and vary no other keys than it does. Runs of
+    The axes must give one new value to a key that the table varies, and vary only keys that the table varies. Runs of
     a changed scenario are left out.
     """
     records = _listed(folder) if any(len(values) == 1 for values in axes.values()) else []

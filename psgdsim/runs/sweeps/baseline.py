@@ -1,6 +1,6 @@
 """The runs on one worker that a sweep over `world_size` adds, so that its runs have a speed-up.
 
-They form a sweep of their own in a subfolder, and each run's record names the one that it is compared with.
+The baselines form a separate sweep in a subfolder, and each run's record names its baseline.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ def _alone(job: Job) -> dict[str, str]:
 
 
 def _of_own_rounds(scenario: Scenario) -> dict[str, str]:
-    """Return a strategy with rounds if the model's own training code makes them; all-reduce may refuse that code."""
+    """Select local SGD if the user's training code runs the rounds; all-reduce may refuse that code."""
     has_code = scenario.model.build().facts.of_optimizer is not None
     has_rounds = scenario.strategy.build().steps.between_steps is None
     return {"strategy": "{kind: local_sgd, period: 1}"} if has_code and has_rounds else {}

@@ -75,7 +75,7 @@ def use_executor(name: str) -> Iterator[Executor]:
     """Connect to an executor for the duration of a block.
 
     Raises:
-        PsgdsimError: there is none of this name, or it cannot be reached.
+        PsgdsimError: the executor is unknown or cannot be reached.
     """
     if name in (DASK, "slurm"):
         require_unix(f"executor {name}", "local")
@@ -94,7 +94,7 @@ def use_executor(name: str) -> Iterator[Executor]:
 
 
 def fitting(place: Executor, objects: Objects, scenarios: Sequence[Scenario], mode: str, jobs: int | None) -> Executor:
-    """Return an executor, or else one for this process if no other can import the code and none was asked for.
+    """Return the executor, or an in-process executor if other processes cannot import the user's code.
 
     Raises:
         ScenarioError: other processes are needed, and cannot import the objects or the scenarios' parts.

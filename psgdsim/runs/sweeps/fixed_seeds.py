@@ -10,7 +10,7 @@ from psgdsim.scenario.reading.own_parts import specs_of
 
 
 def fixed_seed_notes(scenarios: Sequence[Scenario]) -> Iterator[str]:
-    """Yield a note for each such seed, because the spread over the runs leaves out what it draws."""
+    """Yield a note for each fixed seed, because the spread over the runs omits that randomness."""
     if len({scenario.seed for scenario in scenarios}) < 2:
         return
     seeds: defaultdict[str, set[int]] = defaultdict(set)

@@ -1,4 +1,4 @@
-"""The end of a sweep in a few lines: what was skipped, what failed, and what its runs warn of."""
+"""The closing report of a sweep: skipped settings, failed runs, and the runs' warnings."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def skipped(result: StoredSweep) -> Iterator[str]:
 
 
 def refusals(valid: Iterable[Setting], refused: Sequence[Refused], verb: str, rest: str) -> Iterator[str]:
-    """Yield a line that begins with `verb` for each kind of reason; `rest` says where to find those beyond a limit."""
+    """Yield a line that begins with `verb` for each kind of reason; `rest` says where to find omitted reasons."""
     reasons = [why.removeprefix(override_label("")) for _, why in refused]
     return _by_kind(zip(refused_names(valid, refused), reasons, strict=True), verb, "setting", rest)
 
@@ -74,7 +74,7 @@ def _rows(result: StoredSweep) -> Iterator[dict[str, str]]:
 
 
 def _by_kind(messages: Iterable[tuple[str, str]], verb: str, noun: str, rest: str) -> Iterator[str]:
-    """Yield the first of each kind of message, given pairs of a place and a message; their numbers may differ."""
+    """Yield one line per group of (place, message) pairs whose messages differ only in their numbers."""
     kinds: dict[str, list[tuple[str, str]]] = {}
     for place, message in messages:
         kinds.setdefault(re.sub(r"\d[\d.,e+-]*", "0", message), []).append((place, message))

@@ -19,7 +19,7 @@ FOLDER: Final = "outdated"
 
 
 def outdated_runs(folders: Iterable[Path]) -> list[StoredRun]:
-    """Return the outdated runs in some run folders."""
+    """Return the outdated runs among the given run folders."""
     runs = []
     for folder in folders:
         with suppress(PsgdsimError):  # without results, there is nothing to correct

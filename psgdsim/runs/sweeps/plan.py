@@ -35,18 +35,18 @@ class Job(NamedTuple):
     """One run of a sweep.
 
     Args:
-        name: the name of its folder.
-        settings: its overrides of the scenario, including `seed`.
+        name: the name of the run folder.
+        settings: the overrides of the scenario, including `seed`.
         text: the whole scenario, as JSON, which is YAML, too.
-        key: the key of its fingerprint (see `results.identity`).
-        inputs: a hash of each file, folder and plugin that it reads.
+        key: the key of the run's fingerprint (see `results.identity`).
+        inputs: a hash of each file, folder and plugin that the run reads.
         num_ranks: the number of workers and servers.
-        resolved: its scenario.
+        resolved: the validated scenario.
         written: the scenario as the user wrote it, with all settings applied except the seed.
-        hosts: the machines assigned to it, if any.
+        hosts: the machines assigned to the job, if any.
         values_key: the same for jobs that differ only in their clock, and so have the same values; else empty.
-        head_start: the work that it takes over from a finished run.
-        is_added: whether a later call has added it to a sweep (see `additions`).
+        head_start: the finished run whose work the job reuses.
+        is_added: whether a later call has added the job to a sweep (see `additions`).
     """
 
     name: str
@@ -63,11 +63,11 @@ class Job(NamedTuple):
     is_added: bool = False
 
     def with_source(self, folder: Path | None) -> Job:
-        """Return the job with its head start from the run in another folder, or from none."""
+        """Return a copy of the job that reuses the run in `folder`, or no run."""
         return self._replace(head_start=self.head_start._replace(source=folder))
 
     def change(self) -> str | None:
-        """Return which file has changed since the sweep was planned, None if none has."""
+        """Return an error message if an input has changed since the sweep was planned, else None."""
         now = identify(self.resolved, "").inputs if self.inputs else {}
         file = next((name for name, digest in self.inputs.items() if now.get(name) != digest), None)
         return None if file is None else f"{file} has changed since the sweep began; repeat the sweep"
@@ -129,7 +129,7 @@ def plan(
 
 
 def validate(source: Source, axes: Mapping[str, Sequence[str]], most: int) -> tuple[list[Variant], list[Refused], int]:
-    """Return the valid and the invalid ones of at most `most` combinations, and the number of all; no input is hashed.
+    """Check the first `limit` combinations without hashing inputs; return valid, invalid and the total count.
 
     Raises:
         ScenarioError: no combination is valid.
@@ -170,7 +170,7 @@ def check_seeds(seeds: object) -> None:
 
 
 def mode_in_key(mode: str, hosts: Hosts | None) -> str:
-    """Return the mode as the key of a job has it: without the names of machines, so that one can be replaced."""
+    """Return the mode for a job's key; machine names are left out, so that a machine can be replaced."""
     return mode if hosts is None else ON_HOSTS
 
 
@@ -185,7 +185,7 @@ def _section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
 
 
 def _read_section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
-    """Return the `sweep` section of a scenario, which need not be valid without what the sweep sets."""
+    """Return the `sweep` section of a scenario, which need not be valid without the swept settings."""
     errors = []
     for values in itertools.product(*axes.values()):
         try:
@@ -217,7 +217,7 @@ def _jobs(found: Scenario, written: str, setting: Setting, seeds: Iterable[int],
 
 
 def job_of(source: Source, setting: Setting, shown: Setting, seed: int) -> Job:
-    """Return the simulation of a scenario with some changes; `shown` are its settings in the sweep's table."""
+    """Return the job that simulates a scenario with `setting`; the sweep's table shows `labels`."""
     found, written = scenario.read_as_written(source, as_assignments(setting))
     return next(_jobs(found, written, shown, [seed], "sim"))
 

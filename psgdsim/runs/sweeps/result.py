@@ -64,7 +64,7 @@ class StoredSweep:
 
 
 def resumed_runs(sweep: StoredSweep) -> list[Path]:
-    """Return the folders of the runs that `resume` has continued since the sweep; they have lost its record."""
+    """Return the folders of the runs that were resumed after the sweep, and so lack `sweep.json`."""
     folders = (sweep.folder / name for name in sweep.settings)
     return [each for each in folders if (each / backup.SUMMARY).exists() and not (each / RECORD).exists()]
 

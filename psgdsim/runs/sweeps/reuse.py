@@ -54,7 +54,7 @@ def find(planned: Sequence[Job], folder: Path, mode: str, *, is_here: bool) -> t
 
 
 def _adopt(folder: Path, jobs: Mapping[str, Job]) -> None:
-    """Record the completed runs of some jobs that the sweep did not see end: it was killed, or `resume` ended them."""
+    """Write the missing records of completed runs: the sweep was killed, or `resume` completed the runs."""
     for summary in folder.glob(f"*/{backup.SUMMARY}"):
         run = summary.parent
         identity = None if (run / RECORD).exists() else read_identity(run)
@@ -65,7 +65,7 @@ def _adopt(folder: Path, jobs: Mapping[str, Job]) -> None:
 
 
 def _is_scrap(folder: Path, record: Record | None, keys: set[str]) -> bool:
-    """Whether a folder holds only a failed or interrupted attempt at one of some jobs, without a checkpoint."""
+    """Whether a folder holds only a failed or interrupted attempt at a job in `keys`, without a checkpoint."""
     if not folder.is_dir() or any(each.name not in backup.RESULTS and each.name[0] != "." for each in folder.iterdir()):
         return False
     if record is not None:

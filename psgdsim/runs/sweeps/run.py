@@ -266,7 +266,7 @@ def _texts(key: str, values: str | Iterable[Any]) -> list[str]:
 
 
 class _Found(NamedTuple):
-    """The result of `find`, and the folders of the outdated runs in it."""
+    """The result of `match_finished_runs`, and the folders of the outdated runs among the matches."""
 
     jobs: list[Job]
     kept: dict[str, Record]

@@ -14,7 +14,7 @@ from psgdsim.scenario.reading.inputs import data_files
 
 
 def with_shares(workers: Sequence[Worker], jobs: Sequence[Job], mode: str, say: Callable[[str], None]) -> list[Worker]:
-    """Return the workers that the jobs need and the machine can hold, each with its share; `say` is told of a limit."""
+    """Return as many workers as the jobs need and the machine holds, each with its share; log any limit."""
     num = _num_at_once(min(len(workers), len(jobs)), jobs, mode, say) if jobs else 1
     chosen = list(workers[:num])
     for place, worker in enumerate(chosen):

@@ -62,7 +62,7 @@ RESULTS: Final = (
 
 
 class Record(NamedTuple):
-    """A finished run of a sweep, with the key of its job, its error or None, and the name of its run in `BASELINE`."""
+    """A finished run of a sweep: folder, job key, settings, error (or None) and the baseline's name."""
 
     folder: Path
     key: str
@@ -175,7 +175,7 @@ def read_text(folder: Path) -> str:
     """Return the text of a sweep's table, without what an editor may have added around it.
 
     Raises:
-        PsgdsimError: there is none, or another program has saved it in another form.
+        PsgdsimError: the table is missing, or another program has saved it in another form.
     """
     try:
         content = table_file(folder).read_bytes()
@@ -236,7 +236,7 @@ def read_record(folder: Path) -> Record | None:
 
 
 def added_baselines(runs: Iterable[StoredRun]) -> list[StoredRun]:
-    """Return the completed runs on one worker that sweeps have added for some runs."""
+    """Return the completed runs on one worker that sweeps have added for the given runs."""
     records = filter(None, (read_record(run.folder) for run in runs))
     folders = [each.folder.resolve().parent / BASELINE / each.baseline for each in records if each.baseline]
     found = []

@@ -104,6 +104,6 @@ class TaskWorker:
         return Reply(**json.loads(ended.stdout)).error
 
     def stop(self) -> None:
-        """Cancel the task; what it was running is lost."""
+        """Cancel the task; the current job is lost."""
         if self._task is not None:
             self._task.cancel()

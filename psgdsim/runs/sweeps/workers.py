@@ -43,12 +43,12 @@ class ProcessWorker:
     """A process that runs jobs in sequence; it is started on first use.
 
     Args:
-        prefix: the prefix of its command.
-        lock: a file that it keeps open, so that no other sweep writes to the folder while it runs.
+        prefix: the prefix of the worker's command.
+        lock: a file that the process keeps open, so that no other sweep writes to the folder meanwhile.
         variables: given a job and the mode, returns the variables to add to the environment of its process.
 
     Attributes:
-        share: its part of the machine for the next job.
+        share: the worker's share of the machine for the next job.
     """
 
     def __init__(self, prefix: Sequence[str], lock: IO[str], variables: Callable[[Job, str], dict[str, str]]) -> None:

@@ -29,7 +29,7 @@ def follow(
     *,
     is_in_sweep: bool = False,
 ) -> None:
-    """Log a run to a tracker until the run ends; `pause` waits for some seconds, and returns true if it has ended."""
+    """Log a run to a tracker until the run ends; `pause` sleeps [s], and returns true once the run has ended."""
     last, run, has_ended = -1, load_run(folder), False
     subject = subject_in(folder, is_in_sweep=is_in_sweep)._replace(metrics=list(run.summary.get("metrics", ())))
     tracker = start(name, subject)

@@ -24,11 +24,11 @@ class Subject(NamedTuple):
     """The description of a run for a tracker.
 
     Args:
-        folder: its run folder.
-        sweep: the folder of the sweep that it is a part of, or None.
-        began: when it began [s since 1970].
+        folder: the run folder.
+        sweep: the folder of the run's sweep, or None.
+        began: the start of the run [s since 1970].
         settings: the scenario by keys such as `strategy.kind`.
-        metrics: the columns of its evaluations besides loss and accuracy.
+        metrics: the columns of the run's evaluations besides loss and accuracy.
     """
 
     folder: Path

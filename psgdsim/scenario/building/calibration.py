@@ -19,10 +19,10 @@ Clock = Callable[[], float]
 
 
 class TaskOnThisMachine:
-    """The gradient of one batch, counted and timed.
+    """Counts the operations of one batch's gradient, and times the gradient on this machine.
 
     Args:
-        task: what is trained.
+        task: the task to profile.
         rows: the batch size.
         clock: a monotonic clock [s], or None if there is none.
     """
@@ -69,7 +69,7 @@ class TaskOnThisMachine:
 def resolve_compute(scenario: Scenario, task: Task, clock: Clock | None) -> Scenario:
     """Return the scenario with a compute model that depends on the task or the machine replaced by a constant.
 
-    The constant names its rows, so that it holds for ranks with more or fewer of them.
+    The constant records its batch size, so that it scales to ranks with other batch sizes.
 
     Raises:
         ScenarioError: the model measures, and there is no clock.

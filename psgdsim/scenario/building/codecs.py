@@ -15,7 +15,7 @@ from psgdsim.scenario.spec import PartSpec, specs_in
 
 
 def check_codecs(scenario: Scenario, task: Task, params: Params) -> None:
-    """Raise `ScenarioError` if the task's codec cannot encode the parameters, or it or the strategy's is not pure."""
+    """Raise `ScenarioError` if the task's codec cannot encode the parameters, or any codec is impure."""
     own = [(spec, spec.build()) for spec in _outermost_codecs(scenario.strategy)]
     for spec, codec in [(scenario.codec, task.codec), *own]:
         with _blaming(scenario, spec):

@@ -1,4 +1,4 @@
-"""A run as a model's `weights`: it saved only what it trained, so the rest comes from building its model again."""
+"""An earlier run as a model's `weights`. A run saves only trained parameters, so frozen ones are rebuilt."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def is_pretrained(spec: PartSpec) -> bool:
 
 
 def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
-    """Return a model's tuning with all that the run in its `weights` began with; any other tuning as it is.
+    """Add the frozen parameters and origin of the run that `tuning.weights` names, if it names a run.
 
     Raises:
         ValueError: that run's frozen parameters cannot be restored, or its adapters have another scale.
@@ -78,7 +78,7 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
 
 
 def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) -> PartSpec:
-    """Return a stored model's spec; an object or a plugin that is not known by its old name is the present one."""
+    """Return a stored model's spec; the current part replaces an object or plugin whose old kind is unknown."""
     kind = keys["kind"]
     part = models[kind] if kind != present.kind and kind in models else present.part
     parameters = {key: value for key, value in keys.items() if key != "kind"}

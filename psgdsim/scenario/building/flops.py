@@ -18,7 +18,7 @@ FLOPS_PER_TOKEN: Final = 6
 """The operations of a gradient per parameter and token (Kaplan et al., arXiv 2001.08361, section 2.1)."""
 
 FLOPS_OF_ATTENTION: Final = 12
-"""Those of attention per block, unit of width and pair of tokens (Chowdhery et al., arXiv 2204.02311, appendix B)."""
+"""Attention's FLOPs per block, unit of width and pair of tokens (Chowdhery et al., arXiv 2204.02311, appendix B)."""
 
 TOKENS_OF_BATCH: Final = " (as in this scenario's batch; set compute.tokens)"
 
@@ -46,7 +46,7 @@ def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) ->
 
 
 def tokens_per_step(scenario: Scenario, task: Task) -> int | None:
-    """Return the tokens of a step on all workers; None unless the data is text, or `compute: flops` counts some."""
+    """Return the tokens of a step on all workers; None unless the data is text or `compute` sets tokens."""
     compute: ComputeTime = scenario.compute.build()
     if compute.tokens:
         return round(compute.tokens * (task.global_rows / compute.rows if compute.rows else scenario.world_size))
@@ -67,7 +67,7 @@ def _of_peak(scenario: Scenario, rate: float) -> str:
 def _attention(
     context: int | None, parameters: int, task: Task, large: LargeModel | None, *, is_sized: bool
 ) -> tuple[int, str]:
-    """Return the operations of attention per token, and the words for them."""
+    """Return the operations of attention per token, and a description for the user."""
     if context is None:
         return 0, "without attention (set compute.context)"
     given = task.model.facts.blocks if large is None else (large.layers, large.width)

@@ -37,7 +37,7 @@ class LargeTuning(NamedTuple):
 
 
 def large_tuning(small: Task) -> LargeTuning | None:
-    """Return what the large model trains; None if that is all its parameters."""
+    """Return the trained part of the large model; None if all parameters are trained."""
     tuning = small.model.setup.tuning
     prepared = small.model.setup.prepared
     if not tuning.freezes or prepared is None or not prepared.num_frozen:
@@ -67,7 +67,7 @@ def tuned_sized(parameters: int, dtype: Dtype, layers: int, width: int, tuning: 
 
 
 def _part(parameters: int, dtype: Dtype, layers: int, width: int) -> Model:
-    """Spread some parameters over all layers, in narrower matrices if they are few."""
+    """Spread `parameters` over all layers, in narrower matrices if there are too few for the full width."""
     layers = min(layers, parameters)
     return sized(parameters, dtype, layers, min(width, parameters // layers))
 

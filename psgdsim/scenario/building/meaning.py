@@ -1,4 +1,4 @@
-"""What a scenario's initial weights mean, and its data in their terms."""
+"""The metadata (classes, scales, privacy) of a scenario's initial weights, and data aligned with it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from psgdsim.scenario.stored import scenario_data
 
 
 def inherited_by(model: PartSpec) -> Meaning:
-    """Return the meaning of a model's `weights`, or else of its checkpoint; an empty one if psgdsim has made neither.
+    """Return the metadata of a model's `weights`, or else of its checkpoint; empty if psgdsim wrote neither.
 
     Raises:
-        ValueError: it cannot be read.
+        ValueError: the metadata cannot be read.
     """
     found = _of_weights(model.build().setup.tuning.weights)
     if found is None and is_pretrained(model):
@@ -46,7 +46,7 @@ def _of_weights(source: object, later: tuple[Path, ...] = ()) -> Meaning | None:
 
 
 def of_run(folder: Path, later: tuple[Path, ...] = ()) -> Meaning:
-    """Return the meaning of a run; for one that has kept none, what its summary and those of earlier runs say."""
+    """Return a run's model metadata; if none is stored, derive it from this and earlier runs' summaries."""
     if (kept := meaning.in_folder(folder)) is not None:
         return kept
     try:
@@ -122,7 +122,7 @@ def _rescaled(rows: Any, old: Scale, new: Scale) -> Any:
 
 
 def meaning_of(task: Task, num_clients: int = 0) -> Meaning:
-    """Return the meaning of a task's model before its first step; `num_clients` if each worker has a block."""
+    """Return a model's metadata before the first step; pass `num_clients` if each worker has one block."""
     data, prepared = task.dataset, task.model.setup.prepared
     return Meaning(
         classes=(prepared and prepared.classes) or data.class_names,

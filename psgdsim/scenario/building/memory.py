@@ -12,7 +12,7 @@ FLOAT32: Final = 4
 
 
 def least_memory(scenario: Scenario) -> float:
-    """Return a lower bound on the arrays of a run that needs no data [byte]."""
+    """Return a lower bound on the size of a run's arrays [byte], without loading the data."""
     if not scenario.model.build().has_values:
         return 0.0
     return (_num_models(scenario) + 1) * FLOAT32 * float(scenario.model.build().least_values)
@@ -31,7 +31,7 @@ def check_memory(scenario: Scenario, nbytes: float | None = None) -> None:
         nbytes: the size of the model's parameters; None to use a lower bound that needs no data.
 
     Raises:
-        ScenarioError: it needs more memory than this machine has.
+        ScenarioError: the run needs more memory than this machine has.
     """
     if nbytes is None:
         nbytes = FLOAT32 * scenario.model.build().least_values

@@ -39,7 +39,7 @@ def load_data(scenario: Scenario) -> Dataset:
 
 
 def inherited_meaning(scenario: Scenario) -> Meaning:
-    """Return what the initial weights mean."""
+    """Return the metadata of the initial weights."""
     try:
         return inherited_by(scenario.model)
     except ValueError as error:
@@ -47,7 +47,7 @@ def inherited_meaning(scenario: Scenario) -> Meaning:
 
 
 def _pinned(scenario: Scenario) -> DataSpec:
-    """Return the data; if its tokenizer is that of a pinned model, at the same revision."""
+    """Return the data spec; a tokenizer that belongs to a pinned model gets the model's revision."""
     data = scenario.data
     name = scenario.model.parameters.get("name")
     revision = scenario.model.parameters.get("revision")
@@ -60,7 +60,7 @@ def _pinned(scenario: Scenario) -> DataSpec:
 
 
 def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
-    """Return the scenario's partition; data that comes divided, or users with privacy, replace the default."""
+    """Return the scenario's partition; per-worker data, or user groups under privacy, replace the default."""
     spec = scenario.data.partition
     given: Partition = spec.build()
     if spec.kind == "iid" and dataset.source is not None and _needs_users_whole(scenario, dataset):
@@ -79,7 +79,7 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
 
 
 def _needs_users_whole(scenario: Scenario, dataset: Dataset) -> bool:
-    """Return whether the epsilon of a client can be that of a user, if none is divided."""
+    """Return whether a private run can keep each user on one client, so that epsilon holds per user."""
     if not dataset.group_names or scenario.strategy.build().updates.privacy is None:
         return False
     return len(np.unique(np.asarray(dataset.train_groups))) >= scenario.world_size
@@ -94,7 +94,7 @@ def build_model(scenario: Scenario, dataset: Dataset) -> Model:
 
 
 def _built(scenario: Scenario, dataset: Dataset, later: tuple[Path, ...] = ()) -> Model:
-    """Build a model; `later` are the run folders that have led to it as `weights`."""
+    """Build a model; `visited` is the chain of run folders that `weights` has led through."""
     model: Model = scenario.model.build(scenario.seed)
     if model.stateful_apply is not None and model.state == "auto":
         model = replace(model, state=fitting_state(scenario))

@@ -1,4 +1,4 @@
-"""A model that brings its own training code: where that runs, and what is left of the scenario's optimizer."""
+"""Models with custom training code: when that code can run, and which optimizer settings still apply."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def between_steps(scenario: Scenario, dataset: Dataset) -> str | None:
 
 
 def optimizer_of(scenario: Scenario, model: Model, dataset: Dataset) -> Optimizer:
-    """Return the optimizer of a task: the scenario's, the translation of the model's, or a holder of its own state."""
+    """Return the scenario's optimizer, the model's translated one, or a holder for custom training state."""
     written: Optimizer = scenario.optimizer.build()
     prepared, clip_norm = model.setup.prepared, scenario.optimizer.parameters.get("clip_norm")
     if model.own_round is not None and model.own_round.is_optimizer:

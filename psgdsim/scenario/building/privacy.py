@@ -1,4 +1,4 @@
-"""A strategy's privacy budget in a run: its accountant, the round at which it ends the run, and what it leaves out."""
+"""A run's privacy budget: the accountant, the last affordable round, and warnings on epsilon's limits."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def _rounds_within_target(scenario: Scenario, budget: Budget, accountant: Accoun
 
 
 def privacy_lines(task: Task) -> Iterator[str]:
-    """Yield what a private run will spend."""
+    """Yield a line with the epsilon that a private run will spend."""
     accountant, last = task.measures.accountant, task.schedule.last_step
     if accountant is not None:
         rounds = 1 if math.isinf(last) else int(last)
@@ -97,7 +97,7 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
 
 
 def _of_users(scenario: Scenario, task: Task) -> Iterator[str]:
-    """Yield why the epsilon of a client is not that of a group in the data."""
+    """Yield a warning if a client's epsilon does not hold for each group in the data."""
     groups = groups_of_blocks(task, scenario.world_size)
     if groups and not are_whole(groups):
         yield (

@@ -16,7 +16,7 @@ def load_for(scenario: Scenario, data: DataSpec, *, as_batches: bool) -> Dataset
     """Return the data; `as_batches` is as in `DataSpec.load`.
 
     Raises:
-        ScenarioError: the data is streams, and the scenario needs what they do not have.
+        ScenarioError: the data is streamed, and the scenario has a setting that streams do not support.
     """
     accumulation = scenario.strategy.build().steps.accumulation
     demand = Demand(scenario.world_size, scenario.global_rows, accumulation, scenario.evaluate.max_rows)

@@ -29,8 +29,8 @@ class LargeModel:
     """The arguments of the `sized` model that sets a run's clock, and the size of the model that is trained.
 
     Attributes:
-        codec: its codec, if that is not the small model's.
-        tuning: its trained part; None if it has no frozen parameters.
+        codec: the large model's codec, if it differs from the small model's.
+        tuning: the large model's trained part; None if no parameter is frozen.
     """
 
     parameters: int
@@ -51,12 +51,12 @@ class LargeModel:
         return small.derived(model=model, optimizer=optimizer, codec=codec, dataset=dataset, measures=Measures())
 
     def widening(self, small: Task) -> float:
-        """Return how many times as wide as the small model's its trained matrices are."""
+        """Return the width of the large model's trained matrices divided by the small model's."""
         width = self.width if self.tuning is None else width_of(self.task(small))
         return width / width_of(small)
 
     def compression(self, small: Task) -> tuple[float, float] | None:
-        """Return how many times the codec compresses the small model, and this one; None without a codec."""
+        """Return the compression ratios of the small and the large model; None without a codec."""
         if small.codec.is_identity:
             return None
         try:
@@ -101,7 +101,7 @@ def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
 
 
 def describe(scenario: Scenario, large: LargeModel) -> str:
-    """Say which model the times belong to, which the losses, and what was assumed."""
+    """Describe the large model that is timed, the small model that is trained, and the assumed shape."""
     unset = [f"timed_as.{key}" for key in ("layers", "width") if getattr(scenario.timed_as, key) is None]
     assumed = f" (assumed, as in a transformer; set {' and '.join(unset)})" if unset else ""
     return (
@@ -126,7 +126,7 @@ def describe_tuning(task: Task, large: LargeModel) -> str | None:
 
 
 def describe_large(scenario: Scenario, task: Task, large: LargeModel) -> tuple[str | None, ...]:
-    """Return all that a run says about its large model."""
+    """Return all notes that a run prints about its large model."""
     return describe(scenario, large), describe_tuning(task, large), describe_compression(scenario, task, large)
 
 

@@ -1,1 +1,5 @@
-"""The machines and members of a run: hosts files, placement, the coordinator and the first quorum."""
+"""The machines and members of a run.
+
+`hosts` parses a hosts file, and `placement` assigns the ranks to its machines. `coordinator`, `relay` and `quorum`
+derive the coordinator's latencies, the relay's location and the first members from a scenario. Read `hosts` first.
+"""

@@ -7,7 +7,7 @@ from psgdsim.topologies.base import Topology
 
 
 def vote_latencies(scenario: Scenario, topology: Topology) -> list[tuple[float, float]]:
-    """Return for each worker the time of a vote's way to the coordinator, and of the answer's way back [s]."""
+    """Return each worker's latency to the coordinator and back, as a pair [s]."""
     if (latency := scenario.real.coordinator_latency) is not None:
         return [(latency, latency)] * scenario.world_size
     home, hosts = topology.host_of(0), map(topology.host_of, range(scenario.world_size))

@@ -47,7 +47,7 @@ _WORDS: Final = {
     "port": "port",
     **dict.fromkeys(("role", "roles"), "role"),
 }
-"""The words of a line, in Open MPI's spellings, and what they set."""
+"""The key that each option of a line sets, in Open MPI's spellings."""
 
 _MAX_COUNT: Final = 512
 """A larger number after a colon is a port, and not a number of ranks."""
@@ -250,7 +250,7 @@ class Hosts:
     """The machines of a real run.
 
     Attributes:
-        source: the file that says so, for messages.
+        source: the name of the hosts file, for messages.
         hosts: the machines, each name once.
         guesses: notes on how ambiguous lines were interpreted.
     """
@@ -279,7 +279,7 @@ class Hosts:
         return tuple(host for host in self.hosts if role in host.role)
 
     def document(self) -> dict[str, Any]:
-        """Return them as plain data, for another process."""
+        """Return the machines as plain data, for another process."""
         return {"source": self.source, "hosts": [host.model_dump(exclude_defaults=True) for host in self.hosts]}
 
     @classmethod
@@ -322,7 +322,7 @@ def load_hosts(path: str | os.PathLike[str]) -> Hosts:
     """Read a hosts file: YAML, or text with a host on each line as MPI has it.
 
     Raises:
-        ScenarioError: it cannot be read, or is not valid; the message lists every problem with its place.
+        ScenarioError: the file cannot be read, or is not valid; the message lists every problem with its place.
     """
     try:
         text = read_text(path, MAX_NBYTES)
@@ -433,7 +433,7 @@ def _role_problems(hosts: list[tuple[int, Host]]) -> Iterator[Problem]:
 
 
 def _repetitions(hosts: Iterable[tuple[int, Host]]) -> Iterator[Problem]:
-    """Yield which names and ranks are there more than once."""
+    """Yield a problem for each repeated host name or rank."""
     names: set[str] = set()
     places: dict[int, str] = {}
     for index, host in hosts:

@@ -32,7 +32,7 @@ def place(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...]:
 
 
 def fits(scenario: Scenario, hosts: Hosts) -> bool:
-    """Return whether some machines can take the ranks of a scenario."""
+    """Return whether `hosts` has room for the ranks of a scenario."""
     try:
         place(scenario, hosts)
     except ScenarioError:
@@ -82,7 +82,7 @@ def _group_size(scenario: Scenario) -> int:
 
 
 def _in_groups(scenario: Scenario, hosts: Hosts, num_servers: int) -> tuple[Host, ...] | None:
-    """Return the machine of each rank if each group finds room on one; a server is a group of its own."""
+    """Return the machine of each rank without splitting any group, or None; each server is one group."""
     size, num = _group_size(scenario), scenario.world_size
     room = [host.room for host in hosts.hosts]
     places: list[Host] = []
@@ -96,7 +96,7 @@ def _in_groups(scenario: Scenario, hosts: Hosts, num_servers: int) -> tuple[Host
 
 
 def _with_ranks(scenario: Scenario, hosts: Hosts) -> Iterator[Host]:
-    """Yield the machines; one that stands for simulated hosts has their ranks."""
+    """Yield the machines; a machine with `stands_for` gets the ranks of those simulated hosts."""
     network = _network(scenario)
     taken = {rank: host.name for host in hosts.hosts if isinstance(host.ranks, tuple) for rank in host.ranks}
     for host in hosts.hosts:

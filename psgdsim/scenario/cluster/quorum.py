@@ -23,7 +23,7 @@ def start_quorum(
         scenario: the scenario.
         elasticity: the strategy's conditions.
         faults: the faults that take effect.
-        saved: the checkpoint from which the workers start, if any. Those that are not in it join at once.
+        saved: the checkpoint from which the workers start, if any. Workers without a saved state join at once.
     """
     everyone, step = set(range(scenario.world_size)), 0 if saved is None else saved.step
     state = QuorumState(len(everyone), elasticity, scenario.real.join_timeout, View(0, (), step), set(), committed=step)

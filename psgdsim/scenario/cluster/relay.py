@@ -1,4 +1,4 @@
-"""Who copies the multicasts of a real run, and which simulation predicts that.
+"""The location of a real run's multicast relay, and the simulation settings that match it.
 
 TCP has no multicast. A relay on a machine with an ordinary link is slower than none, because all copies cross that one
 link. So between machines the senders make the copies, unless the user names a relay.
@@ -30,7 +30,7 @@ def relay_machine(scenario: Scenario, hosts: Hosts | None) -> str | None:
 
 
 def relay_remarks(scenario: Scenario, hosts: Hosts | None, outcome: Outcome) -> Iterator[str]:
-    """Yield how the multicasts of a real run between machines have differed from those of its simulation."""
+    """Yield warnings if a real run between machines copied multicasts differently from its simulation."""
     multicast = scenario.topology.build().multicast
     is_named = scenario.real.relay is not None or (hosts is not None and hosts.relay is not None)
     if is_named and multicast == "unicast":

@@ -1,1 +1,5 @@
-"""The families `fault` and `change`: what happens to ranks and links during a run."""
+"""The families `fault` and `change`: failures of ranks and changes of links during a run.
+
+The factories in `fault_kinds` and `change_kinds` turn specs into the objects that `faults` and `changes` define, and
+the drivers apply their effects. `availability` and `link_rows` read trace files. Read `faults` first.
+"""

@@ -80,12 +80,12 @@ class Change:
 
     @property
     def begin(self) -> float:
-        """The time of its first effect [s]."""
+        """The time of the change's first effect [s]."""
         return 0.0
 
     @property
     def sets_only_bandwidths(self) -> bool:
-        """Whether it changes nothing but the bandwidths of links, so that `real.emulate: kernel` can follow it."""
+        """Whether the change affects only bandwidths, so that `real.emulate: kernel` can apply it."""
         return False
 
     def check(self, topology: Topology, _num_ranks: int) -> None:
@@ -101,11 +101,11 @@ class Course(Change):
     """A time series of bandwidths or latencies.
 
     Args:
-        moments: returns the moments in time order. They may be endless, unless they come from a file, in which case
+        moments: returns the updates in time order. They may be endless, unless they come from a file, in which case
             `links` is empty. Raises `ValueError` if the file is invalid.
         key: the scenario key that names the links.
         repeat: the period after which the series repeats [s].
-        has_latencies: whether a moment may set a latency.
+        has_latencies: whether an update may set a latency.
     """
 
     moments: Callable[[], Iterable[Moment]]
@@ -115,12 +115,12 @@ class Course(Change):
 
     @property
     def sets_only_bandwidths(self) -> bool:
-        """Whether no moment sets a latency."""
+        """Whether no update sets a latency."""
         return not self.has_latencies
 
     @property
     def begin(self) -> float:
-        """The time of the first moment [s]; infinite if there is none."""
+        """The time of the first update [s]; infinite if there is none."""
         return next((moment.time for moment in self.moments()), math.inf)
 
     def check(self, topology: Topology, _num_ranks: int) -> None:
@@ -134,7 +134,7 @@ class Course(Change):
             links_matching("path", named, topology)
 
     def unfold(self) -> Iterator[Moment]:
-        """Yield the moments, including all repetitions."""
+        """Yield the updates, including all repetitions."""
         yield from self.moments()
         for round_ in itertools.count(1) if self.repeat < math.inf else ():
             for moment in self.moments():

@@ -407,7 +407,7 @@ class Byzantine(Fault):
             raise ValueError(problem)
 
     def divided_island(self, scenario: TrainingSettings) -> str | None:
-        """Describe an island whose ranks do not lie alike. With values each has the whole model, so theirs differ."""
+        """Describe an island whose ranks falsify updates differently, so that their full model copies diverge."""
         islands = Groups(scenario.strategy.build().updates.island)
         if islands.size == 1 or not scenario.model.build().facts.has_values:
             return None

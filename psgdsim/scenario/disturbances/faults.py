@@ -63,8 +63,8 @@ class When:
     """The start and duration of a fault.
 
     Args:
-        at: the time at which it begins [s], or None.
-        at_step: the step at which it begins, or None.
+        at: the start time [s], or None.
+        at_step: the step at which the fault begins, or None.
         mtbf: the mean of the exponential time from the start, or the last repair, to the next fault [s]; or None.
         length: the duration [s]; infinite for a permanent fault.
         mttr: the mean of an exponential duration [s], instead of `length`; or None.
@@ -128,7 +128,7 @@ _P = TypeVar("_P", bound=Primitive)
 
 
 class Draw(NamedTuple):
-    """Random values from which `search_faults` lets a kind make a fault; times are written with their unit.
+    """Random values from which each fault kind builds a fault for `search_faults`; times include a unit.
 
     Attributes:
         ranks: one or two workers.
@@ -184,7 +184,7 @@ class Fault:
 
     @property
     def is_partition(self) -> bool:
-        """Whether it separates its ranks from the rest."""
+        """Whether the fault separates its ranks from the rest."""
         return Disconnect() in self.effects
 
     @property
@@ -199,7 +199,7 @@ class Fault:
 
     @property
     def needs_driver(self) -> bool:
-        """Whether only a simulated or emulated run can carry it out."""
+        """Whether only a simulated or emulated run can inject the fault."""
         return bool(self.effects or self.latecomers)
 
     @property
@@ -209,17 +209,17 @@ class Fault:
 
     @property
     def lacks_workers_at_start(self) -> bool:
-        """Whether it is a trace that has a worker down at time 0."""
+        """Whether the fault is a trace that has a worker down at time 0."""
         return any(own and own[0].start <= 0 for own in (self.outages or {}).values())
 
     @property
     def is_temporary(self) -> bool:
-        """Whether it may end."""
+        """Whether the fault may end."""
         return self.when.length < math.inf or self.when.mttr is not None or self.outages is not None
 
     @property
     def begin(self) -> float:
-        """The earliest time at which it may occur [s]."""
+        """The earliest time at which the fault may occur [s]."""
         return self.when.at or min((own[0].start for own in (self.outages or {}).values() if own), default=0.0)
 
     def load(self, _world_size: int, /) -> Fault:
@@ -227,7 +227,7 @@ class Fault:
         return self
 
     def lines(self) -> list[str]:
-        """Return what a user should know about how its file was read."""
+        """Return notes for the user on how the fault's file was read."""
         return []
 
     @property

@@ -37,10 +37,10 @@ def read_rows(path: str, quantity: Literal["bandwidth", "latency"]) -> list[Link
     Args:
         path: the file, of at most 64 MiB and 1,000,000 rows, in any form that `tables.schema` reads; a relative one is
             looked for in the working directory.
-        quantity: what the third column holds.
+        quantity: the name of the third column.
 
     Raises:
-        ValueError: it cannot be read, or has a row that is not valid; the message says which.
+        ValueError: the file cannot be read, or has a row that is not valid; the message says which.
     """
     rows: list[LinkRow] = []
     try:

@@ -76,11 +76,11 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
     Args:
         module: the module's name.
         folder: a folder to search if the module is not installed; the working directory is also searched.
-        has_objects: whether it is imported for a model or data in it. It may then be a script: it sees no command-line
-            arguments, and must not start runs.
+        has_objects: whether the module is imported for its model or data. It may then be a script, which sees no
+            command-line arguments, and must not start runs.
 
     Raises:
-        PsgdsimError: it cannot be imported; the message names the reason.
+        PsgdsimError: the module cannot be imported; the message names the reason.
     """
     try:
         if not (has_objects and module == script_name()):
@@ -159,7 +159,7 @@ def import_installed_plugins() -> None:
     """Import the modules that installed packages name in the entry-point group `psgdsim.plugins`, once.
 
     Raises:
-        PsgdsimError: one of them cannot be imported.
+        PsgdsimError: a module cannot be imported.
     """
     from importlib.metadata import entry_points
 

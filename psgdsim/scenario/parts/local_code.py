@@ -1,8 +1,8 @@
-"""Hashes of objects, and of local parts: those that no import registers, because a notebook or script defines them.
+"""Hashes of objects and of local parts. A part is local if a notebook or script defines it, so no import registers it.
 
-These have no file that could be hashed, so a hash covers the code and the variables that it reads. The code may change
-them while it runs, for example to fill a cache or count its calls. Changes during a call of psgdsim therefore do not
-count.
+There is no file to hash, so a hash covers the code and the variables that the code reads. The code may change these
+variables while it runs, for example to fill a cache or count calls. Each hash is therefore pinned at its first use,
+and changes during a call of psgdsim do not count.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Result = TypeVar("Result")
 
 
 class _Held(NamedTuple):
-    """A hash as it was at the first use, and the function that returns the present one."""
+    """A hash at its first use, and the function that computes the current hash."""
 
     digest: str
     present: Callable[[], str]
@@ -37,7 +37,7 @@ _held: Final = ContextVar[dict[Hashable, _Held] | None]("held", default=None)
 """The local parts, and the ids of the objects, that the current call of psgdsim has used."""
 
 _before_use: Final[dict[str, str]] = {}
-"""For the hash that a part or object had after a call of psgdsim, the one that it had before."""
+"""Maps the hash of a part or object after a call of psgdsim to its hash before the call."""
 
 _last_used: Final = WeakKeyDictionary[FunctionType, str]()
 """For each function of a local part, the hash of the part with which it was last used."""
@@ -93,7 +93,7 @@ def release() -> None:
 
 
 def holding_code(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
-    """Decorate an entry point, so that what local parts and objects change during it does not change their hashes."""
+    """Decorate an entry point so that the hashes of local parts and objects are pinned while it runs."""
 
     @wraps(function)
     def holding(*arguments: Arguments.args, **keywords: Arguments.kwargs) -> Result:

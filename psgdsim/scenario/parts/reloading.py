@@ -40,9 +40,9 @@ def prefer_plugins(plugins: Iterable[str]) -> None:
 
 
 def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
-    """Forget the edited modules among some plugins and those that a raw scenario may need; return their names.
+    """Unload the edited modules among `plugins` and the modules a raw scenario may need; return the names.
 
-    All are dropped before any is imported, because an edit may have moved a part from one to another.
+    All are dropped before any is imported, because an edit may have moved a part between modules.
     """
     parts = [part for part in registered_parts() if part.home]
     homes = set(map(top_of, _homes_to_check(parts, settings)))
@@ -63,7 +63,7 @@ def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
 def _homes_to_check(parts: Collection[Part], settings: object) -> set[str]:
     """Return the modules whose parts a scenario names, and those that may have got a new part.
 
-    The others are left alone, because checking a module reads all files of its package.
+    Other modules are skipped, because checking a module reads all files of its package.
     """
     words = _words(settings) if parts else set()
     named = {part.home for part in parts if part.name in words}
@@ -76,7 +76,7 @@ def _words(settings: object) -> set[str]:
 
 
 def _is_of_earlier_import(part: Part) -> bool:
-    """Whether the user has reloaded a part's module, which has not registered it again."""
+    """Whether the user has reloaded a part's module, and the reload did not register the part."""
     spec = edits.spec_of(part.home)
     return spec is not None and spec is not part.origin and not getattr(spec, "_initializing", False)
 
@@ -93,10 +93,10 @@ def import_dropped(fresh: Collection[str], settings: object) -> list[str]:
 
     Args:
         fresh: the modules that have just been dropped. Others have failed before, and wait until they are needed.
-        settings: the raw scenario with its overrides. It needs the modules whose parts it names.
+        settings: the raw scenario with its overrides. A module is needed if the scenario names one of its parts.
 
     Returns:
-        The errors of the modules that it needs.
+        The errors of the needed modules.
     """
     errors = []
     for name, dropped in sorted(_dropped.items()):
@@ -118,7 +118,7 @@ def _is_needed(dropped: _Dropped, settings: object) -> bool:
 
 
 def _announce(fresh: Collection[str]) -> None:
-    """Name the dropped modules that are back, except for helpers that a function has imported since."""
+    """Rebind the modules that were imported again, and log them, except helpers that a function imported."""
     back = {name: _dropped.pop(name) for name in list(_dropped) if name in sys.modules}
     for name, dropped in back.items():
         _rebind(dropped.module, sys.modules[name])

@@ -1,4 +1,4 @@
-"""Advice on a key or a kind that a scenario cannot have. What a name means comes before what it resembles."""
+"""Advice on invalid keys and kinds. A known meaning of a name is preferred to a similar spelling."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def in_advice(value: Any) -> str:
 
 
 def about_unknown_key(path: Path, data: Any) -> str:
-    """Return what to do about an unknown key: where it belongs, or which key was meant, and the valid ones."""
+    """Return advice on an unknown key: its proper place, or the nearest and all valid keys."""
     name, value = path[-1], in_advice(value_at(path, data))
     valid = f"valid: {', '.join(sorted(suggested_names_at(path[:-1], data)))}"
     if plain(name) in _WRAPPERS and isinstance(value_at(path, data), Mapping) and part_at(path[:-1], data):
@@ -83,7 +83,7 @@ def about_unknown_key(path: Path, data: Any) -> str:
 
 
 def _homes(path: Path, data: Any) -> Iterator[Path]:
-    """Yield the places where a scenario has a key: below its mapping, or else at the top.
+    """Yield the paths where a misplaced key is valid: below its mapping, or else at the top level.
 
     Only standard keys count, because another name may mean something else here, as `num_workers` does in a fault.
     """
@@ -112,7 +112,7 @@ def _is_of_family(path: Path, data: Any) -> bool:
 
 
 def _misspelt_key(name: object, path: Path, data: Any) -> str | None:
-    """Return the standard key that a name is a typing error of, also by way of one of its other names."""
+    """Return the standard key of which `name` is a typo, directly or through an alias."""
     keys, valid = keys_at(path, data), suggested_names_at(path, data)
     others = {other: key for other, meaning in keys.meanings.items() if isinstance(key := meaning, str)}
     found = misspelt(name, valid) or others.get(misspelt(name, others) or "")
@@ -120,7 +120,7 @@ def _misspelt_key(name: object, path: Path, data: Any) -> str | None:
 
 
 def _kinds_with(names: Iterable[object], family: Family | None) -> list[str]:
-    """Return the kinds of the built-in parts of a family that have all of some keys, by any name."""
+    """Return the built-in kinds of a family that accept all keys in `names`, aliases included."""
     parts = [] if family is None else [(part, keys_of_part(family, part)) for part in family if part.is_built_in]
     return [part.name for part, keys in parts if all(_is_taken(name, keys, part) for name in names)]
 

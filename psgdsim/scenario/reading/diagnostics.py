@@ -54,7 +54,7 @@ class Problem:
     """One validation problem.
 
     Args:
-        path: the keys and indices that lead to it.
+        path: the keys and indices that lead to the invalid entry.
         message: the expected and the actual value.
         is_key: whether the key itself is wrong, not its value.
     """
@@ -76,7 +76,7 @@ class Problem:
 
 
 def override_label(key: str) -> str:
-    """Return the place of a value that an override has set."""
+    """Return the location that messages show for a value set by an override."""
     return f"{for_caller('--set', 'override')} {key}"
 
 

@@ -19,7 +19,7 @@ from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
 
 PLUGIN: Final = "plugin "
-"""With its module, the name of a plugin among the inputs."""
+"""The prefix before a plugin's module name in the list of inputs."""
 
 _PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
 _RESULTS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
@@ -46,7 +46,7 @@ def plugin_files(scenario: Scenario) -> dict[str, Files]:
     modules = set(map(top_of, (*scenario.plugins, *(spec.part.module for spec in specs))))
     found = {module: source_files(module) for module in modules - {"psgdsim", "__main__"}}
     covered = {file for files in found.values() for file in files.values()}
-    for module in set(map(top_of, unlisted_modules(scenario))) - modules:  # it has registered another's factory
+    for module in set(map(top_of, unlisted_modules(scenario))) - modules:  # registered another module's factory
         files = source_files(module) if is_users(module) else {}
         if not covered.issuperset(files.values()):
             found[module] = files

@@ -29,17 +29,17 @@ KIND: Final = "kind"
 
 @dataclass(frozen=True)
 class Slot:
-    """What the value of a key may be.
+    """The values that one key accepts.
 
     Attributes:
-        field: its field.
-        family: the family of the specs that it holds, if any.
-        section: the class of the mappings with fixed keys that it holds, if any.
-        collection: `list` or `dict` if it holds several of these.
-        choices: the words that it may be.
-        is_share: whether it is a number of at most 1.
-        is_mixed: whether it has several forms, such as a spec or a word, so that another spelling would be ambiguous.
-        example: a value with its unit, if it is a quantity.
+        field: the key's pydantic field.
+        family: the family of the specs that the key holds, if any.
+        section: the class of the mappings with fixed keys that the key holds, if any.
+        collection: `list` or `dict` if the key holds several specs or sections.
+        choices: the literal strings that the key accepts.
+        is_share: whether the value is a number of at most 1.
+        is_mixed: whether the value has several forms, such as a spec or a word, which makes an alias ambiguous.
+        example: a value with its unit, if the key is a quantity.
     """
 
     field: FieldInfo
@@ -58,8 +58,8 @@ class Keys:
 
     Attributes:
         slots: the standard keys.
-        meanings: by its plain form, the meaning of each name that is known, standard keys included.
-        values: by their plain forms, other spellings of choices.
+        meanings: the meaning of each alias and standard key, by normalised name.
+        values: the standard choice for each alias of a choice, by normalised name.
     """
 
     slots: Mapping[str, Slot] = field(default_factory=dict)
@@ -67,7 +67,7 @@ class Keys:
     values: Mapping[str, str] = field(default_factory=dict)
 
     def meaning_of(self, name: object) -> Meaning | None:
-        """Return what a key stands for; None if it is unknown."""
+        """Return the standard key or other meaning of a name; None if the name is unknown."""
         meaning = self.meanings.get(plain(name))
         return str(name) if name in self.slots and not callable(meaning) else meaning
 
@@ -99,7 +99,7 @@ def _given(hint: Any) -> Any:
 
 
 def _keys(fields: Mapping[str, FieldInfo], owner: object, shared: FamilyNames) -> Keys:
-    """Return some fields with their names. A key of their own comes before those of the family."""
+    """Build the schema of `fields`. The owner's keys and aliases override the family's aliases."""
     of_family = [(name, each) for name, each in each_name(shared.keys) if _applies(each, fields)]
     declared = [*of_family, *zip(fields, fields, strict=True), *each_name(names_of(owner).keys)]
     return Keys(
@@ -171,12 +171,12 @@ def keys_at(path: Path, data: Any) -> Keys:
 
 
 def slot_at(path: Path, data: Any) -> Slot | None:
-    """Return the slot of the key at a path; None if it is no standard key."""
+    """Return the schema of the key at a path; None if the key is not a standard one."""
     return keys_at(path[:-1], data).slots.get(str(path[-1])) if path else None
 
 
 def _slot_of_mapping(path: Path, data: Any) -> Slot | None:
-    """Return the slot that describes a single value at a path; for an item, that of its collection."""
+    """Return the schema of a single value at a path; an item has its collection's schema."""
     outer = slot_at(path[:-1], data)
     if outer is not None and outer.collection is not None:
         return outer
@@ -238,6 +238,6 @@ def names_at(path: Path, data: Any) -> list[str]:
 
 
 def suggested_names_at(path: Path, data: Any) -> list[str]:
-    """Return the keys that a message may name for the mapping at a path: all but those of old runs."""
+    """Return the keys that a message may suggest at a path, which excludes deprecated keys."""
     old = {name for name, slot in keys_at(path, data).slots.items() if is_old_field(slot.field)}
     return [name for name in names_at(path, data) if name not in old]

@@ -49,7 +49,7 @@ class MissingObjects(ScenarioError):
 
 @dataclass(frozen=True, eq=False)
 class Given:
-    """An object and its kind; it is the factory of that kind."""
+    """A model or data set passed in Python. This wrapper is the factory of the object's kind."""
 
     value: Any = field(repr=False)
     kind: str
@@ -69,7 +69,7 @@ class Given:
 
     @cached_property
     def digest(self) -> str:
-        """A hash of the object's code and values, as they were when it was first asked for; see `object_digest`."""
+        """A hash of the object's code and values at the first access; see `object_digest`."""
         return object_digest(self.value)
 
 
@@ -82,8 +82,8 @@ class WithObjects:
     """The source of a scenario, and the objects that take the place of its model and data.
 
     Attributes:
-        notes: the kinds that they have replaced in the readings so far, one line each.
-        readings: how these readings have understood presets and overrides, one line each, as the keys.
+        notes: one line for each kind that an object has replaced in the loads so far.
+        readings: an ordered set of lines that say how these loads interpreted presets and overrides.
     """
 
     source: Any
@@ -92,12 +92,12 @@ class WithObjects:
     readings: dict[str, None] = field(default_factory=dict)
 
     def say_readings(self) -> None:
-        """Tell the user how the scenario was understood; a sweep may have a line for each value, so only the first."""
+        """Log the first few interpretations; a sweep may have one for each value."""
         for line in list(self.readings)[:MAX_READINGS]:
             logger.info(Diagnostic("spelling", line))
 
     def put_into(self, data: dict[str, Any]) -> None:
-        """Give a raw scenario the kinds of the objects; of another kind, only the keys of the whole family stay."""
+        """Write the objects' kinds into a raw scenario; a replaced kind keeps only family-wide keys."""
         for key, given in self.objects.items():
             section = data[key] if isinstance(data.get(key), dict) else {}
             kind = section.get("kind", given.kind)
@@ -128,7 +128,7 @@ class WithObjects:
 
 
 def _is_common(key: str, name: object) -> bool:
-    """Whether every model, or every data set, has a parameter of some name."""
+    """Whether every model, or every data set, has the parameter `name`."""
     others = {plain(other): key_of(meaning) for other, meaning in each_name(_FAMILIES[key].names.keys)}
     return plain(str(others.get(plain(name)) or name).partition(".")[0]) in map(plain, _COMMON[key])
 
@@ -143,7 +143,7 @@ def given_objects(model: object, data: object) -> dict[str, Given]:
     """Return the arguments `model=` and `data=` that are not None, with their kinds.
 
     Raises:
-        ScenarioError: one has the wrong type, or this process is importing the module of an object.
+        ScenarioError: an argument has the wrong type, or this process is importing the module of an object.
     """
     refuse_during_import()
     values = {key: value for key, value in (("model", model), ("data", data)) if value is not None}
@@ -206,7 +206,7 @@ def _kind(data: Mapping[str, Any], key: str) -> str:
 
 @contextmanager
 def known(data: Mapping[str, Any], objects: Objects) -> Iterator[None]:
-    """Make the kinds of a raw scenario's objects known for a block; its plugins must have been imported."""
+    """Register the kinds of a raw scenario's objects for a block; the plugins must have been imported."""
     with ExitStack() as stack:
         for key, family in _FAMILIES.items():
             if (given := objects.get(key) or find(key, _kind(data, key), data.get("plugins"))) is not None:

@@ -26,7 +26,7 @@ def assignments_of(overrides: Overrides | None) -> list[str]:
     """Return overrides as texts `KEY=VALUE`.
 
     Raises:
-        ScenarioError: they are none of the forms of `Overrides`.
+        ScenarioError: the argument has none of the forms of `Overrides`.
 
     Example:
         >>> assignments_of({"world_size": 4, "codec": {"kind": "sign"}})
@@ -97,7 +97,7 @@ def _split(assignment: str) -> tuple[Path, Any]:
 
 
 def _standard_path(path: Path, data: Any) -> Path:
-    """Return a path with standard keys. Its last key stays if it means more than a new name in the same mapping."""
+    """Return a path with standard keys. A last key that implies a unit or nesting stays as written."""
     found: Path = ()
     for length, part in enumerate(path, start=1):
         meaning = keys_at(found, data).meaning_of(part)
@@ -123,7 +123,7 @@ def _value(text: str, key: str) -> Any:
 
 
 def _assign(document: Document, path: Path, value: Any, label: str) -> None:
-    """Put a value at a path and forget what it replaces."""
+    """Set the value at a path, and forget earlier overrides at or below that path."""
     parent = _parent(document, path, label)
     last = path[-1]
     if isinstance(parent, list):
@@ -166,9 +166,9 @@ def _parent(document: Document, path: Path, label: str) -> Any:
 
 
 def _change_kind(document: Document, path: Path, kind: object, label: str) -> None:
-    """Drop the parameters of a spec that a new kind leaves no use for, and note those that had a value of their own.
+    """Drop the parameters of a spec that the new kind does not use, and note the dropped non-default values.
 
-    What an override has set stays, for validation to see.
+    A parameter that an override has set stays, so that validation sees it.
     """
     family, spec = family_at(path, document.data), value_at(path, document.data)
     part = None if family is None else part_called(family, kind)
@@ -188,7 +188,7 @@ def _change_kind(document: Document, path: Path, kind: object, label: str) -> No
 
 
 def _is_kept(key: str, before: Keys, after: Keys) -> bool:
-    """Whether a new part takes a key. One of the old part's own may mean something else as another name."""
+    """Whether the new part accepts a key. A standard key of the old part is never read as an alias."""
     if key in after.slots or key in before.slots:
         return key in after.slots
     meaning = after.meaning_of(key)
@@ -200,7 +200,7 @@ def _keys_of(meaning: object) -> set[str]:
 
 
 def _is_default(key: str, spec: Mapping[str, Any], keys: Keys) -> bool:
-    """Whether a key says nothing, as most do in a run's `scenario.yaml`."""
+    """Whether a key has its default value, as most keys do in a run's `scenario.yaml`."""
     default = keys.slots[key].field.default if key in keys.slots else None
     return spec.get(key) == (list(default) if isinstance(default, tuple) else default)
 

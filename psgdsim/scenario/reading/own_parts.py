@@ -39,7 +39,7 @@ def with_all_plugins(scenario: Scenario) -> Scenario:
 
 
 def is_current(scenario: Scenario) -> bool:
-    """Whether the code of a scenario's parts and plugins is still that with which it was read."""
+    """Whether the code of a scenario's parts and plugins is unchanged since the scenario was loaded."""
     if any(map(is_outdated, own_parts(scenario))):
         return False
     for given in objects_of(scenario).values():

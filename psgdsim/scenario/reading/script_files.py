@@ -15,7 +15,7 @@ from psgdsim.scenario.fields import Script
 from psgdsim.scenario.file_digests import Files
 
 PREFIX: Final = "script "
-"""How the names of a script's files begin among the inputs of a run."""
+"""The prefix of a script's files among the inputs of a run."""
 
 RECORD_FILE: Final = "record.json"
 
@@ -39,7 +39,7 @@ def check(script: Script) -> None:
 
 
 def files_of(script: Script) -> dict[str, Files]:
-    """Return by name its code with the local modules that it imports, and the files of settings among its arguments."""
+    """Return, by input name, a script's code, its local imports, and the config files in its arguments."""
     if script.record is not None:
         path = Path(script.record)
         return {f"{PREFIX}record": {"": path / RECORD_FILE if path.is_dir() else path}}

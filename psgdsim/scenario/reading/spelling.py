@@ -59,7 +59,7 @@ def resolve_names(document: Document) -> list[Problem]:
 
 
 class _Pass:
-    """One walk through a document. A name that it cannot read stays, for validation to report."""
+    """One walk through a document. Unknown names stay unchanged, for validation to report."""
 
     def __init__(self, document: Document, *, is_last: bool) -> None:
         self.document = document
@@ -69,7 +69,7 @@ class _Pass:
     # --- mappings ---
 
     def mapping(self, path: Path, data: dict[Any, Any], keys: Keys) -> None:
-        """Respell a mapping and all inside it."""
+        """Respell a mapping recursively."""
         self.rename(path, data, keys)
         self._descend(path, data, keys)
         if self.is_last and self._translate(path, data, keys):
@@ -90,7 +90,7 @@ class _Pass:
                 self._refuse((*path, name), refusal(meaning, data[name]))
 
     def _is_obsolete(self, name: str, key: Path) -> bool:
-        """Whether a key at the top is meant for a part that an override has replaced by one without it."""
+        """Whether an override has replaced the part of a top-level key by a part without that key."""
         is_replaced = self.document.precedence((key[0], KIND)) > self.document.precedence((name,))
         return len(key) > 1 and is_replaced and keys_at(key[:1], self.document.data).meaning_of(key[1]) is None
 
@@ -180,7 +180,7 @@ class _Pass:
         return spec
 
     def _note_defaults(self, path: Path, spec: dict[str, Any], family: Family, part: Part) -> None:
-        """Warn someone who writes in a library's words, and so expects its defaults."""
+        """Note the defaults that differ from a library's, for a user who writes that library's names."""
         for key, theirs in names_of(part.factory).unlike.items():
             if key not in spec:
                 ours = in_advice(keys_of_part(family, part).slots[key].field.default)
@@ -218,7 +218,7 @@ class _Pass:
         return spec
 
     def _expand(self, path: Path, spec: dict[str, Any], family: Family, preset: Preset) -> None:
-        """Replace a preset by its part. Its defaults come last, so that they give way to keys of any name."""
+        """Replace a preset by its part. The defaults are set last, so that keys and aliases win."""
         name, part = spec[KIND], family[preset.kind]
         self._set(spec, KIND, part.name)
         self.rename(path, spec, keys_of_part(family, part))
@@ -239,13 +239,13 @@ class _Pass:
         data[name] = value
 
     def _move(self, path: Path, data: dict[Any, Any], name: Any, key: Path, value: Any) -> None:
-        """Give a value another key below its mapping, unless that has another value from the same source."""
+        """Move the value of `name` to `key`, unless the same source has given `key` another value."""
         self.document.is_respelled = True
         if self._put(path, data, name, key, value):
             del data[name]
 
     def _put(self, path: Path, data: dict[Any, Any], name: Any, key: Path, value: Any) -> bool:
-        """Set a key below a mapping on behalf of one of its names; return whether that is possible."""
+        """Set `key` below a mapping on behalf of the alias `name`; return whether that succeeded."""
         parent = _parent(data, key)
         if parent is None:
             self._refuse((*path, name), f"stands for {path_text(key)}, but {key[0]} is no mapping")
@@ -275,7 +275,7 @@ def _as_keys(values: Mapping[str, Any]) -> str:
 
 
 def standard_setting(key: str, value: str) -> tuple[str, str]:
-    """Return an override with the standard name for its first word; the meaning of the others depends on the parts.
+    """Return an override with its top-level key respelled; deeper keys depend on the parts.
 
     Example:
         >>> standard_setting("lr", "0.1"), standard_setting("rounds", "5")
@@ -320,7 +320,7 @@ def _choice(text: str, slot: Slot, spellings: Mapping[str, str]) -> Any:
 
 
 def _parent(data: dict[Any, Any], key: Path) -> dict[Any, Any] | None:
-    """Return the mapping that holds the end of a key; absent ones are made, and a bare kind becomes one."""
+    """Return the parent mapping of a key. Missing mappings are created, and bare kinds become mappings."""
     for part in key[:-1]:
         inner = data.get(part)
         if isinstance(inner, PartSpec):
@@ -335,6 +335,6 @@ def _parent(data: dict[Any, Any], key: Path) -> dict[Any, Any] | None:
 
 
 def _set_default(data: dict[Any, Any], key: Path, value: Any) -> Any:
-    """Set a key unless it is there, and return its value; `ABSENT` if it cannot be there."""
+    """Set a key if it is missing, and return its value; `ABSENT` if the parent is not a mapping."""
     parent = _parent(data, key)
     return ABSENT if parent is None else parent.setdefault(key[-1], copy.deepcopy(value))

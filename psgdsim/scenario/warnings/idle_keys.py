@@ -12,7 +12,7 @@ from psgdsim.topologies.roles import RELAY
 
 
 def idle_keys(scenario: Scenario) -> Iterator[Diagnostic]:
-    """Yield a warning for each such key; scenarios of earlier releases have them, so they are not refused."""
+    """Yield a warning for each key without effect; these are no errors, because older scenarios have them."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
     for name, reason in strategy.build().needs.idle_keys.items():
         field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
@@ -54,7 +54,7 @@ def _of_kinds(scenario: Scenario) -> Iterator[Diagnostic]:
 
 
 def _of_rings(scenario: Scenario) -> Iterator[Diagnostic]:
-    """Yield the keys of rings where there is none. Beside `shard`, any algorithm accepts them for its groups."""
+    """Warn about ring keys where no ring is used. With `shard`, any algorithm accepts them for its groups."""
     parameters, shard = scenario.strategy.parameters, scenario.strategy.build().models.shard
     if shard is None or shard.group_size(scenario.world_size) > 1 or parameters.get("replicas", 1) > 1:
         return

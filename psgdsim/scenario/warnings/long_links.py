@@ -44,7 +44,7 @@ class LongRoute(NamedTuple):
 
     @property
     def warning(self) -> str:
-        """What is left out, and the line to write."""
+        """The warning that the TCP window is not simulated, with the setting that adds it."""
         rate, bandwidth = (BANDWIDTH.format(_rounded(each)) for each in (self.tcp_rate, self.bandwidth))
         return (
             f"network.tcp: times may be far too short: at a round trip of {TIME.format(_rounded(self.round_trip))}, "

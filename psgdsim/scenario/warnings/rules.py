@@ -63,7 +63,7 @@ def _is_one_of_many(experiment: Experiment) -> str | None:
 
 
 def _steps_by_hand(experiment: Experiment) -> str | None:
-    """Warn if a user's strategy takes only the learning rate of an optimizer that has more to it."""
+    """Warn if a user's strategy reads only the learning rate, ignoring the optimizer's kind or schedule."""
     scenario, optimizer = experiment.scenario, experiment.task.optimizer
     if scenario.strategy.part.is_built_in or (optimizer.is_plain_sgd and optimizer.schedule is None):
         return None
@@ -305,7 +305,7 @@ def _single_group(experiment: Experiment) -> str | None:
 
 
 def _divided_island(experiment: Experiment) -> str | None:
-    """Warn that the ranks of an island get unequal models if only some of them lie."""
+    """Warn that the models within an island diverge if only part of the island is byzantine."""
     for i, fault in enumerate(experiment.faults):
         if isinstance(fault, Byzantine) and (problem := fault.divided_island(experiment.scenario)):
             return f"faults.{i}.{problem}, so their models will differ"
@@ -501,7 +501,7 @@ def _arriving_together(experiment: Experiment, outcome: Outcome) -> str | None:
 
 
 def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Say where the values are that a user-defined strategy has recorded under one of psgdsim's names."""
+    """Name the columns that were renamed because a user's strategy recorded a reserved name."""
     if experiment.scenario.strategy.part.module.startswith("psgdsim."):  # spares reading millions of rows
         return None
     columns = {name for row in outcome.rows for name in row}
@@ -510,7 +510,7 @@ def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
 
 
 def _estimated_codec_time(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Say that the time of codecs is an estimate, if they have taken any."""
+    """Warn that the codec time is an estimate, if encoding took any time."""
     device = experiment.codec_device
     if device is None or not outcome.engine or not any(report.seconds["encode"] for report in outcome.reports):
         return None
@@ -547,7 +547,7 @@ def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
 
 
 def _lost_in_a_crash(experiment: Experiment, outcome: Outcome) -> str | None:
-    """Return the warning for some ranks that have crashed, if their own code has state."""
+    """Return the warning for crashed ranks whose user code has state, with `{}` in place of the ranks."""
     is_elastic = experiment.strategy.recovery.elasticity is not None  # a new member gets a copy of the state
     if not (is_elastic or experiment.scenario.strategy.part.is_built_in):
         return (

@@ -66,7 +66,7 @@ def _last_steps(changes: Sequence[Change], num_steps: int) -> list[float]:
 
 
 def _triggered(within: _Due, members: set[int], groups: Groups) -> Iterator[int]:
-    """Yield the faults that a view triggers. With local steps, it outlasts a crash until its next vote."""
+    """Yield the indices of the faults that a view triggers. With local steps, a view lasts until the next vote."""
     for _, together in itertools.groupby(within, key=lambda each: each[0]):
         faults = {i: fault for _, i, fault in together if _is_triggered(fault, members)}
         yield from faults

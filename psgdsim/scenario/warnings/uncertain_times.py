@@ -50,7 +50,7 @@ def _may_take_turns(experiment: Experiment, outcome: Outcome) -> bool:
 
 
 def _two_way_utilisation(experiment: Experiment, outcome: Outcome, ranks: range) -> list[float]:
-    """Return, for each host of some ranks, the lower utilisation of its uplink and its downlink."""
+    """Return, for each host of `ranks`, the lower utilisation of its uplink and its downlink."""
     topology = experiment.topology.build(experiment.num_ranks)
     used = [pair for pair in zip(topology.links, outcome.links, strict=False) if pair[0].src != pair[0].dst]
     up = {link.src: report.utilisation for link, report in used}

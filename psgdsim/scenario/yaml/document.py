@@ -14,7 +14,7 @@ Path = tuple[str | int, ...]
 
 @dataclass(frozen=True)
 class Mark:
-    """A place in a text; both numbers count from 1. It names its text only if that is an included one."""
+    """A position in a text, counted from 1. `text` and `source` are set only for an included file."""
 
     line: int
     column: int
@@ -24,16 +24,16 @@ class Mark:
 
 @dataclass
 class Document:
-    """A document's plain data and where each part of it stands.
+    """A document's plain data, with the position of each key and value.
 
     Args:
-        source: what messages call the text: a file's path, `<string>`, ...
+        source: the text's name in messages: a file's path, `<string>`, ...
         text: the text itself, quoted in messages.
         data: dicts, lists, strings, numbers, booleans and None.
         values: where each value begins.
         keys: where each mapping's key begins.
-        overrides: what the command line changed, in order: the path and the name that messages give to the change.
-        notes: by path, what the user should know about how it was read.
+        overrides: the paths that overrides have set, in order, with each override's label in messages.
+        notes: by path, a note that tells the user how the value was interpreted.
         is_respelled: whether `data` has other spellings than `text`.
     """
 
@@ -80,7 +80,7 @@ class Document:
             self.overrides = {_moved(path, src, dst): label for path, label in self.overrides.items()}
 
     def copy_marks(self, src: Path, dst: Path) -> None:
-        """Give a path, and all below it, the marks of another."""
+        """Copy the marks of `src`, and of all paths below it, to `dst`."""
         for marks in (self.keys, self.values):
             marks.update({_moved(path, src, dst): mark for path, mark in marks.items() if _is_within(path, src)})
         self.is_respelled = True

@@ -50,11 +50,11 @@ def parse(text: str, source: str, *, is_list: bool = False) -> Document:
 
     Args:
         text: the document.
-        source: its name in error messages.
-        is_list: whether it may be a list instead of a mapping.
+        source: the document's name in error messages.
+        is_list: whether the top level may be a list instead of a mapping.
 
     Returns:
-        Its data and the position of every key and value.
+        The document's data and the position of every key and value.
 
     Raises:
         ScenarioError: the text is not one well-formed document within this module's limits; the message says where.

@@ -33,7 +33,7 @@ def without_numpy(data: Any, depth: int = 32) -> Any:
 
 
 def as_yaml(value: Any) -> str:
-    """Return plain data as YAML on one line; a text is as one writes it on the command line where that is the same."""
+    """Return plain data as YAML on one line; a string stays unquoted if `scalar` reads it unchanged."""
     if isinstance(value, str) and scalar(value) == value:
         return value
     return write_flow(value)
@@ -101,7 +101,7 @@ def _scalars(data: Any) -> Iterator[Any]:
 
 
 def _scalar_texts(scalars: Mapping[str, Any]) -> dict[str, str]:
-    """Return scalars as YAML writes them; all at once, for `ruamel.yaml` takes its time for each value."""
+    """Format scalars as YAML, in a single dump because `ruamel.yaml` is slow per call."""
     from io import StringIO
 
     from ruamel.yaml import YAML

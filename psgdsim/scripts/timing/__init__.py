@@ -1,5 +1,8 @@
-"""A record as an ordinary program without values, which the simulator runs like that of any strategy.
+"""A script's record as an ordinary program without values, which the simulator runs like any strategy.
 
-`work` weighs its computations, `matching` pairs its calls, `plan` orders both as a device would, `nccl` and `gloo`
-send the messages, and `program` joins these.
+`work` gives each recorded computation a duration, and `matching` pairs the calls of different ranks. `plan` orders both
+into instructions, as a device would. `program` executes the instructions, and `nccl` or `gloo` turns each call into
+simulated messages.
+
+Read `program` first.
 """

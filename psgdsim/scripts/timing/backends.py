@@ -22,12 +22,12 @@ _ZEROS: Final = Kernel("zeros", lambda shape, dtype: jnp.zeros(shape, dtype), is
 
 @dataclass(frozen=True)
 class Exchange:
-    """A call as one of its members makes it.
+    """One member's view of a collective or a point-to-point call.
 
     Attributes:
         group: the members.
         call: the call.
-        peer: the place of its root or other end.
+        peer: the group index of the call's root or other end.
         tag: the same on all members.
         is_even: whether all members are known to send equal parts.
         in_flight: for gloo, the segments that each member of a pair is sending, with the tags of their calls.
@@ -42,7 +42,7 @@ class Exchange:
 
     @property
     def node(self) -> Node:
-        """The member."""
+        """This member's node."""
         return self.group.node
 
     @property
@@ -71,7 +71,7 @@ class Backend:
     """A library of collectives.
 
     Attributes:
-        algorithms: for each kind of call.
+        algorithms: the algorithm for each kind of call.
         has_streams: whether calls on other streams run beside the script; if not, all is in line.
         num_at_once: how many collectives of one group can be in flight.
     """

@@ -162,7 +162,10 @@ async def _barrier(it: Exchange) -> None:
 
 
 def _by_size(exact: Algorithm, rough: Algorithm) -> Algorithm:
-    """Return `exact`, but for a large group `rough`, after an empty one that stands for the notifications."""
+    """Return an algorithm that runs `exact` in a small group and `rough` in a large one.
+
+    `rough` first runs without data, which stands for gloo's ready notifications.
+    """
 
     async def algorithm(it: Exchange) -> None:
         if it.group.size <= MAX_MEMBERS:

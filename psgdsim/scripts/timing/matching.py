@@ -1,4 +1,4 @@
-"""Which calls of different ranks belong together, and which of them are timed.
+"""The matching of calls across ranks, and the choice of the calls that are timed.
 
 The n-th collective of a group is the same on all its members, and so is the n-th message from one rank to another with
 one tag. Ranks need not agree on where a step ends. A call is timed only if it lies within the timed steps of all its
@@ -34,7 +34,7 @@ def channel_of(call: Call, own: RankRecord) -> Channel:
 
 
 def count_calls(entries: Iterable[Entry], own: RankRecord) -> Counter[Channel]:
-    """Return the number of calls on each channel among some entries of a rank."""
+    """Return the number of calls on each channel among a rank's `entries`."""
     return Counter(channel_of(entry, own) for entry in flattened(entries) if isinstance(entry, Call))
 
 

@@ -1,8 +1,8 @@
-"""The order in which a device works through a rank's entries: one line of computation, and jobs beside it.
+"""The order in which a device runs a rank's entries: a main sequence of computations, and jobs beside it.
 
 The script's CPU runs ahead of a GPU. A collective on another stream therefore starts as soon as that stream's events
 allow, which can be before computations that the script has issued earlier. That is how FSDP gathers the next layer.
-The computations of all streams share the device, so they stay in the line.
+The computations of all streams share the device, so they stay in the main sequence.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Transfer(NamedTuple):
 
 
 class Start(NamedTuple):
-    """Start a job, which first waits for some others. It is a call, or the instructions of a callback."""
+    """Start a job once the jobs `after` have ended; its body is a call, or a callback's instructions."""
 
     job: int
     after: frozenset[int]
@@ -48,7 +48,7 @@ Instruction = Busy | Join | Start
 
 
 class _Point(NamedTuple):
-    """How far a stream has come: the number of the line's instructions before it, and the jobs that it waits for."""
+    """A stream's progress: its position in the main sequence, and the jobs that it waits for."""
 
     position: int = 0
     jobs: frozenset[int] = frozenset()

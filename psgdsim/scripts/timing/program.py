@@ -87,7 +87,7 @@ class _Rank:
         self._node = node
         self._own = replay.record.ranks[index]
         self._groups = [Group(node, copies.members(each, self._own.rank, node.rank)) for each in self._own.groups]
-        self._jobs: dict[int, _Started] = {}  # those that the script has not waited for
+        self._jobs: dict[int, _Started] = {}  # the jobs that the script has not waited for
         self._idle_since = 0.0  # when its wait began, plus the time for which callbacks have computed since [s]
 
     async def follow(self, instructions: Sequence[Instruction], name: str, *, is_script: bool) -> None:
@@ -144,4 +144,4 @@ class _Rank:
 
 
 _Started = tuple[Job, tuple[int, ...]]
-"""A job, and those that have ended if it has."""
+"""A job, and the numbers of the jobs that it waits for."""

@@ -50,7 +50,7 @@ class Work:
         return step.seconds if self._device is None else self._of_pattern(index, step.pattern)
 
     def shares(self, index: int, step: Step) -> list[float]:
-        """Return those times as multiples of `usual`."""
+        """Return the time of each `Compute` in a step, as a multiple of `usual_step_time`."""
         return [seconds / (self.usual or 1.0) for seconds in self.seconds(index, step)]
 
     def _on_device(self, index: int, pattern: int) -> list[float]:

@@ -1,1 +1,9 @@
-"""The process of one rank: it runs the script unchanged, and notes what that does. Begin with `main`."""
+"""The process of one rank: it runs the user's script unchanged, and records what the script does.
+
+`main` patches PyTorch and runs the script. `dispatch`, `waits` and `streams` append its computations, collectives and
+waits to `lanes`. `loop` detects the parameter updates, `steps` divides the entries into steps accordingly, and
+`reporter` sends each step to the parent process. `without_cuda` redirects GPU code to the CPU, and `fake` runs a script
+without tensor values.
+
+Read `main` first.
+"""

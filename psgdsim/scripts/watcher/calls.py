@@ -63,7 +63,7 @@ def refuse_order(call: str) -> Refusal:
 
 
 def op_of(name: str) -> Op:
-    """Return what an operation of `NAMESPACES` does, or refuse it."""
+    """Return the record's name for an operation of `NAMESPACES`; refuse one that cannot be timed."""
     if name == "recv_any_source_":
         raise refuse_order("recv from any rank (without src)")
     letters = name.replace("_", "")

@@ -82,16 +82,16 @@ class Mode(TorchDispatchMode):  # type: ignore[misc]
 
 
 class Watch(Mode):
-    """Notes computations, calls, and the first use of each call's result.
+    """The dispatch mode that records computations, communication calls, and the first use of each result.
 
     Attributes:
-        lanes: where it notes them.
+        lanes: the recorded entries.
         results: the results in flight.
         handles: the call or callback of each `Work` and `Future` that the script holds.
         current_stream: returns the number of the stream that the script has chosen.
         is_fused: whether a GPU would do the operations outside autograd in a few kernels, as in `torch.optim`.
         observer: is given each operation with its arguments, before it runs.
-        num_calls: the calls so far.
+        num_calls: the number of communication calls so far.
     """
 
     def __init__(self, reporter: Reporter) -> None:
@@ -135,12 +135,12 @@ class Watch(Mode):
         return result
 
     def use(self, tensors: list[torch.Tensor]) -> None:
-        """Note the waits for the calls that write some tensors."""
+        """Record a wait for each in-flight call that writes one of the tensors."""
         for writer in self.results.touch(tensors):
             self.lanes.current.wait(writer, self.current_stream())
 
     def wait(self, started: Started) -> None:
-        """Note a wait that is over."""
+        """Record a finished wait for a call or a callback."""
         started.is_awaited = True
         if self._last_work is not None and self.handles[self._last_work] is started:
             self._last_work = None  # it keeps its tensors alive

@@ -61,7 +61,7 @@ class Lane:
         self.restart_clocks()
 
     def restart_clocks(self) -> None:
-        """Let no time before now count."""
+        """Restart the CPU and idle timers, discarding the time measured so far."""
         self._cpu_since = time.thread_time()
         self._idle_since = time.perf_counter() - self._cpu_since
 
@@ -81,7 +81,7 @@ class Lane:
         self.items.append(item)
 
     def wait(self, awaited: Started | Marked, stream: int) -> None:
-        """Append a wait that is over; the time for which the thread has not run since the last one is its length."""
+        """Append a finished wait; its duration is the thread's idle time since the previous wait."""
         idle = time.perf_counter() - time.thread_time()
         self.add(_Waited(awaited, stream, max(0.0, idle - self._idle_since)))
         self._idle_since = idle
@@ -112,7 +112,7 @@ class Lanes:
 
     @contextmanager
     def within(self, lane: Lane) -> Iterator[None]:
-        """Give a callback's lane all that this thread does in a block."""
+        """Record this thread's operations in a callback's lane for the duration of a block."""
         thread = threading.get_ident()
         outer = self._of_callback.get(thread)
         interrupted = outer or (self.main if threading.current_thread() is threading.main_thread() else None)
@@ -132,12 +132,12 @@ class Lanes:
                 interrupted.restart_clocks()
 
     def position(self) -> int:
-        """Return the number of entries of the script itself that are not taken yet, with all that is computed."""
+        """Close the open computation, and return the number of entries in the main lane."""
         self.main.close_compute()
         return len(self.main.items)
 
     def take(self, num: int) -> Part:
-        """Remove the first entries of the script itself, and return them."""
+        """Remove the first `num` entries of the main lane, and return them."""
         items = self.main.items[:num]
         del self.main.items[:num]
         part = Part()

@@ -14,7 +14,7 @@ from psgdsim.scripts.watcher.patches import Wrapper, after_import, around
 
 
 def install(use_gpu: Callable[[], None]) -> None:
-    """Change each library once it is imported; `use_gpu` is called if the script has asked it for one."""
+    """Patch each library once it is imported; `use_gpu` is called if the script asks a library for a GPU."""
     trainer = partial(_change_lightning, "_AcceleratorConnector", use_gpu)
     fabric = partial(_change_lightning, "_Connector", use_gpu)
     changes: dict[str, Callable[[ModuleType], None]] = {

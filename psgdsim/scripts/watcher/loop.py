@@ -1,7 +1,7 @@
-"""A script's training loop, as its forward passes, backward passes and optimizers show it.
+"""The detection of a script's training loop from its forward passes, backward passes and optimizers.
 
-An optimizer's update is over with its `step`. One by hand lasts until the next forward pass, and makes a step of its
-own as long as no optimizer has stepped.
+An optimizer's update ends with its `step`. A manual update lasts until the next forward pass, and counts as a separate
+step as long as no optimizer has stepped.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ IDLE_OPTIMIZER: Final = "where its optimizer never steps, a step ends once the p
 NEW_OPTIMIZER: Final = "a new optimizer takes over after some steps; the steps of both are one run"
 
 MAX_DOUBTFUL: Final = 32
-"""So many updates by hand may precede an optimizer's first step, as SAM's perturbations do, and be part of it."""
+"""The most manual updates, such as SAM's perturbations, that can count as part of an optimizer's first step."""
 
 _BY_HAND: Final = "by hand"
 
@@ -40,11 +40,11 @@ class Loop:
         self._reporter = reporter
         self._steps = Steps(watch, reporter)
         self._model: torch.nn.Module | None = None  # the first module that was called after an optimizer was made
-        self._update: Update | None = None  # the one by hand that may come before the next forward pass
+        self._update: Update | None = None  # for a manual update before the next forward pass
         self._is_set_up = False
         self._has_forward = False
         self._has_optimizer = False
-        self._idle: list[torch.optim.Optimizer] = []  # all, until one steps
+        self._idle: list[torch.optim.Optimizer] = []  # emptied when any optimizer steps
         self._has_stepped = False
         self._has_new_optimizer = False  # since the last step
         self._num_stepping = 0  # an optimizer may call another
@@ -90,7 +90,7 @@ class Loop:
         return original(module, *args, **kwargs)
 
     def _see(self, op: Any, args: Any, kwargs: Any) -> None:
-        """Look for an update by hand, and for the forward passes of a script that calls no module."""
+        """Check an operation for a manual update, or for a forward pass of a script without modules."""
         if self._model is None and not self._is_in_backward and is_forward(op, args):
             if not self._has_forward:
                 self._has_forward = True
@@ -101,7 +101,7 @@ class Loop:
             self._update.see(op, args, kwargs)
 
     def _begin(self) -> None:
-        """Count all so far as set-up, unless there has been a gradient."""
+        """Count all entries so far as set-up, unless there has been a gradient."""
         if not self._is_set_up:
             self._steps.begin()
 
@@ -207,7 +207,7 @@ class Loop:
         return self._has_optimizer and not self._has_stepped and self._steps.num_ended < limit
 
     def _expect(self, update: Update | None) -> None:
-        """Replace the update that is looked for; most operations of most scripts need no look."""
+        """Replace the update detector, and observe single operations only while that is needed."""
         self._update = update
         self._steps.has_gradient = update is not None and not self._has_optimizer
         self._watch.observer = self._see if update is not None or self._model is None else None
@@ -218,7 +218,7 @@ class Loop:
         self._expect(update)
 
     def _end_update(self) -> None:
-        """Let the step last until now, if the script has updated something by hand."""
+        """Extend the step to now if the script has made a manual update."""
         if self._update is None:
             return
         self._end_sending(self._update)
@@ -232,12 +232,12 @@ class Loop:
             self._steps.add_update(_BY_HAND)
 
     def _end_sending(self, update: Update) -> None:
-        """Let the step last until now, if the script has just passed on its result, as a client uploads its model."""
+        """Extend the step to now if the script has just sent its result, as a client uploads its model."""
         if update.has_just_sent and self._steps.updaters:
             self._steps.extend()
 
     def _finish_device(self, update: Update) -> None:
-        """Wait until the device has computed all that it was given, and note its name."""
+        """Wait for the queued work of the parameters' device, and record the device's name."""
         for device in (each.device for each in update.parameters[:1]):
             self._reporter.news.device = device.type
             if device.type == "cuda":

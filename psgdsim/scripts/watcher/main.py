@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from psgdsim.scripts.watcher.loop import Loop
 
 ON_THE_CPU: Final = {"CUDA_VISIBLE_DEVICES": "", "ACCELERATE_USE_CPU": "true"}
-"""Without the second, accelerate would let each rank train alone."""
+"""Without `ACCELERATE_USE_CPU`, accelerate would let each rank train alone."""
 
 NEEDS_GPUS: Final = "PyTorch finds no GPU there; only a simulation computes on the CPU in its place"
 
@@ -53,7 +53,10 @@ def main() -> int:
 
 
 def _listen(reporter: Reporter) -> socket.socket | None:
-    """Open the port of the rendezvous, unless it has one, at its address alone; PyTorch would listen on all."""
+    """Open the rendezvous port, unless the job names an existing one.
+
+    The socket listens only on `MASTER_ADDR`; PyTorch would listen on all addresses.
+    """
     if "MASTER_PORT" in reporter.job.variables:
         _reach(os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
         return None

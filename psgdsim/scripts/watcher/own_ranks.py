@@ -1,4 +1,4 @@
-"""Scripts that start their ranks themselves: each of psgdsim's processes runs only its own of them, in place."""
+"""Support for scripts that spawn their ranks: each psgdsim process runs only its own rank, in-process."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _spawn_here(original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1,
 
 
 class _Ended:
-    """In the place of the operating system's process."""
+    """A stand-in for the handle of a process that has already exited successfully."""
 
     pid = os.getpid()
 
@@ -59,7 +59,7 @@ class _Ended:
 
 
 def _start_here(local_ranks: Iterator[int], reporter: Reporter, original: Wrapper, process: BaseProcess) -> None:
-    """Take the processes that join a process group for the ranks, in the order of their start."""
+    """Treat the processes that join a process group as the ranks, numbered in start order."""
     parts = vars(process)
     code = [type(process).run, parts["_target"], *parts["_args"]]
     if is_scripts(caller()) and not JOINING.isdisjoint(_names_in(code, set())):

@@ -53,7 +53,7 @@ def after_import(name: str, change: Callable[[ModuleType], None]) -> None:
 
 
 class _Finder:
-    """A finder of modules that changes some of them once they are loaded."""
+    """An import hook that patches the registered modules once they are loaded."""
 
     def __init__(self) -> None:
         self.changes: dict[str, list[Callable[[ModuleType], None]]] = defaultdict(list)

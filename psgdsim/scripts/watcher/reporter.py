@@ -25,8 +25,8 @@ class Reporter:
     """Takes over standard input and output; the script prints to standard error's file, and reads nothing.
 
     Attributes:
-        job: what to run.
-        news: what is to be reported next.
+        job: the script to run, and its settings.
+        news: the part of the record that has not been sent yet.
         must_stop: whether psgdsim needs no further step.
     """
 
@@ -67,13 +67,13 @@ class Reporter:
             self.news.patterns.append(item)
 
     def note(self, text: str) -> None:
-        """Tell the user something, once."""
+        """Add a note for the user, unless the same text was added before."""
         if text not in self._noted:
             self._noted.add(text)
             self.news.notes.append(text)
 
     def send(self, ending: Ending | None = None, port: int | None = None) -> None:
-        """Report the news."""
+        """Send the pending part of the record, and the script's ending or the rendezvous port if given."""
         if os.getpid() != self._pid:  # a fork of the script's
             return
         with self._lock:

@@ -1,6 +1,6 @@
 """The results that are in flight: the first operation that touches one must have waited for it.
 
-That is how a wait shows that C++ makes, such as DDP's at the end of the backward pass.
+This reveals the waits that C++ code makes, such as DDP's at the end of the backward pass.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ class Results:
         self.spans: dict[int | None, list[_Span]] = {}
 
     def add(self, tensors: Iterable[torch.Tensor], writer: Started) -> None:
-        """Note that a call or a callback writes some tensors."""
+        """Record that a call or a callback writes the tensors."""
         for tensor in tensors:
             if (address := address_of(tensor)) is not None and tensor.numel():
                 span = _Span(StorageWeakRef(tensor.untyped_storage()), *_range(tensor), writer)
                 self.spans.setdefault(address, []).append(span)
 
     def touch(self, tensors: Iterable[torch.Tensor]) -> list[Started]:
-        """Return the writers of some tensors, and forget them."""
+        """Return the calls and callbacks that write any of the tensors, and forget them."""
         writers: dict[Started, None] = {}
         for tensor in tensors:
             if spans := self.spans.get(address_of(tensor)):

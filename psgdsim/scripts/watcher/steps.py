@@ -1,7 +1,7 @@
 """The steps of a rank, with their entries, losses, samples and metrics.
 
-A step may have several updates, as that of a GAN or of DiLoCo has. So it is known to be over only when one of them
-is repeated; it has then ended with the last one before.
+A step may have several updates, as in a GAN or in DiLoCo. A step is therefore known to be over only when one of its
+updates is repeated; the step has then ended with the previous update.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ class Steps:
     """Divides a rank's entries into steps, and reports each.
 
     Attributes:
-        losses: those since the last update.
-        samples: likewise.
-        num_reported: the steps that cannot be taken back.
-        has_gradient: whether the current step has one that waits for its update.
+        losses: the losses since the last update.
+        samples: the number of samples since the last update.
+        num_reported: the number of steps that are final.
+        has_gradient: whether the current step has a gradient that no update has used yet.
     """
 
     def __init__(self, watch: Watch, reporter: Reporter) -> None:
@@ -64,11 +64,11 @@ class Steps:
 
     @property
     def num_ended(self) -> int:
-        """The steps before the current one."""
+        """The number of steps before the current one."""
         return self.num_reported + len(self._ended)
 
     def begin(self) -> None:
-        """Count all so far as set-up."""
+        """Count all entries so far as set-up."""
         lanes = self._watch.lanes
         self._reporter.news.setup += lanes.take(lanes.position()).pattern
         lanes.main.restart_clocks()
@@ -76,7 +76,7 @@ class Steps:
         self._began = time.perf_counter()
 
     def add_update(self, updater: Hashable) -> None:
-        """Give the current step an update that is over, with the losses since the last."""
+        """Add a finished update to the current step, with the losses since the previous update."""
         if not self.updaters:
             self._current.step.samples = self.samples
         self.samples = 0
@@ -86,7 +86,7 @@ class Steps:
         self.extend()
 
     def extend(self) -> None:
-        """Let the current step last until now."""
+        """Extend the current step to now."""
         self._current.step.time = round(time.perf_counter() - self._began, 7)
         self._current.end = self._watch.lanes.position()
 
@@ -97,7 +97,7 @@ class Steps:
             self._current = _Draft()
 
     def take_back(self) -> None:
-        """Make all unreported steps the beginning of the current one."""
+        """Merge all unreported steps into the beginning of the current step."""
         self.end()
         for step in (draft.step for draft in self._ended):
             self.samples += step.samples

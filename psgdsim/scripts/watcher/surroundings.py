@@ -1,4 +1,4 @@
-"""What a script finds around it: the rendezvous that `torchrun` would host, and the parts that are not watched."""
+"""The script's environment: the rendezvous that `torchrun` would host, seeds, and unwatched code."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def _checked_rank(expected: int, rank: int) -> int:
 
 
 def _notice_unwatched_calls(reporter: Reporter) -> None:
-    """Say so if a thread of the script's own communicates: a dispatch mode sees only the thread that has entered it."""
+    """Add a note if a script's thread communicates: a dispatch mode sees only the thread that entered it."""
 
     @around(dist.distributed_c10d, "_rank_not_in_group")  # each call asks this first
     def check(original: Wrapper, group: Any) -> Any:

@@ -1,4 +1,4 @@
-"""The updates that a script makes by hand: without an optimizer, or after its step, as local SGD averages."""
+"""Manual updates: made without an optimizer, or after its step, such as the averaging of local SGD."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ SENDS: Final = frozenset({"c10d::send", "c10d::reduce_", "c10d::allreduce_"})
 
 
 class Update:
-    """Notices when some parameters are written or replaced, and when some gradients are used.
+    """Detects when the parameters are written or replaced, or when the gradients are used.
 
     Args:
         parameters: the parameters.
         gradients: their gradients, if no optimizer will use them.
 
     Attributes:
-        has_begun: whether that has happened since the last `take`.
+        has_begun: whether an update has begun since the last `take`.
         has_just_sent: whether the last operation was one of `SENDS`.
     """
 
@@ -69,7 +69,7 @@ def _targets(op: Any, args: Any, kwargs: Any) -> list[torch.Tensor]:
 
 
 def leaves_of(tensors: Any) -> Iterator[torch.Tensor]:
-    """Yield the tensors that `backward` on some others gives a gradient."""
+    """Yield the leaf tensors that get a gradient from `backward` on `tensors`."""
     nodes = [each.grad_fn for each in tensors_in([tensors], [])]
     seen = {None}
     while nodes:

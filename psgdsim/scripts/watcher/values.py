@@ -40,7 +40,7 @@ class Losses:
 
     @property
     def has_any(self) -> bool:
-        """Whether there is one."""
+        """Whether any loss is pending."""
         return bool(self._kept)
 
     def _scale(self, original: Wrapper, scaler: Any, *args: Any, **kwargs: Any) -> Any:
@@ -68,7 +68,7 @@ class Losses:
                     self._kept.append(loss.detach() / (1.0 if scale is None else scale))
 
     def put_back(self, taken: Iterable[Number | None]) -> None:
-        """Keep some results of `take` again."""
+        """Restore losses that `pop_total` has returned."""
         self._kept += [float(loss) for loss in taken if loss is not None]
 
     def take(self) -> Number | None:

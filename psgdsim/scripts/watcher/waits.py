@@ -25,7 +25,7 @@ def watch_waits(watch: Watch, *, is_ordered: bool) -> None:
     """Note all waits and callbacks.
 
     Args:
-        watch: where they are noted.
+        watch: records the waits and callbacks.
         is_ordered: whether callbacks run at once and in order, as with NCCL. gloo runs them in its own threads, where
             the collectives of two callbacks can overtake each other.
     """
@@ -64,7 +64,7 @@ def watch_waits(watch: Watch, *, is_ordered: bool) -> None:
 
 
 def _watched(watch: Watch, before: Started, callback: Callable[[Any], Any]) -> tuple[Started, Callable[[Any], Any]]:
-    """Give a callback its place among the entries, and return that with the function to attach."""
+    """Add a callback's entry to the current lane; return the entry and the wrapped callback to attach."""
     lane = Lane()
     lane.wait(before, MAIN)
     started = Started(lane, before.line)

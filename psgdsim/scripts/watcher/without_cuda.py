@@ -40,7 +40,7 @@ _ANSWERS: Final[dict[str, Any]] = {
     "get_device_properties": _PROPERTIES,
     "get_device_capability": (_PROPERTIES.major, _PROPERTIES.minor),
 }
-"""What the functions of `torch.cuda` and `torch.accelerator` return that would fail without a GPU."""
+"""The return values for the functions of `torch.cuda` and `torch.accelerator` that would fail without a GPU."""
 
 
 def install(reporter: Reporter) -> None:
@@ -64,19 +64,19 @@ class Gpu:
             self.use()
 
     def use(self) -> None:
-        """Note that the script relies on it."""
+        """Record that the script relies on a GPU, and pretend from now on that there is one."""
         self.is_pretended = True
         self._reporter.note(REDIRECTED)
 
     def ask(self) -> bool:
-        """Return whether the caller is told that it is there."""
+        """Return whether to tell the caller that a GPU is available."""
         if not is_scripts(caller()):
             return False
         self._reporter.news.has_missed_gpu |= not self.is_pretended
         return self.is_pretended
 
     def is_needed(self, function: str) -> bool:
-        """Return whether the caller of one of its functions relies on it; PyTorch itself only probes."""
+        """Return whether the caller of a GPU function relies on the GPU; PyTorch itself only probes."""
         frame = caller()
         if function == "set_device" and is_scripts(frame):
             self.use()

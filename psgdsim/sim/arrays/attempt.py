@@ -1,4 +1,4 @@
-"""One collective of all groups: its price, and the time that disturbances and competitors add to that."""
+"""One collective of all groups: its cost model, and the delay from disturbances and competing collectives."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from psgdsim.sim.network.max_min import Floats, Ints
 
 
 class Attempt:
-    """A collective that some `ranks` enter at the times `starts` [s], the last of them now.
+    """A collective that `ranks` enter at the times `starts` [s]; the last rank enters now.
 
     Attributes:
-        price: its price in the present state of the links.
-        alone: its passage without other collectives.
-        is_estimate: whether anything that the price does not know has touched it.
+        cost: the cost model for the current state of the links.
+        solo_timing: the timing without competing collectives.
+        is_estimate: whether an effect outside the cost model has changed the timing.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class Attempt:
 
     def _disturbed(self) -> Passage:
         delay = self.price.course(self._starts, self._conditions) - self._calm_course
-        if delay.min() < 0:  # on faster links, what the rough model misses shrinks too
+        if delay.min() < 0:  # on faster links, the rough model's error shrinks too
             begins = self.price.groups.latest(self._starts)
             rough = self._calm_course - begins
             ratio = np.divide(self._priced.ends - begins, rough, out=np.ones_like(rough), where=rough > 0)
@@ -62,13 +62,13 @@ class Attempt:
         return Passage(ends, np.maximum(passage.transfer + ends - passage.ends, 0.0))
 
     def among_others(self, delay: Floats | None) -> Passage:
-        """Return the passage if other collectives delay each worker by this much [s]."""
+        """Return the timing when competing collectives delay each worker by `delay` [s]."""
         if delay is None:
             return self.alone
         delayed = self._later_by(self.alone, delay)
         if not self._is_disturbed(delayed.ends):
             return delayed
-        # Now that it lasts longer, it meets other states of the links.
+        # The delayed collective lasts into further states of the links.
         groups = self.price.groups
         seconds = groups.latest(self.alone.ends) - groups.latest(self._starts)
         self._conditions.stretch = 1 + np.divide(delay, seconds, out=np.zeros_like(delay), where=seconds > 0)

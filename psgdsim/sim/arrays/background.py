@@ -1,7 +1,7 @@
 """Background traffic on the group clock: how much its messages slow a collective down on average.
 
-They share links with the collective's flows, so what counts is how many are in flight. That number grows while the
-collective takes their bandwidth, until their share is their offered rate again, or they reach `MAX_BACKGROUND`.
+Background messages share links with the collective's flows, so the number in flight matters. That number grows while
+the collective takes their bandwidth, until their share is their offered rate again, or they reach `MAX_BACKGROUND`.
 The next collective finds that backlog, unless the links have been free for long enough.
 """
 
@@ -63,22 +63,22 @@ class Source:
         return 2 ** round(math.log2(num)) if num >= 1 else 0
 
     def meet(self, busy: Floats, begin: float, end: float) -> None:
-        """Record a collective between two times [s], given the time for which it needs every link [s]."""
+        """Record a collective from `begin` to `end` [s]; `busy` is its busy time on every link [s]."""
         if held := float(busy[self.links].max()):
             self._backlog = min(self._backlog_at(begin) + held / self._gap, MAX_BACKGROUND)
             self._held_until = end
 
     def _loads(self, bandwidth: Floats) -> Floats:
-        """Return the share that it takes of each of its links; a full link limits all."""
+        """Return the source's share of each of its links; a saturated link limits all shares."""
         offered = self._coefficients * self._rate / self._goodput / bandwidth[self.links]
         loads: Floats = offered * _FULL / max(offered.max(), _FULL)
         return loads
 
     def slowdown(self, bandwidth: Floats, weights: Floats, busy: Floats, backlog: int) -> Floats:
-        """Return by what share it prolongs a collective on each of its `links`.
+        """Return the fraction by which the source prolongs a collective on each of its `links`.
 
         Args:
-            bandwidth: that of every link [bit/s].
+            bandwidth: the bandwidth of every link [bit/s].
             weights: the sum of the weights of the collective's flows on every link.
             busy: the time for which the collective needs every link [s].
             backlog: the number of messages that earlier collectives have held up.
@@ -99,7 +99,7 @@ class Source:
         return shares
 
     def load_per_second(self, bandwidth: Floats) -> Load:
-        """Return what it adds to the counters of all links, given their bandwidths [bit/s]."""
+        """Return the source's load per second on all links, given their bandwidths [bit/s]."""
         busy, nbits, most = np.zeros((3, len(bandwidth)))
         busy[self.links] = self._loads(bandwidth)
         most[self.links] = np.floor(self._coefficients)

@@ -34,7 +34,7 @@ class _Rows(NamedTuple):
 
 @dataclass
 class Ended:
-    """What each rank had done by the end of its last step; a restart goes back to that of its checkpoint."""
+    """Each rank's totals at the end of its last step; a restart returns to the totals of its checkpoint."""
 
     last: _Rows
     seconds: Floats
@@ -43,7 +43,7 @@ class Ended:
 
 
 class Mark(NamedTuple):
-    """The books at the end of a step."""
+    """A copy of the counters at the end of a step."""
 
     ended: Ended
     sent: Ints
@@ -51,12 +51,12 @@ class Mark(NamedTuple):
 
 
 class Books:
-    """The books of `num` workers; they keep all rows of the first `num_traced`, and the last row of the others.
+    """The counters of `num` workers, with all rows of the first `num_traced` and the last row of the others.
 
     Attributes:
         sent: each rank's total of frames and of the tensors in them [byte].
-        seconds: its time in each activity except waiting, which is the rest.
-        samples: the samples of its finished gradients.
+        seconds: each rank's time in each activity except waiting, which is the rest.
+        samples: the number of samples in each rank's finished gradients.
     """
 
     def __init__(self, num: int, num_traced: int) -> None:
@@ -77,11 +77,11 @@ class Books:
         return int(self._ended.last.step.max())
 
     def index(self, ranks: Ints) -> Ints | slice:
-        """Return the fastest index of some ranks."""
+        """Return an array index for `ranks`; for all ranks it is a slice, which is faster."""
         return slice(None) if len(ranks) == len(self.sent) else ranks
 
     def close(self, step: int, ranks: Ints, times: Floats, incarnations: Ints, recorded: Row) -> None:
-        """End a step on some ranks at these times [s]; `incarnations` are by rank."""
+        """End a step of `ranks` at `times` [s]; `incarnations` is indexed by rank."""
         index = self.index(ranks)
         ended = self._ended
         last = ended.last
@@ -106,13 +106,13 @@ class Books:
         return Mark(copy.deepcopy(self._ended), self.sent.copy(), len(self._kept))
 
     def rewind(self, mark: Mark) -> None:
-        """Drop the steps since a mark; their time goes to the next row, and their bytes stay."""
+        """Drop the steps since a snapshot; their time goes to the next row, and their bytes stay counted."""
         self._ended = copy.deepcopy(mark.ended)
         self.samples = mark.ended.samples.copy()
         del self._kept[mark.num_kept :]
 
     def repeat(self, mark: Mark, num: int, seconds: float) -> None:
-        """Add `num` more times what has happened since a mark, which has taken `seconds`."""
+        """Record `num` repetitions of the steps since a snapshot, which have taken `seconds`."""
         ended = self._ended
         num_steps = ended.last.step - mark.ended.last.step  # 0 for the ranks that take no part
         sent = self.sent - mark.sent

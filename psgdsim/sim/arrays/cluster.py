@@ -61,12 +61,12 @@ class Cluster:
         self.timeline = Timeline(experiment)
 
     def begin(self, ranks: Ints, time: float) -> Catalog:
-        """Drop all that is in flight, set the clock [s], and return the prices of the collectives among some ranks."""
+        """Drop all scheduled events, set the clock [s], and return a cost cache for the collectives of `ranks`."""
         self.env.restart_at(time)
         return Catalog(self.links, ranks, has_only_streams=ways.has_only_streams(self.experiment))
 
     def begin_step(self, step: int, ranks: Ints, times: Floats) -> None:
-        """Trigger the faults that are due when some ranks begin a step at these times [s]; infinite if one does not."""
+        """Trigger the faults due when `ranks` begin a step at `times` [s]; infinity means that a rank does not."""
         if any(self.links.cuts.strikes.due_in(step, ranks, times)):  # earlier collectives may still be in flight
             self.on_estimate(None)
         for strikes in self._strikes:
@@ -84,7 +84,7 @@ class Cluster:
                 self.usage.add(load, source.start, stop, stop - source.start)
 
     def conditions(self, ranks: Ints, since: float) -> Conditions:
-        """Return what the collectives of some ranks meet from a time on [s]."""
+        """Return the conditions that affect the collectives of `ranks` from the time `since` on [s]."""
         freezes = partial(self.slowdowns.freezes, ranks, since) if self._may_freeze else None
         delays = self.delays if self.delays.has_any else None
         is_ideal = self.links.network.model.model == "ideal"

@@ -1,7 +1,7 @@
-"""What a collective meets on its way: links that change or go down, frozen workers, random delays and competitors.
+"""The disturbances of a collective: link changes and outages, frozen workers, random delays and competing collectives.
 
-A price holds for one state of the links. A collective that meets more is followed twice with a rough model of its
-messages, under these conditions and under calm ones, and ends later by the difference.
+A cost model holds for one state of the links. A disturbed collective is therefore simulated twice with a rough model
+of its messages, with and without the disturbances, and ends later by the difference.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from psgdsim.sim.arrays.link_states import Epoch, LinkState
 from psgdsim.sim.network.max_min import Floats, Ints
 
 ByState = Callable[[LinkState], Floats]
-"""Gives a time of each message in a state of the links [s]."""
+"""A function from a state of the links to one duration per message [s]."""
 
 _INSTANT: Final = 1e-30
 
 
 class Conditions:
-    """The `epochs` of the links from the first entry on.
+    """The disturbances of one collective; `intervals` yields the link states from the first entry on.
 
     Args:
-        freezes: returns those that begin before a time [s]; None if no worker ever freezes.
+        freezes: returns the freezes that begin before a time [s]; None if no worker ever freezes.
         keeps_rates: whether a message keeps the rate with which it has begun, as in the network model `ideal`.
 
     Attributes:
@@ -55,11 +55,11 @@ class Conditions:
 
     @staticmethod
     def calm(state: LinkState) -> Conditions:
-        """Return those of a price."""
+        """Return the conditions that a cost model assumes: one constant link state, and no disturbance."""
         return Conditions(iter([Epoch(0.0, math.inf, state)]))
 
     def among(self, places: Ints) -> Conditions:
-        """Return the same for the workers at some places, which are numbered from 0."""
+        """Return the conditions for the workers at `positions`, which are renumbered from 0."""
         find = self._find_freezes
         freezes = None if find is None else lambda time: find(time).among(places)
         some = Conditions(self._from(0.0), freezes, self.delays, keeps_rates=self.keeps_rates)
@@ -67,7 +67,7 @@ class Conditions:
         return some
 
     def are_calm(self, state: LinkState, starts: Floats, ends: Floats) -> bool:
-        """Return whether the links keep a state, and no worker is frozen, between its times [s]."""
+        """Return whether the links stay in `state`, and no worker is frozen, from `starts` to `ends` [s]."""
         last = float(ends.max())
         for epoch in self._from(0.0):
             if epoch.state is not state:
@@ -91,7 +91,7 @@ class Conditions:
         return next(self._from(time))
 
     def at(self, times: Floats, by_state: ByState) -> Floats:
-        """Return each message's value in the state at its time [s]."""
+        """Return `by_state` for each message, in the link state at that message's entry of `times` [s]."""
         last = times.max()
         epochs = self._from(times.min())
         epoch = next(epochs)
@@ -102,7 +102,7 @@ class Conditions:
         return values
 
     def finish(self, begins: Floats, seconds: ByState) -> Floats:
-        """Return when messages end that begin at these times [s], given how long each takes as a whole in a state."""
+        """Return the end times of messages that start at `begins` [s]; `seconds` gives durations per state."""
         epochs = self._from(begins.min())
         epoch = next(epochs)
         whole = seconds(epoch.state)
@@ -122,7 +122,7 @@ class Conditions:
         return ends
 
     def first_change(self, begins: Floats, ends: Floats, by_state: ByState, usual: LinkState) -> Floats:
-        """Return when each message's value first differs from the usual one between its times [s]; else infinity."""
+        """Return when `by_state` first differs from its `usual` value during each message [s], or infinity."""
         found = np.full(len(begins), math.inf)
         last = ends.max()
         for epoch in self._from(begins.min()):
@@ -153,7 +153,7 @@ class Conditions:
         return self._freezes
 
     def ready(self, times: Floats, entry_of: Ints | None = None) -> Floats:
-        """Return when workers can act that want to at these times [s]; `entry_of` gives each worker's flat index."""
+        """Return `times` [s], postponed until frozen workers thaw; `entry_of` gives each worker's flat index."""
         while self._freezes is not None:
             freezes = self._freezes_before(float(times.max()))
             assert freezes is not None

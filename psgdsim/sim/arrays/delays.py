@@ -24,7 +24,7 @@ class _Routes(Protocol):
 
 
 class Effects(NamedTuple):
-    """What jitter and loss do to some messages.
+    """The effects of jitter and packet loss on a set of messages.
 
     Attributes:
         pools: for each change, the pool of each message's delay.
@@ -43,7 +43,7 @@ class RandomDelays:
         self._topology = topology
         self._changes = [change for change in experiment.changes if isinstance(change, Jitter | Loss)]
         self.has_any = bool(self._changes)
-        self._pools = np.zeros((1, POOL))  # the first one is that of messages without a delay
+        self._pools = np.zeros((1, POOL))  # the first pool is for messages without a delay
         self._numbers: dict[Hashable, int] = {}
 
     def _pool(self, key: Hashable, draw: Callable[[np.random.Generator], float]) -> int:

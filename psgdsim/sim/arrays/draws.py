@@ -17,7 +17,7 @@ BLOCK: Final = 128
 
 
 class Draws:
-    """Draws for many ranks at once. A load is that of rank 0; the others' follow from their numbers of samples."""
+    """A sampler for many ranks at once. `load` refers to rank 0, and scales with each rank's batch size."""
 
     def __init__(self, experiment: Experiment) -> None:
         num = experiment.world_size
@@ -39,7 +39,7 @@ class Draws:
         )
 
     def take(self, ranks: Ints, begins: Floats, load: float) -> Floats:
-        """Return the durations of the gradients that some ranks begin at these times, on a machine of speed 1 [s]."""
+        """Return the durations of the gradients that `ranks` start at `begins`, on a machine of speed 1 [s]."""
         if self._model.is_steady:
             return self._steady(load)[ranks]
         loads = load * self.shares[ranks]
@@ -59,7 +59,7 @@ class Draws:
         self._drawn[0, ranks] = [self._draws[rank](begin, load) for rank, begin, load in calls]
 
     def put_back(self, ranks: Ints) -> None:
-        """Keep the last times of some ranks for their next gradients, because a fault has stopped them before."""
+        """Keep the last draws of `ranks` for their next gradients, because a fault has prevented their use."""
         self._next[ranks] = np.maximum(self._next[ranks] - 1, 0)
 
 

@@ -1,4 +1,4 @@
-"""Finds out whether the group clock's times are those of single messages, or estimates."""
+"""Determine whether the group clock's times equal those of simulated messages, or are estimates."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class _Overlaps:
 
 
 class Exactness:
-    """Watches the collectives of one set of members."""
+    """A checker of the collectives of one set of members."""
 
     def __init__(self, on_estimate: OnEstimate) -> None:
         self._on_estimate = on_estimate
@@ -48,7 +48,7 @@ class Exactness:
         self._last_end_of_rounds = 0.0
 
     def check(self, price: Price, starts: Floats, ends: Floats) -> None:
-        """Report a collective whose price is an estimate, or whose messages may meet those of another."""
+        """Report a collective whose cost is an estimate, or whose messages may share links with another's."""
         if not price.is_exact(starts):
             self._on_estimate(price)
         elif self._may_meet_others(price, starts) or self._may_meet_rounds(price, starts):

@@ -1,8 +1,8 @@
 """The collectives in flight, which share links with each other.
 
 The clock follows the slowest worker. A collective is in flight from its last entry to its last end, and each of its
-groups is one fluid flow that loads all its links. Whenever the competitors change, the rest of it is priced anew, and
-the members of a group end that much later or earlier.
+groups is one fluid flow that loads all its links. Whenever the competitors change, the remaining time is recomputed,
+and the members of a group end that much later or earlier.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class _InFlight:
 
     Attributes:
         end: when its last member ends [s].
-        delay: how much later each group ends than it would alone [s]; None while that is nothing.
+        delay: how much later each group ends than it would alone [s]; None while there is no delay.
     """
 
     def __init__(self, price: Price, starts: Floats, ends: Floats, env: Clock) -> None:
@@ -45,7 +45,7 @@ class _InFlight:
         return ends, np.minimum(self._entered + ends - groups.largest(self._starts), ends.max())
 
     def continue_with(self, seconds: Floats, now: float) -> None:
-        """Let the rest pass as if the whole collective took this long [s]."""
+        """Rescale the remaining time as if the whole collective took `seconds`."""
         if seconds is self._seconds:
             return
         ends, on_clock = self._undisturbed
@@ -80,11 +80,11 @@ class Fabric:
         return None if collective.delay is None else price.groups.spread(collective.delay)
 
     def forget(self) -> None:
-        """Drop all prices."""
+        """Drop the cached durations, and with them the references to cost models."""
         self._seconds_of.cache_clear()
 
     def _share(self) -> None:
-        """Price the rest of each collective, and wake up at the first end."""
+        """Recompute the remaining time of each collective, and schedule a wake-up for the first end."""
         now = self._env.now
         prices = tuple(each.price for each in self._in_flight)
         if len(prices) > 1 and self._has_sharing:

@@ -21,7 +21,7 @@ from psgdsim.sim.network.max_min import Floats, Ints
 
 
 class _Strike(NamedTuple):
-    """One occurrence of a fault on a rank. Whatever happens up to `deadline` [s] comes before it."""
+    """One occurrence of a fault on a rank. Events up to `deadline` [s] precede the fault."""
 
     deadline: float
     source: int
@@ -30,12 +30,12 @@ class _Strike(NamedTuple):
 
 
 def _same_instant(time: float) -> float:
-    """Return the latest time that differs from one only by rounding [s]."""
+    """Return the latest time that differs from `time` only by rounding [s]."""
     return time * (1 + 1e-12)
 
 
 def just_after(time: float) -> float:
-    """Return a time before which lie the deadlines of all faults up to one [s]."""
+    """Return a time just after the deadlines of all faults that occur up to `time` [s]."""
     return math.nextafter(_same_instant(time), math.inf)
 
 
@@ -48,7 +48,7 @@ def _at_random(when: When, generator: np.random.Generator) -> Iterator[Outage]:
 
 
 class _Strikes:
-    """The occurrences of some of a run's faults, in the order of time."""
+    """The occurrences of the faults that `is_relevant` selects, in chronological order."""
 
     def __init__(self, experiment: Experiment, matters: Callable[[Fault], object]) -> None:
         self._faults = experiment.faults
@@ -90,7 +90,7 @@ class _Strikes:
         return strike
 
     def due_in(self, step: int, ranks: Ints, times: Floats) -> Iterator[_Strike]:
-        """Yield the strikes if some ranks begin a step at these times [s]; infinite for those that do not."""
+        """Yield the faults due if `ranks` begin a step at `times` [s]; infinity means that a rank does not."""
         for source, rank in self._at_step.get(step, ()):
             begins = times if rank == EVERYWHERE else times[ranks == rank]
             if (start := float(begins.min(initial=math.inf))) < math.inf:
@@ -103,7 +103,7 @@ class _Strikes:
 
 
 class Change(NamedTuple):
-    """A rank is lost until `back_at` [s], or has a new process. Whatever happens up to `deadline` comes before."""
+    """The loss of a rank until `back_at` [s], or its restart. Events up to `deadline` precede the change."""
 
     deadline: float
     time: float
@@ -197,7 +197,7 @@ class Slowdown(NamedTuple):
 
 
 class Freezes(NamedTuple):
-    """The spans [s] in which the workers at some places are frozen; all that begin before `known_until` are listed."""
+    """The freezes [s] of workers, by position; every freeze that begins before `known_until` is listed."""
 
     place: Ints
     start: Floats
@@ -205,7 +205,7 @@ class Freezes(NamedTuple):
     known_until: float
 
     def among(self, places: Ints) -> Freezes:
-        """Return those of the workers at some places, which are numbered from 0."""
+        """Return the freezes of the workers at `positions`, which are renumbered from 0."""
         is_kept = np.isin(self.place, places)
         order = np.argsort(places, kind="stable")
         place = order[np.searchsorted(places, self.place[is_kept], sorter=order)]
@@ -243,7 +243,7 @@ class Slowdowns:
         return bool(self._spans) or (self.strikes.next_time < math.inf and self.strikes.next_time < ends.max())
 
     def stretch(self, ranks: Ints, begins: Floats, ends: Floats) -> Floats:
-        """Return when work ends that would last from `begins` to `ends` [s]."""
+        """Return the end times of work that would last from `begins` to `ends` at full speed [s]."""
         stretched = ends.copy()
         while True:
             for rank, spans in self._spans.items():
@@ -257,7 +257,7 @@ class Slowdowns:
                 self._add(self.strikes.pop())
 
     def freezes(self, ranks: Ints, since: float, until: float) -> Freezes:
-        """Return the freezes of some ranks between two times [s], and for as long again, since more is often needed."""
+        """Return the freezes of `ranks` from `since` to `until` [s], reading ahead for as long again."""
         while self.strikes.next_time <= 2 * until - since:
             self._add(self.strikes.pop())
         spans = ((rank, span) for rank, each in self._spans.items() for span in each)
@@ -278,7 +278,7 @@ class Slowdowns:
 
 
 def _end_of(time: float, left: float, spans: list[Slowdown]) -> float:
-    """Return when work of `left` seconds at full speed ends that begins at a time [s]."""
+    """Return the end time of work that starts at `time` [s] and takes `left` seconds at full speed."""
     for edge in sorted(edge for span in spans for edge in span[:2] if edge > time):
         factor = math.prod(span.factor for span in spans if span.start <= time < span.end)
         if factor < math.inf and time + left * factor <= edge:

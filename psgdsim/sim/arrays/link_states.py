@@ -22,11 +22,11 @@ from psgdsim.topologies.base import Topology
 
 @dataclass(frozen=True, eq=False)
 class LinkState:
-    """The links at some time.
+    """The state of all links at one time.
 
     Attributes:
-        bandwidth: that of each link [bit/s].
-        latency: that of each link [s].
+        bandwidth: the bandwidth of each link [bit/s].
+        latency: the latency of each link [s].
         sides: for each partition, the hosts that cannot reach the others.
         background: the sources of background traffic that are sending, each with its backlog.
     """
@@ -38,7 +38,7 @@ class LinkState:
 
     @cached_property
     def is_down(self) -> bool:
-        """Whether any messages must wait."""
+        """Whether a link is down or the network is partitioned, so that messages must wait."""
         return bool(self.sides) or not self.bandwidth.all()
 
 
@@ -87,7 +87,7 @@ def _column(effect: Effect) -> Floats:
 class LinkStates:
     """The states of the links over time; the changes run on a clock of their own.
 
-    A state that returns is the same object, if it is one of the last `num_kept`.
+    A recurring state is the same object, if it is one of the last `num_kept`.
 
     Attributes:
         nominal: the state of the topology.

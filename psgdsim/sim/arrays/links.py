@@ -23,16 +23,16 @@ from psgdsim.topologies.base import Topology
 
 MAX_STATES: Final = 32
 MAX_LINKS: Final = 2**19
-"""States that may return keep their prices, up to this many states, and this many links in all of them."""
+"""Cost models are cached for at most this many link states, with at most this many links in total."""
 
 
 class Links:
-    """The links of a run.
+    """The state of a run's links over time.
 
     Attributes:
         network: carries no messages; it has the paths and rates of the state last given to `apply`.
         nominal: the state of the topology.
-        num_kept: the number of states whose prices are worth keeping.
+        num_kept: the number of states whose cost models are cached.
         background: the sources of background traffic.
     """
 
@@ -85,7 +85,7 @@ class Links:
             time = epoch.end
 
     def pass_by(self, earliest: float, latest: float) -> None:
-        """Check the links up to the time of the slowest worker, and forget those before the fastest [s]."""
+        """Check for link timeouts up to the slowest worker's time, and drop states before the fastest's [s]."""
         for epoch in self.epochs(self._checked):
             if not epoch.state.is_down:
                 self._checked = min(epoch.end, max(epoch.start, earliest))
@@ -95,7 +95,7 @@ class Links:
         self.cuts.forget(min(earliest, self._checked))
 
     def priced_at(self, time: float) -> LinkState:
-        """Return the state in which a collective is priced at a time [s]: no link is down, and no other traffic."""
+        """Return the state that cost models use at `time` [s]: no link is down, and there is no other traffic."""
         state = self._states.at(time).state
         return self._repaired(state) if state.is_down else state
 

@@ -12,13 +12,13 @@ from psgdsim.sim.network.max_min import Floats
 
 @dataclass(frozen=True, eq=False)
 class Load:
-    """What a collective adds to the counters of each link.
+    """A collective's contribution to the counters of each link.
 
     Attributes:
         nbits: the bits that the link carries.
-        busy: their time at its full bandwidth [s].
-        occupied: the sum of its messages' times on it [s].
-        most: its number of messages at once.
+        busy: the time of these bits at the link's full bandwidth [s].
+        occupied: the total time that messages spend on the link [s].
+        most: the number of simultaneous messages on the link.
     """
 
     nbits: Floats
@@ -28,7 +28,7 @@ class Load:
 
     @staticmethod
     def in_turn(loads: Sequence[Load]) -> Load:
-        """Return the load of several, one after the other."""
+        """Return the combined load of transfers that run one after the other."""
         return Load(
             nbits=np.sum([each.nbits for each in loads], axis=0),
             busy=np.sum([each.busy for each in loads], axis=0),

@@ -1,4 +1,4 @@
-"""Who trains on the group clock: all workers until one is lost, or the views of a coordinator."""
+"""Membership on the group clock: all workers until one is lost, or the views of a coordinator."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Members:
     """All workers; the loss of one stops the others at once.
 
     Attributes:
-        workers: those that train now.
+        workers: the clocks of the workers that currently train.
         history: the views so far; None without a coordinator.
     """
 
@@ -52,21 +52,21 @@ class Members:
         self.workers = Workers(self._cluster, np.array(sorted(ranks)), time)
 
     def begin(self, ranks: set[int], step: int, time: float) -> None:
-        """Let the programs of some ranks begin after a step, at a time [s]."""
+        """Start the programs of `ranks` after `step`, at `time` [s]."""
         self._loss = None
         self._cluster.outages.incarnations[:] = 1  # they begin together, so their steps have the same numbers
         self._replace_workers(ranks, time)
         self._cluster.begin_step(step + 1, self.workers.ranks, self.workers.began)
 
     def look(self, step: int, before: float) -> None:
-        """Stop the workers that lose their memory before a time within a step [s]."""
+        """Stop all workers if a rank is lost during `step`, earlier than the time `before` [s]."""
         loss = self._cluster.outages.peek(before)
         if loss is not None and loss.deadline < self.workers.stops[0]:
             self.workers.stops = np.full(self._num, loss.deadline)
             self._loss = Stopped(loss.time, RankFailed(f"rank {loss.rank}", f"step {step}", loss.fate))
 
     def have_ended(self, times: Floats) -> bool:
-        """Return whether all workers that matter get as far as these times [s]."""
+        """Return whether all required workers reach `times` [s] before a fault stops them."""
         return bool((times <= self.workers.stops).all())
 
     def check(self, times: Floats, *, is_last: bool) -> None:
@@ -83,7 +83,7 @@ class Members:
         return False
 
     def skip(self, step: int, num_steps: int, seconds: float) -> None:
-        """Record that the rounds after a step pass like the one that it has ended."""
+        """Record `num_steps` skipped steps, which repeat the round that ended with `step`."""
 
     # --- restarts ---------------------------------------------------------------------------------------------
 
@@ -96,7 +96,7 @@ class Members:
         return ()
 
     def able(self, ranks: set[int], _now: float = math.inf, /) -> set[int]:
-        """Return those of some ranks that can restart together at a time [s]; none if they are too few."""
+        """Return the subset of `ranks` that can restart together at a time [s]; empty if it is too small."""
         return ranks if len(ranks) == self._num else set()
 
 
@@ -111,11 +111,11 @@ class Views(Members):
         self._up, self._down = np.array(vote_latencies(cluster.experiment.scenario, cluster.topology)).T
         self._revoked: Change | None = None
         self._lacking: set[int] = set()  # the members whose copy of the state is yet to arrive
-        self._tried: Floats | None = None  # when each has begun the step that failed [s]
+        self._tried: Floats | None = None  # when each member began the step that failed [s]
         self._committed_at = 0.0
 
     def begin(self, ranks: set[int], step: int, time: float) -> None:  # noqa: ARG002 - the first view has the step
-        """Let the programs of some ranks begin after a step, at a time [s]."""
+        """Start the programs of `ranks` after `step`, at `time` [s]."""
         state = self._quorum.state
         down = self._cluster.outages.down
         if not state.members:  # after a restart
@@ -152,13 +152,13 @@ class Views(Members):
             self._loss = Stopped(now, error, is_final=self._quorum.state.has_timed_out(now))
 
     def look(self, step: int, before: float) -> None:  # noqa: ARG002 - the coordinator names the step
-        """Take the groups out that lose a rank before a time [s]; the others continue until their next vote."""
+        """Remove the groups that lose a rank before a time [s]; the others continue until their next vote."""
         outages = self._cluster.outages
         while self._loss is None and outages.peek(before):
             self._apply(outages.pop())
 
     def have_ended(self, times: Floats) -> bool:
-        """Return whether any member gets as far as these times [s]; the lost ones are not waited for."""
+        """Return whether the members reach `times` [s]; lost members count only if training has stopped."""
         return self._loss is None or bool((times <= self.workers.stops).all())
 
     # --- requests ---------------------------------------------------------------------------------------------
@@ -208,7 +208,7 @@ class Views(Members):
         workers.began = np.maximum(began, loss.time)
 
     def regroup(self, step: int) -> View:
-        """Form the next view after a step. Return it as the first worker sees it, with places instead of ranks."""
+        """Form the next view after a step; return it as the first worker sees it, with positions for ranks."""
         now = self._ask_all(step)
         while self._loss is None and self._quorum.state.is_revoked:
             now = self._wait(now)
@@ -250,7 +250,7 @@ class Views(Members):
         return now
 
     def _wait(self, now: float) -> float:
-        """Let a pause last until something happens, and return that time [s]."""
+        """Advance a pause to the next loss, return or timeout, and return that time [s]."""
         quorum = self._quorum
         assert quorum.paused_until is not None
         outages = self._cluster.outages
@@ -276,7 +276,7 @@ class Views(Members):
         return self._loss is None and self._quorum.state.committed < step and not will_stop.any()
 
     def skip(self, step: int, num_steps: int, seconds: float) -> None:
-        """Record that the rounds after a step pass like the one that it has ended."""
+        """Record `num_steps` skipped steps, which repeat the round that ended with `step`."""
         if self._quorum.state.committed == step:
             self._quorum.commit_all(step + num_steps, self._committed_at + seconds)
 
@@ -295,7 +295,7 @@ class Views(Members):
         return self._quorum.state.from_time.values()
 
     def able(self, ranks: set[int], now: float = math.inf, /) -> set[int]:
-        """Return those of some ranks that can restart together at a time [s]; none if they are too few."""
+        """Return the subset of `ranks` that can restart together at `now` [s]; empty if it is too small."""
         state = self._quorum.state
         eligible = state.eligible(ranks, now)
         return eligible if state.are_enough(eligible) else set()

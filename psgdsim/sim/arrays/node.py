@@ -36,7 +36,7 @@ class ArrayNode(Node):
     Attributes:
         times: each worker's time in the coroutine that is running [s]. Every operation sets it after it has waited,
             so that each job keeps its own.
-        jobs: those that still run.
+        jobs: the spawned jobs that still run.
     """
 
     rank = 0

@@ -1,4 +1,4 @@
-"""Skips rounds on the group clock: one that has delayed all workers equally has left them as it found them."""
+"""Skip rounds on the group clock: a round that takes all workers equally long will repeat unchanged."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Start(NamedTuple):
 
 
 class Repeats:
-    """Watches rounds of `period` steps.
+    """A detector that skips repeating rounds of `period` steps.
 
     Attributes:
         performed: the collectives of the current round, which the caller adds.
@@ -45,7 +45,7 @@ class Repeats:
         self._start: _Start | None = None
 
     def after_round(self, step: int, stop: float = math.inf) -> tuple[int, Counter[Price]]:
-        """Skip the rounds like the one that ends with a step, before `stop`; return their steps and collectives."""
+        """Skip repetitions of the round that just ended, before step `stop`; return their steps and collectives."""
         start = self._start
         performed = self.performed
         self.performed = Counter()

@@ -16,7 +16,7 @@ from psgdsim.sim.recovery.saving import timed_schedule
 
 
 class Checkpoint(NamedTuple):
-    """The first worker's state after a step, its size [byte], and the books."""
+    """The first worker's state after a step, its size [byte], and a snapshot of the counters."""
 
     step: int
     state: PyTree
@@ -25,13 +25,13 @@ class Checkpoint(NamedTuple):
 
 
 class Restarts:
-    """Keeps the last checkpoint, and takes the run back to it.
+    """The manager that keeps the last checkpoint, and rolls the run back to it.
 
     Attributes:
         last: that checkpoint; at first, that of step 0 without a state.
         due_at: the time after which the next step that ends is saved [s].
         log: the restarts so far.
-        now: how far the latest wait for workers has got [s].
+        now: the time that the latest wait for workers has reached [s].
     """
 
     def __init__(self, cluster: Cluster, members: Members) -> None:
@@ -57,7 +57,7 @@ class Restarts:
         return math.inf if every is None else (after // every + 1) * every
 
     def keep(self, checkpoint: Checkpoint | None, first_end: float, last_end: float) -> None:
-        """Record when the first and the last worker have written a checkpoint [s]; None if some never do."""
+        """Record when the first and last worker wrote a checkpoint [s]; it is None if it stays incomplete."""
         self.due_at = first_end + self._interval
         if checkpoint is not None:
             self.last = checkpoint

@@ -47,7 +47,10 @@ ESTIMATED: Final = Diagnostic(
 
 
 class ArrayRun:
-    """One run; it is also the `Findings` that its journal writes. See `run_sim` and `StepTimer` for the arguments."""
+    """One run on the group clock, which also supplies the intermediate results for its journal.
+
+    See `run_sim` and `StepTimer` for the arguments.
+    """
 
     def __init__(
         self,

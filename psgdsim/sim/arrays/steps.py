@@ -27,8 +27,8 @@ class Steps:
     """The steps of the programs that begin after the last checkpoint; `report` is called after each.
 
     Attributes:
-        step: the last one that has ended or was skipped.
-        has_skipped: whether any was skipped.
+        step: the last step that has ended or was skipped.
+        has_skipped: whether any step was skipped.
     """
 
     def __init__(self, cluster: Cluster, members: Members, restarts: Restarts, report: Callable[[], None]) -> None:
@@ -51,7 +51,7 @@ class Steps:
         cluster.timeline.step = self.step + 1
 
     def _reached(self, times: Floats) -> Floats:
-        """Return those of the workers' times that no fault has come before; all, if there are none [s]."""
+        """Return the `times` that workers reach before a fault stops them [s]; all `times` if none does."""
         is_reached = times <= self._members.workers.stops
         return times[is_reached] if is_reached.any() and not is_reached.all() else times
 
@@ -64,7 +64,10 @@ class Steps:
         return step >= self._last
 
     async def end(self, step: int, times: Floats, state: PyTree, recorded: Row) -> bool:
-        """End a step at these times [s], and return whether the run continues; `Workers.began` says when."""
+        """End a step at `times` [s], and return whether the run continues.
+
+        `WorkerClocks.step_starts` then holds the times at which the next step begins.
+        """
         members = self._members
         is_saved = self._restarts.is_due(step, float(self._reached(times).min()))
         if is_saved:

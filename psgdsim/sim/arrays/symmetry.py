@@ -1,4 +1,4 @@
-"""Checks the promise of a user's `Symmetric` program: a few other ranks must make the first round's calls of rank 0."""
+"""Check that a user's `Symmetric` program makes the same first-round calls on a few ranks as on rank 0."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def check_symmetry(cluster: Cluster, catalog: Catalog) -> None:
 
 
 class _Call(NamedTuple):
-    """A call in words; for a collective also its group's layout, its arrays if they matter, and its result."""
+    """A call's description; for a collective also its group layout, its relevant arrays, and its result."""
 
     text: str
     layout: Any = None
@@ -68,7 +68,7 @@ def _are_alike(one: Any, other: Any) -> bool:
 
 
 class _Ended(BaseException):
-    """Ends a program that has no further calls to compare."""
+    """The signal that ends a program with no further calls to compare."""
 
 
 class _DryNode(Node):
@@ -107,7 +107,7 @@ class _DryNode(Node):
             raise Parted(f"strategy ({self._difference})")
 
     def _note(self, call: _Call) -> _Call:
-        """Add a call, and return that of rank 0 in its place."""
+        """Record a call, compare it with the corresponding call of rank 0, and return the latter."""
         number = len(self.calls)
         if self._has_ended or number == MAX_CALLS:
             raise _Ended

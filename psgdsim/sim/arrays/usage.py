@@ -72,7 +72,7 @@ class Usage:
         return list(map(LinkReport, self._names, *columns))
 
     def bins(self, end: float) -> list[LinkBin]:
-        """Return the time series, ordered by bin; of very many links, only those of the busiest."""
+        """Return the time series, ordered by bin; with very many links, only for the busiest links."""
         self._flush()
         self._reach(end)
         busiest = np.argsort(-self._bins[:, 1].sum(axis=0), kind="stable")[: MAX_ROWS // MIN_BINS]

@@ -1,7 +1,7 @@
-"""The workers that train together: they compute, communicate, and book each step.
+"""The clocks of the workers that train together, which advance with each kernel and collective.
 
-A fault interrupts nothing here. It cannot affect what comes before it, so the step runs to its end, and `book` then
-leaves out whatever a worker has begun after it was stopped.
+A fault interrupts nothing here. It cannot affect earlier events, so the step runs to its end, and `update_counters`
+then omits the work that a worker began after it was stopped.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ MAX_OPEN: Final = 256
 
 @dataclass(eq=False)
 class _Sent:
-    """A collective that a fault may still cut short: its entries, its time on the links [s], and its booked sizes."""
+    """A collective that a fault may still cut short: entry times, span on the links [s], and counted sizes."""
 
     attempt: Attempt
     starts: Floats
@@ -53,11 +53,13 @@ class _Work(NamedTuple):
 
 
 class Workers:
-    """Some `ranks` from a time on [s]. Arrays have an entry for each of them, and are never changed in place.
+    """The simulated clocks of the active `ranks`, from the time `start` on [s].
+
+    Arrays have one entry per rank, and are never changed in place.
 
     Attributes:
-        began: when each has begun its current step [s].
-        stops: when a fault stops each one [s]; infinite for those that continue.
+        step_starts: when each worker began its current step [s].
+        stops: when a fault stops each worker [s]; infinite for workers that continue.
     """
 
     def __init__(self, cluster: Cluster, ranks: Ints, start: float) -> None:
@@ -86,7 +88,7 @@ class Workers:
             await wait(env.at(last, lambda: None))
 
     async def thawed(self, times: Floats) -> Floats:
-        """Return when the workers can do something that takes no time; one that is frozen cannot [s]."""
+        """Wait for the workers that are frozen at `times`, and return when each worker can act [s]."""
         slowdowns = self._cluster.slowdowns
         if not slowdowns.are_due(times):
             return times
@@ -97,7 +99,7 @@ class Workers:
     # --- computing --------------------------------------------------------------------------------------------
 
     async def compute(self, times: Floats, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> Floats:
-        """Return when a kernel ends that the workers call at these times [s]."""
+        """Run a kernel that the workers call at `times`, and return each worker's end time [s]."""
         cluster = self._cluster
         is_free = cluster.kernel_times.is_free(kernel)
         if is_free or kernel.is_concurrent:
@@ -114,7 +116,7 @@ class Workers:
         ends = times
         if not is_free:
             ends = self._work(kernel, arguments, result, times)
-            # It has the turn that the slowest worker gives it; faster ones have computed on meanwhile.
+            # The slowest worker sets the kernel's turn; faster workers have continued computing meanwhile.
             self._free = self._free + (ends - times) if is_queued else ends
         await self.reach(ends)
         return ends
@@ -151,7 +153,7 @@ class Workers:
         return ends
 
     def _note(self, work: _Work) -> None:
-        """Keep a kernel until the step is booked; the decodings of thousands of payloads in a row count as one."""
+        """Record a kernel of this step; consecutive codec kernels, of which there may be thousands, merge."""
         last = self._worked[-1] if self._worked else None
         if last is not None and last.ends is work.begins and last.activity == work.activity == "encode":
             self._worked[-1] = last._replace(ends=work.ends)
@@ -159,7 +161,7 @@ class Workers:
             self._worked.append(work)
 
     def _count_transfers(self, until: Floats) -> None:
-        """Count the idle time up to now as transfer, as far as the collectives that all have ended were in flight."""
+        """Count idle time before `until` as transfer, as far as completed collectives were in flight then."""
         if not self._transfers:
             return
         first = until.argmin()  # a look at the fastest worker spares most comparisons of whole arrays
@@ -184,7 +186,7 @@ class Workers:
     # --- communicating ----------------------------------------------------------------------------------------
 
     async def perform(self, starts: Floats, pricing: Callable[[Catalog], Price], tag: str) -> Floats:
-        """Return when a collective ends that the workers enter at these times [s]."""
+        """Run a collective that the workers enter at `starts`, and return each worker's end time [s]."""
         cluster = self._cluster
         attempt = Attempt(cluster, self.ranks, self.catalog, pricing, starts)
         price = attempt.price
@@ -204,7 +206,7 @@ class Workers:
     # --- booking ----------------------------------------------------------------------------------------------
 
     def book(self, times: Floats) -> Counter[Price]:
-        """Add all since the last call to the books, as far as it comes before the `stops`; return its collectives."""
+        """Count the work since the last call, up to each worker's stop time; return the collectives in it."""
         books = self._cluster.books
         index = books.index(self.ranks)
         performed = Counter(self._performed)
@@ -260,12 +262,12 @@ class Workers:
         del self._sent[:num]
 
     def disband(self) -> None:
-        """Give up the collectives in flight."""
+        """Abandon the collectives in flight, and release the cached cost models."""
         if self.fabric.is_busy:
             self.stops = np.minimum(self.stops, self.began)
             self._take_back()
         self._book_links()
-        self.catalog.forget()  # cycles of references would keep the prices of all restarts for long
+        self.catalog.forget()  # reference cycles would keep the cost models of all restarts alive
         self.fabric.forget()
 
     def skip(self, seconds: float) -> None:

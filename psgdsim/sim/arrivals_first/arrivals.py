@@ -137,7 +137,7 @@ class Arrivals:
         # worker's request for the model.
         self._pushes = [(links.up.delay, 0.0, worker, worker) for worker in range(num)]
         self._number = num  # the order of the next push
-        # (time of entering the links, worker, bits); all answers have the same delay, so they need no heap.
+        # (time of entering the links, worker, bits); all replies have the same delay, so they need no heap.
         self._answers: deque[tuple[float, int, float]] = deque()
         self._queue: deque[int] = deque()  # the workers that wait to be told to stop
         self._is_over = False  # whether the server has ended its last step

@@ -30,7 +30,7 @@ class Kept(NamedTuple):
     """The per-worker state; each array has one row per worker.
 
     Attributes:
-        params: the parameters that it has read last.
+        params: the parameters that the worker read last.
         encoder: the codec's state at the worker.
         decoder: the codec's state at the server.
         compensator: the state of the delay compensation.

@@ -31,7 +31,7 @@ class SavedLosses:
         return np.concatenate([*earlier, self._held[name]])
 
     def add(self, **columns: Array) -> None:
-        """Take the `losses` and `marks` of the next updates."""
+        """Append the `losses` and `marks` of the next updates."""
         self._held = {name: np.append(held, columns[name]) for name, held in self._held.items()}
         if len(self._held["losses"]) > MAX_HELD:
             self._earlier.extend([{"step": 0, **self._held}])

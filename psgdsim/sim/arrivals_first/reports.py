@@ -53,7 +53,7 @@ class WorkerRows:
         self._keeps_all = keeps_all
         num = arrivals.num_workers
         self._steps = np.zeros(num, np.int64)  # steps finished by each worker
-        self._first_update = 0  # the first update that is not yet settled
+        self._first_update = 0  # the first update whose loss has not been passed in yet
         self._losses = np.zeros(num, np.float32)  # of earlier updates whose reply is still in flight
         self._num_marked = np.zeros(num, np.int64)
         self._staleness = [Counter[int | float]() for _ in range(num)]
@@ -91,7 +91,7 @@ class WorkerRows:
         self._first_update += len(workers)
 
     def store(self) -> None:
-        """Move the settled rows to the file, if all are kept."""
+        """Move the finished rows to the file, if all are kept."""
         if not self._keeps_all:
             return
         self._series = self._series or [RowSeries(self._file) for _ in self._steps]
@@ -168,14 +168,14 @@ class WorkerRows:
 
     @property
     def num_new(self) -> int:
-        """The number of rows settled since the last call of `new`; 0 unless all rows are kept."""
+        """The number of rows added since the last call of `new`; 0 unless all rows are kept."""
         if not self._keeps_all:
             return 0
         num_stored = sum(map(len, self._series)) - int(self._told_of_series.sum())
         return num_stored + sum(len(table["step"]) for table in self._tables[self._num_told :])
 
     def new(self, every: int) -> Iterator[dict[str, Any]]:
-        """Yield the rows settled since the last call, for the steps that are multiples of `every`."""
+        """Yield the rows added since the last call, for the steps that are multiples of `every`."""
         if not self._keeps_all:
             return
         for rank, series in enumerate(self._series):

@@ -37,7 +37,7 @@ from psgdsim.sim.values.shapes import Shapes
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 MAX_OPEN: Final = 2**16
-"""The maximum number of unsettled worker steps when only each worker's last one is kept."""
+"""The maximum number of worker steps that wait for their rows, when only each worker's last row is kept."""
 
 
 def has_written(saved: RunState) -> bool:
@@ -141,7 +141,7 @@ class _Run:
         return self._outcome()
 
     def _interrupt(self, signum: int) -> None:
-        """End the run with what it has; a second signal ends the process."""
+        """End the run and keep its results so far; a second signal ends the process."""
         self.interrupted = self.interrupted or Interrupted(signum)
         signal.signal(signum, signal.SIG_DFL)
 
@@ -194,7 +194,7 @@ class _Run:
         return self._evaluations.add(self._arrivals.now, step, [self._values.params()])
 
     def _sent_nbytes(self) -> int:
-        """Return what all ranks have sent until now [byte]."""
+        """Return the total that all ranks have sent so far [byte]."""
         return int(self._server.rows[-1]["bytes"]) + self._workers.sent_nbytes
 
     # --- intermediate results ---------------------------------------------------------------------------------
@@ -209,13 +209,13 @@ class _Run:
         return self._evaluations.known()
 
     def num_rows(self) -> int:
-        """Return how many rows of steps have come since the last time."""
+        """Return the number of step rows that have not been reported yet."""
         if self._keeps_all:
             self._workers.settle(*self._values.take())
         return self._workers.num_new + len(self._server.rows) - self._num_told
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
-        """Return the rows of steps since the last time."""
+        """Yield the step rows since the last call, of one step in `every`."""
         start, self._num_told = self._num_told, len(self._server.rows)
         yield from self._server.rows.thinned(start, self._num_told, every)
         yield from self._workers.new(every)

@@ -1,4 +1,4 @@
-"""The meeting of an all-to-all on a star."""
+"""The analytic collective for an all-to-all on a star."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class AllToAllMeeting(Meeting):
         super().__init__(run, routes, exchange, tag)
         self._stage = stage
         self._nbits = routes.nbits(stage)
-        self._has_sent = np.zeros(self._num, bool)  # before the cut
+        self._has_sent = np.zeros(self._num, bool)  # before the fallback
         self._has_arrived: Bools = np.broadcast_to(False, (self._num, self._num))
         self._links: list[int] = []
         star = routes.star(exchange.ranks)
@@ -34,7 +34,7 @@ class AllToAllMeeting(Meeting):
             self._links = star.links.ravel().tolist()
 
     def uses(self, link: int) -> bool:
-        """Return whether its model depends on a link."""
+        """Return whether the collective's timing depends on a link."""
         return link in self._links
 
     def _claim(self, place: int) -> bool:  # noqa: ARG002 - any member needs all links

@@ -33,14 +33,14 @@ def frames_of(sizes_of: SizesOf, vector: Array, lengths: Ints) -> Ints:
 
 
 def first_frames(pattern: Pattern, parts: Ints) -> Ints:
-    """Return the message with which each member of a ring begins, given the sizes of the parts."""
+    """Return the sizes of each ring member's first message, given the sizes of the parts."""
     if pattern is Pattern.RING_REDUCE_SCATTER:  # so that each member ends with the part of its own place
         return np.roll(parts, 1, axis=0)
     return parts
 
 
 def sent_around(frames: Ints, num_phases: int | Ints) -> Ints:
-    """Return each member's total after some phases of a ring, given its first message.
+    """Return the total sizes that each member sends in `num_phases` ring phases, given its first message.
 
     In phase p, member i sends what member i - p began with. So its total is a difference of two running sums.
     """
@@ -55,8 +55,8 @@ class Stage(NamedTuple):
     """One all-to-all of a collective.
 
     Attributes:
-        suffix: follows the collective's tag in those of the messages.
-        sizes: those of its messages by sender and receiver; an axis on which they do not differ has length 1.
+        suffix: appended to the collective's tag to form the messages' tag.
+        sizes: the message sizes by sender and receiver; an axis on which they do not differ has length 1.
         num: the number of members.
     """
 
@@ -71,7 +71,7 @@ class Stage(NamedTuple):
 
     @property
     def sent(self) -> Ints:
-        """Each member's total; none sends to itself."""
+        """The total sizes that each member sends; no member sends to itself."""
         to_all = self.sizes.sum(axis=1) * (self.num // self.sizes.shape[1])
         sent: Ints = to_all - self.frames.diagonal().T
         return sent

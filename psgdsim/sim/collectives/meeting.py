@@ -1,8 +1,9 @@
-"""One collective of a group: a single event while nothing disturbs it, and its remaining messages after that.
+"""One collective of a group: a single event while nothing disturbs it, and simulated messages after that.
 
-Members claim their links as they enter. The last one computes each member's end, and all sleep until then. Other
-traffic on those links, a change of one, or a fault *cuts* the meeting. The same model then says how far each message
-has got, and the network carries the rest. So nothing is guessed, and a fault that never happens changes nothing.
+Members claim their links as they enter. The last member computes each member's finish time, and all sleep until then.
+Other traffic on these links, a link change or a fault makes the collective *fall back* to messages. The same model
+then gives the progress of each message, and the network carries the remainder. So nothing is estimated, and a fault
+that never happens changes nothing.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.ranks.services import Run
 
 REST: Final = "rest of "
-"""Precedes the tag of a collective in those of its messages after a cut."""
+"""The prefix that a collective's tag gets in its messages after a fallback."""
 
 
 class Sender(Protocol):
@@ -50,17 +51,17 @@ class Sender(Protocol):
 
 @dataclass(eq=False)
 class Member:
-    """A rank that has entered a meeting.
+    """A rank that has entered an analytic collective.
 
     Attributes:
-        node: its node.
-        place: its index in the group.
-        value: its contribution.
-        start: when it entered [s].
-        waited: the seconds that it had waited by then, in the whole run.
-        wake: fires when it has finished, or when the meeting is cut.
-        in_flight: after a cut, the arrivals of its messages that the network has taken over.
-        is_done: whether it has finished without a cut.
+        node: the rank's node.
+        position: the rank's index in the group.
+        value: the rank's contribution.
+        start: when the rank entered [s].
+        waited: the rank's total waiting time in the run up to `start` [s].
+        wake: fires when the rank has finished, or when the collective falls back.
+        in_flight: after a fallback, the arrival events of the messages that the network has taken over.
+        is_done: whether the rank has finished without a fallback.
     """
 
     node: Process
@@ -74,12 +75,12 @@ class Member:
 
 
 class Meeting(ABC):
-    """The base of the meetings of all patterns.
+    """The base class of collectives that are timed by a model instead of simulated messages.
 
     Attributes:
-        members: by place, those that have entered.
-        is_cut: whether it continues with single messages.
-        has_results: if false, it is a first stage, and each member gets its own value back.
+        members: the members that have entered, by position.
+        has_fallen_back: whether the collective continues with simulated messages.
+        has_results: false for a first stage, in which each member gets its own value back.
     """
 
     has_results = True
@@ -106,11 +107,11 @@ class Meeting(ABC):
 
     @property
     def is_over(self) -> bool:
-        """Whether all members have finished without a cut."""
+        """Whether all members have finished without a fallback."""
         return self._num_done == self._num
 
     def is_over_by(self, time: float) -> bool:
-        """Return whether its last message is known to arrive by a time [s]."""
+        """Return whether the collective's last message is known to arrive by `time` [s]."""
         return self._end <= time * (1 + SAME_TIME)
 
     def check(self, node: Process, value: Payload, tag: str) -> None:
@@ -157,7 +158,7 @@ class Meeting(ABC):
             member.node.log.leave("wait")
 
     def _starts(self) -> Floats:
-        """Return when each member has entered [s]; any later time serves for those that have not."""
+        """Return each member's entry time [s]; members that have not entered get a time just after now."""
         starts = np.full(self._num, self._env.now * (1 + 1e-9) + 1e-9)
         starts[list(self.members)] = [member.start for member in self.members.values()]
         return starts
@@ -189,7 +190,7 @@ class Meeting(ABC):
     # --- as messages ------------------------------------------------------------------------------------------
 
     def cut(self) -> None:
-        """Count what has happened until now, and continue with single messages."""
+        """Account for the traffic so far, and continue with individually simulated messages."""
         if self.is_cut or self.is_over:
             return
         self.is_cut = True
@@ -204,7 +205,7 @@ class Meeting(ABC):
             member.wake.succeed()
 
     def _take_over(self, member: Member, dst: int, tag: str, nbytes: int, rest: Rest) -> None:
-        """Let the network carry the rest of a member's message to the place `dst`."""
+        """Let the network carry the rest of a member's message to the position `dst`."""
         rank = self.exchange.ranks[dst % self._num]
         message = Message(member.node.rank, tag, None)
         member.in_flight.append(self._run.cluster.transport.take_over(rank, message, nbytes, rest))
@@ -224,7 +225,7 @@ class Meeting(ABC):
 
     @abstractmethod
     def uses(self, link: int) -> bool:
-        """Return whether its model depends on a link."""
+        """Return whether the collective's timing depends on a link."""
 
     @abstractmethod
     def _claim(self, place: int) -> bool:

@@ -1,4 +1,4 @@
-"""The meetings of a run: which collectives have one, and who is in which."""
+"""Decide which collectives of a run are analytic, and track the ranks in each of them."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from psgdsim.sim.ranks.process import Process
 from psgdsim.sim.ranks.services import Run
 
 FEW_MEMBERS: Final = 16
-"""Up to this many send their messages if they do other things meanwhile, or if links change; that costs little."""
+"""Groups up to this size simulate their messages, which is cheap, if ranks overlap other work or links change."""
 
 
 class _Call:
-    """One collective of a group: the places of those that have called it, and a meeting for each of its stages."""
+    """One collective call of a group: the callers' positions so far, and an analytic collective per stage."""
 
     def __init__(self, stages: Sequence[Callable[[], Meeting]]) -> None:
         self.stages = stages  # none if the members send its messages
@@ -42,7 +42,7 @@ class _Call:
 
 
 class Meetings:
-    """Brings the members of each collective together; without `has_shortcuts`, only those of rings in chunks."""
+    """The matcher of each collective's members; without `has_shortcuts`, it handles only chunked rings."""
 
     def __init__(self, run: Run, *, has_shortcuts: bool) -> None:
         self._run = run
@@ -51,11 +51,11 @@ class Meetings:
         self.routes = Routes(self._network)
         self._is_enabled = has_shortcuts and ways.SHORTCUTS.applies(run.experiment)
         self._has_steady_links = ways.has_steady_links(run.experiment)
-        self._calls: dict[Hashable, _Call] = {}  # those that lack a member
-        self._attended: dict[int, dict[Meeting, int]] = defaultdict(dict)  # by rank, with its place
-        self._whole: dict[Meeting, None] = {}  # includes all that are neither cut nor over
+        self._calls: dict[Hashable, _Call] = {}  # the calls that still lack a member
+        self._attended: dict[int, dict[Meeting, int]] = defaultdict(dict)  # by rank: its positions
+        self._whole: dict[Meeting, None] = {}  # includes all that still run analytically
         self._undivided: set[int] = set()  # the ranks within `Node.collective`
-        self._of_all: Meeting | None = None  # the latest meeting of such ranks
+        self._of_all: Meeting | None = None  # the latest collective of such ranks
 
     @contextmanager
     def undivided(self, rank: int) -> Iterator[None]:
@@ -91,7 +91,7 @@ class Meetings:
         return node.rank in self._undivided and len(exchange.ranks) >= len(self._run.members.workers)
 
     def _stages(self, node: Process, exchange: Exchange, value: Payload, tag: str) -> list[Callable[[], Meeting]]:
-        """Return the makers of a collective's meetings; none if no model is exact for it, or none is wanted."""
+        """Return a factory for each stage's analytic collective; empty if no model is exact or worthwhile."""
         num = len(exchange.ranks)
         if exchange.chunk is not None:
             return [partial(self._in_chunks, exchange, tag)]
@@ -138,7 +138,7 @@ class Meetings:
         return value
 
     def _check(self, meeting: Meeting, node: Process, value: Payload) -> None:
-        """Raise if a call differs from those of the others, who would otherwise wait for it in vain."""
+        """Raise if a call differs from the other members' calls, which would otherwise wait forever."""
         expected = meeting
         if self._is_of_all(node, meeting.exchange):
             if self._of_all is None or self._of_all.is_full or self._of_all.is_cut:
@@ -151,7 +151,7 @@ class Meetings:
     # --- disturbances -----------------------------------------------------------------------------------------
 
     def cut(self, rank: int) -> None:
-        """Cut the meetings that rely on a rank, which is about to crash or freeze."""
+        """Make the collectives of a rank that is about to crash or freeze fall back to messages."""
         for meeting in list(self._whole):
             if rank in meeting.exchange.ranks:
                 meeting.cut()
@@ -162,14 +162,14 @@ class Meetings:
                 meeting.cut()
 
     def lose(self, rank: int, peer: int, cause: str) -> None:
-        """Fail the meetings in which a rank waits for a peer that is gone."""
+        """Fail the collectives in which a rank waits for a lost peer."""
         for meeting, place in self._attended[rank].items():
             if peer in meeting.exchange.ranks:
                 meeting.cut()
                 meeting.lose(place, peer, cause)
 
     def forget(self) -> None:
-        """Prepare for steps that are made again, with the same tags."""
+        """Forget incomplete calls, because steps are repeated with the same tags."""
         self._calls.clear()
 
     # --- deadlocks --------------------------------------------------------------------------------------------

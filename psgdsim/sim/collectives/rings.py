@@ -1,4 +1,4 @@
-"""The meetings of rings: with whole parts, and in chunks."""
+"""Analytic ring collectives, which forward whole parts or chunks."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from psgdsim.sim.ranks.services import Run
 
 
 class _AnyRing(Meeting):
-    """A ring along some `ways`; without them, it is cut from the start."""
+    """A ring along `ring_routes`; if that is None, the ring uses simulated messages from the start."""
 
     def __init__(self, run: Run, routes: Routes, exchange: Exchange, tag: str, ways: Ways | None) -> None:
         super().__init__(run, routes, exchange, tag)
@@ -57,7 +57,7 @@ class RingMeeting(_AnyRing):
 
     def __init__(self, run: Run, routes: Routes, exchange: Exchange, tag: str, ways: Ways | None) -> None:
         super().__init__(run, routes, exchange, tag, ways)
-        self._num_begun = [0] * self._num  # each member's messages before the cut
+        self._num_begun = [0] * self._num  # each member's messages before the fallback
         self._num_arrived = [0] * self._num
 
     def _frame(self, place: int) -> Ints:
@@ -110,15 +110,16 @@ class RingMeeting(_AnyRing):
 
 
 class ChunkedRingMeeting(_AnyRing):
-    """A ring in chunks. Its bytes count once all members have entered.
+    """A ring that forwards chunks. Its bytes count once all members have entered.
 
-    Chunks are too many to send. After a cut, each member therefore sends all that it has left as one long message, a
-    *stream*, once all have entered. The ring ends with the slowest stream, but not before one chunk has made all hops.
+    There are too many chunks to simulate. After a fallback, each member therefore sends its remaining data as one long
+    message, a *stream*, once all members have entered. The ring ends with the slowest stream, but not before one chunk
+    has made all hops.
     """
 
     def __init__(self, run: Run, routes: Routes, exchange: Exchange, tag: str, ways: Ways | None) -> None:
         super().__init__(run, routes, exchange, tag, ways)
-        self._begins: Floats | None = None  # when each member began to send, if the ring was whole by then [s]
+        self._begins: Floats | None = None  # by member [s]; None if the ring fell back before all entered
         self._full_at = 0.0
         self._num_streaming = self._num
         self._seconds = np.zeros(self._num)  # of each stream

@@ -22,7 +22,7 @@ MAX_GROUPS: Final = 1024
 
 
 class Routes:
-    """Finds the links of each group once, and again after a link has changed."""
+    """A cache of each group's links, which is cleared when a link changes."""
 
     def __init__(self, network: Network) -> None:
         self._network = network

@@ -35,7 +35,7 @@ class Target(Endpoint, Protocol):
 
     @property
     def processor(self) -> _Processor:
-        """Its CPU."""
+        """The rank's CPU."""
 
 
 class Cluster:

@@ -47,7 +47,7 @@ class _Due(NamedTuple):
 
 
 class Faults:
-    """The faults of a run. Those that overlap on one rank all apply: it is back when the last has ended.
+    """The injector of a run's faults. Overlapping faults all apply: a rank is back when the last has ended.
 
     `num_events` grows when a fault begins or ends.
     """
@@ -65,7 +65,7 @@ class Faults:
             for i, fault in enumerate(faults)
         ]
         self._slowness: dict[int, dict[int, float]] = {}  # by rank, and then by fault
-        self._awaited: dict[int, list[tuple[int, int]]] = defaultdict(list)  # faults and places, by their step
+        self._awaited: dict[int, list[tuple[int, int]]] = defaultdict(list)  # (fault, target), by step
         self._startup_time = self._cluster.experiment.scenario.real.startup_time
         self.num_events = 0
         self._back_at: dict[int, float] = {}  # when each rank that is down returns [s]
@@ -95,7 +95,7 @@ class Faults:
         self._at(self._env.now + seconds, act, is_loss=is_loss)
 
     def _at(self, time: float, act: Callable[[], None], *, is_loss: bool = False) -> None:
-        """Call `act` at a time [s]: at once if that has come, and never if it is infinite."""
+        """Call `action` at `time` [s]: at once if that time has come, and never if it is infinite."""
         if time <= self._env.now:
             act()
         elif math.isfinite(time):
@@ -171,7 +171,7 @@ class Faults:
     # --- effects ----------------------------------------------------------------------------------------------
 
     def _happen(self, i: int, place: int, length: float) -> None:
-        """Apply the effects of fault `i` at one of its places, for `length` [s]."""
+        """Apply the effects of fault `i` to one of its targets, for `length` [s]."""
         fault = self._faults[i]
         cause = f"faults.{i}: {fault}"
         if fault.effect(Disconnect):

@@ -99,7 +99,7 @@ class _Conditions(Protocol):
 
 
 class Courses:
-    """Apply link schedules (`Course`) as time passes, and call `look` after each change."""
+    """A scheduler that applies link schedules as time passes, and calls `request_check` after each change."""
 
     def __init__(
         self,

@@ -26,7 +26,7 @@ _Number = TypeVar("_Number", bound=np.generic)
 
 
 class Star:
-    """The `links` of N ranks, with shape (2, N): their uplinks, and their downlinks.
+    """The all-to-all model of N ranks; `links` holds their uplinks and downlinks, with shape (2, N).
 
     The messages of rank i enter `delay[i]` after it sends them [s].
     """
@@ -96,7 +96,7 @@ class Star:
         return Course(ends, ends - starts - gaps, traffic)
 
     def _ends_and_gaps(self, starts: Floats, arrivals: Floats) -> tuple[Floats, Floats]:
-        """Return when each rank ends, and how long it waits with no message of its own or for it in flight [s]."""
+        """Return when each rank ends, and how long it waits with no message from or to it in flight [s]."""
         order = np.argsort(starts)
         # Row k has each receiver's last arrival from the first k + 1 senders. It is then idle until the next starts.
         busy_until = np.maximum.accumulate(arrivals[order])
@@ -212,7 +212,7 @@ def _own(matrix: NDArray[_Number]) -> NDArray[_Number]:
 
 @dataclass
 class _Traffic:
-    """The traffic of an all-to-all; see `ring_model.Traffic`. Each sender's is uniform from its entry to its end.
+    """The traffic of an all-to-all; see `ring_model.Traffic`. Each sender's rate is constant.
 
     `amounts` are the matrices of the messages' bits, and of their seconds on the links.
     """

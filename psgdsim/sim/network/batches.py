@@ -45,7 +45,7 @@ class Batch:
 
 
 class Part:
-    """A subset of a batch's messages, by index, with their destination hosts; the network treats it as a `Delivery`."""
+    """A subset of a batch's messages, by index, with their destination hosts; it acts as a `Delivery`."""
 
     __slots__ = ("batch", "flow", "is_cancelled", "numbers", "receivers")
 

@@ -20,7 +20,7 @@ class Bursts:
         self._is_free: dict[int, float] = {}  # by link: when its last turn ends [s]
 
     def wait(self, path: Path, nbits: float, ready: float) -> float:
-        """Take a turn for a burst that is ready at some time, and return how long it waits [s]."""
+        """Reserve the link for a burst that is ready at time `ready`, and return how long it waits [s]."""
         link = path.route[0]
         rate = self._bandwidth[link] * path.goodput
         start = max(ready, self._is_free.get(link, 0.0))

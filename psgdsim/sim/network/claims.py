@@ -1,4 +1,4 @@
-"""The links on which collectives are computed without their messages, which needs these links to be undisturbed."""
+"""Links reserved by analytic collectives, whose timing is only valid while no other traffic uses the links."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ class Claimant(Protocol):
     """A collective that holds links."""
 
     def is_over_by(self, time: float) -> bool:
-        """Return whether its last message is known to arrive by a time [s]."""
+        """Return whether the collective's last message is known to arrive by `time` [s]."""
 
     def cut(self) -> None:
-        """Release its links, and continue with single messages."""
+        """Release the links, and continue with individually simulated messages."""
 
 
 class Claims:
@@ -28,7 +28,7 @@ class Claims:
         self._num_messages = [0] * num_links
 
     def claim(self, claimant: Claimant, links: Sequence[int], enters: float) -> bool:
-        """Hold links for bits that enter from a time on [s]; return False if other traffic is in the way."""
+        """Reserve links from the time `enters` on [s]; return False if other traffic uses them."""
         if self._cut_holders(links, enters) or any(self._num_messages[link] for link in links):
             return False
         self._holders.update(dict.fromkeys(links, claimant))
@@ -41,7 +41,7 @@ class Claims:
                 del self._holders[link]
 
     def add_message(self, links: Sequence[int], enters: float) -> None:
-        """Count a message that enters links at a time [s], and cut the collectives that it would meet."""
+        """Count a message that enters links at the time `enters` [s], and evict conflicting collectives."""
         if self._holders:
             self._cut_holders(links, enters)
         for link in links:
@@ -53,7 +53,7 @@ class Claims:
             self._num_messages[link] -= 1
 
     def _cut_holders(self, links: Sequence[int], enters: float) -> bool:
-        """Cut the collectives that hold some links beyond a time [s], and return whether there were any."""
+        """Make collectives that hold any of `links` after `enters` [s] fall back; return whether any did."""
         holders = dict.fromkeys(self._holders[link] for link in links if link in self._holders)
         in_the_way = [holder for holder in holders if not holder.is_over_by(enters)]
         for holder in in_the_way:

@@ -135,7 +135,7 @@ class Network:
         )
 
     def nbits(self, nbytes: Ints) -> Floats:
-        """Return what links carry for frames of these sizes [bit]."""
+        """Return the size on the links, including headers, of frames with these sizes [bit]."""
         nbits: Floats = 8.0 * nbytes + self._header
         return nbits
 

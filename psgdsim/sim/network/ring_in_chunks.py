@@ -36,7 +36,7 @@ def chain(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_la
 
 
 def chain_of_streams(exchange: Exchange, model: NetworkModel, sent: Ints, delays: Floats, seconds: Floats) -> Floats:
-    """Return `chain`, given the time in which each hop carries all parts [s], and the first member's total sizes."""
+    """Return `critical_path`, given each hop's time for all parts [s] and the first member's total sizes."""
     assert exchange.chunk is not None
     frame_nbytes, tensor_nbytes = (sent / exchange.num_phases).tolist()
     parts = np.maximum(seconds - delays, 0.0) / exchange.num_phases

@@ -35,7 +35,7 @@ class Ways:
     """The paths from each rank of a ring to its successor; no two of them share a link.
 
     A message of rank i enters after `delay[i]`, and each of its bits then takes `pace[i]` [s]. `are_alike` is true if
-    all ranks have the same pace.
+    all ranks have the same rate.
     """
 
     def __init__(self, paths: Sequence[Path], bandwidth: Sequence[float]) -> None:
@@ -95,7 +95,7 @@ class Traffic(Protocol):
 
     @property
     def start(self) -> float:
-        """The time before which there is none [s]."""
+        """The time at which the traffic begins [s]."""
 
     @property
     def total(self) -> Floats:
@@ -103,7 +103,7 @@ class Traffic(Protocol):
 
     @property
     def most(self) -> Ints | int:
-        """The most messages that each link has at once, if it has any."""
+        """The peak number of simultaneous messages on each link that the collective uses."""
 
     def until(self, time: float) -> Floats:
         """Return the link counters up to `time` [s]."""
@@ -165,7 +165,7 @@ class Course:
 
 
 class _CutTraffic(NamedTuple):
-    """The part of some traffic before the time `end` [s]; see `Traffic`."""
+    """The part of a collective's traffic before the time `end` [s]; see `AnalyticTraffic`."""
 
     whole: Traffic
     start: float
@@ -178,15 +178,15 @@ class _CutTraffic(NamedTuple):
 
 
 class RingState(NamedTuple):
-    """How far the messages of each rank have got at some time.
+    """The progress of each rank's messages at a given time.
 
     Attributes:
-        course: the ring until then.
-        num_begun: the messages that it has begun.
-        num_arrived: those of them that have arrived.
-        delay: the time until its message in flight enters the links [s].
-        left: the rest of that message [bit].
-        unsent: the rest of all its messages [bit].
+        timing: the ring's timing up to that time.
+        num_begun: the number of messages that the rank has begun to send.
+        num_arrived: the number of the rank's messages that have arrived.
+        delay: the time until the rank's message in flight enters the links [s].
+        bits_left: the remainder of that message [bit].
+        unsent: the remainder of all the rank's messages [bit].
     """
 
     course: Course
@@ -198,7 +198,7 @@ class RingState(NamedTuple):
 
 
 def from_predecessors(values: Floats) -> Floats:
-    """Return the entry of each rank's predecessor; the places are the first axis."""
+    """Return the entry of each rank's predecessor; the first axis is the position in the ring."""
     return np.concatenate([values[-1:], values[:-1]])
 
 

@@ -107,7 +107,7 @@ class Direction:
 
 
 def _meet_only_on(common: list[int], own: list[list[int]], routes: list[tuple[int, ...]]) -> bool:
-    """Return whether each route consists of the common links and equally many of its own."""
+    """Return whether each route consists of the common links and equally many private links."""
     for route, private in zip(routes, own, strict=True):
         if len(set(route)) < len(route):
             return False  # it crosses a link twice

@@ -67,7 +67,7 @@ class Endpoint(Protocol):
     fate: str
 
     def lose(self, peer: int, cause: str) -> None:
-        """Fail all that waits for a peer that is gone."""
+        """Fail every operation that waits for a lost peer."""
 
 
 class Transport:
@@ -130,7 +130,7 @@ class Transport:
         return self._follow(delivery, dst, message, nbytes)
 
     def _follow(self, delivery: Delivery, dst: int, message: Message, nbytes: int) -> simpy.Event:
-        """Track a message that starts at once. The network's event can then be the transfer's, which saves one."""
+        """Track a message that starts at once; the transfer reuses the network's event, to save an event."""
         transfer = Transfer(message.src, (dst,), message, nbytes, self._env.now, delivery)
         transfer.delivery = delivery
         self._take(transfer)

@@ -28,7 +28,7 @@ class VirtualTopology:
     """A topology with virtual links.
 
     Args:
-        bare: the network without them.
+        bare: the network without virtual links.
         topology: the network with virtual links on its routes; they come after its own links.
         unlimited: the same links, with routes that omit the virtual links for TCP rate limits.
         of_fault: the virtual links that each fault takes down, by fault index.

@@ -35,7 +35,7 @@ class _Run(Run, Protocol):
 
 
 def outcome_of(run: _Run, *, can_compute: bool) -> Outcome:
-    """Return a run's outcome; unless it `can_compute`, with only those values that are known already."""
+    """Return a run's outcome; without `can_compute`, it has only the values that are already computed."""
     reports = _reports(run, can_compute=can_compute)
     outcome = Outcome(
         time=run.experiment.end_time(reports),

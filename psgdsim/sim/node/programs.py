@@ -25,7 +25,7 @@ class _Run(Run, Protocol):
 
 
 class Programs:
-    """The program of each node.
+    """The supervisor that starts, stops and restarts the program of each node.
 
     Attributes:
         running: by node, its latest program, which may have ended.
@@ -43,7 +43,7 @@ class Programs:
         self._launch = launch
 
     def start_all(self) -> None:
-        """Start the program of each node; vectorized workers have one between them."""
+        """Start the program of each node; vectorized workers share one program."""
         self.awaited.update(self._run.nodes)
         for node in dict.fromkeys(self._run.nodes):
             self._start(node, self._launch(node, 1))
@@ -65,7 +65,7 @@ class Programs:
 
     @property
     def _is_dismissed(self) -> bool:
-        """Whether the run's last step has ended, by the coordinator's word or that of the servers that lead it."""
+        """Whether the coordinator, or the servers that drive the run, have ended the last step."""
         run = self._run
         return run.members.is_over or (run.experiment.is_server_driven and run.barrier.have_all_ended)
 
@@ -91,7 +91,7 @@ class Programs:
             run.failure.blame(rank, error)
 
     def _is_late_cut(self, error: BaseException) -> bool:
-        """Return whether an error is a cut that comes too late to matter, because the servers have the final model."""
+        """Return whether an error comes from a partition after the servers already have the final model."""
         run = self._run
         is_cut = isinstance(error, PeerLost) and run.cluster.partitions.has_parted
         return is_cut and run.experiment.is_server_driven and run.barrier.has_final_model
@@ -123,7 +123,7 @@ class Programs:
             self._continue_without(node, at_step)
 
     def _continue_without(self, node: Process, at_step: int | None) -> None:
-        """Tell all that wait for a rank of its crash; any of them may find that the run cannot continue."""
+        """Report a crash to each component that waits for the rank; any of them may fail the run."""
         run = self._run
         if run.experiment.is_server_driven and not run.members.first.is_up:
             self.fail(node.rank, RankFailed(f"rank {node.rank} (server)", f"step {node.log.step}", node.fate))
@@ -134,7 +134,7 @@ class Programs:
             self.fail(node.rank, node.loss(", and no rank is left"))
 
     def freeze(self, rank: int, *, returns: bool) -> None:  # noqa: ARG002 - for an emulated run
-        """Stop a rank's computations and messages, without a word to the others."""
+        """Stop a rank's computations and messages, without notifying the other ranks."""
         run = self._run
         run.nodes[rank].thaw = run.env.event()
         run.meetings.cut(rank)

@@ -57,7 +57,7 @@ class SimNode(Process):
         return result
 
     async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
-        """Let the time of each iteration pass, and compute all of them with the last; a cancelled call costs less."""
+        """Simulate each iteration's time, but compute all values in the last, so a cancelled call costs less."""
         arguments = (carry, 0, num, *arguments)
         if num > 1 and self._run.has_values:
             self._run.ways_used.add(ways.FUSED_STEPS)
@@ -77,7 +77,7 @@ class SimNode(Process):
             self.log.leave(activity)
 
     async def read(self, value: PyTree) -> Any:
-        """Return the numbers; takes no time."""
+        """Return the contents of a value; this takes no virtual time."""
         return self._values.read(value)
 
     # --- messages ---------------------------------------------------------------------------------------------
@@ -148,7 +148,7 @@ class SimNode(Process):
             )
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
-        """Take a message that has come, or wait for one."""
+        """Return a message that has arrived, or wait for one."""
         if src is ANY:
             loss = self.mailbox.take_loss(tag)
             if loss is not None:
@@ -173,7 +173,7 @@ class SimNode(Process):
             raise PeerLost(self.rank, src, lost[src])
 
     def lose(self, peer: int, cause: str) -> None:
-        """Fail all that waits for a peer that is gone."""
+        """Fail every operation that waits for a lost peer."""
         self.mailbox.forget(peer)
         self._run.meetings.lose(self.rank, peer, cause)
         self.mailbox.fail_receives(peer, cause)
@@ -181,7 +181,7 @@ class SimNode(Process):
     # --- collectives ------------------------------------------------------------------------------------------
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
-        """Run a collective beside which this rank does nothing else."""
+        """Run a blocking collective, during which this rank does nothing else."""
         with self._run.meetings.undivided(self.rank):
             return await operation(self, vector, tag=tag)
 
@@ -242,11 +242,11 @@ class SimNode(Process):
         return True
 
     async def is_last(self, step: int) -> bool:
-        """Return whether time ends the run with a step."""
+        """Return whether the time limit ends the run at a step."""
         return self._run.resuming.is_last(step, is_over=self._run.barrier.is_last(self.now, step))
 
     def moment(self) -> Moment:
-        """Return what the row of a step that ends now would say."""
+        """Return the time and counters that the row of a step would have if the step ended now."""
         return self.log.moment()
 
     def count_work(self, worker: int, *, received: int = 0, used: int = 0) -> None:

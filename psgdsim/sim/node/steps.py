@@ -35,7 +35,7 @@ class _Run(Run, Protocol):
 
 
 class StepEnds:
-    """Handles the calls of `Node.checkpoint`; the arguments are those of `Simulation`."""
+    """The handler of `Node.checkpoint` calls; `Simulation` documents the arguments."""
 
     def __init__(self, run: _Run, progress: Progress | None, journal: Journal | None, verdict: Verdict | None) -> None:
         self._run = run
@@ -79,7 +79,7 @@ class StepEnds:
         return num
 
     async def _decide(self, node: Rank) -> bool:
-        """Ask the barrier, and hand in the node's models if the step's evaluation needs those of all workers."""
+        """Ask the barrier whether to continue; submit the node's models if the evaluation needs all replicas."""
         run = self._run
         if not (self._needs_replicas and run.experiment.strategy.is_lock_step):
             return await run.barrier.decide(node)
@@ -116,7 +116,7 @@ class StepEnds:
                 latest |= self._models_of(node)
             run.evaluations.add_replicas(step, latest)
             return 0
-        if run.barrier.awaits_verdict(time, step):  # all have handed in theirs before the barrier
+        if run.barrier.awaits_verdict(time, step):  # all workers submit their models before the barrier
             return 0
         return sum(run.nodes[rank].is_up for rank in run.members.workers)
 

@@ -3,7 +3,8 @@
 The timed node runs the large model without values, on the simulated machines and links. Its times and bytes are those
 of a run of the model `sized`. The follower trains the small model in zero time, and catches up whenever a timed node
 ends a step and needs the loss and the models. `replayed` gives it the timed node's order of events. `lock_step` is for
-strategies whose values do not depend on that order, and lets the two models differ in their buckets and fragments.
+strategies whose values do not depend on that order, and lets the two models differ in their buckets and fragments. Read
+`coupling` first.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from psgdsim.sim.values import Values
 
 
 class Free(Follower):
-    """A follower that waits only for the messages of the other ones in `Pairs.free`."""
+    """A follower that waits only for messages from the other `ModelCoupling.free_followers`."""
 
     def __init__(self, pairs: Pairs, node: Process, values: Values) -> None:
         super().__init__(pairs, node, values)
@@ -64,7 +64,7 @@ class Free(Follower):
         return self._meet(exchange, value, tag)
 
     async def _meet(self, exchange: Exchange, value: Payload, tag: str) -> Any:
-        """Return this member's result, which the last one computes from the values of all."""
+        """Return this member's result, which the last member to arrive computes from all members' values."""
         vectors, summed = self._pairs.meetings.setdefault((exchange, tag), Meeting({}, self._pairs.env.event()))
         vectors[self.rank] = value
         if len(vectors) == len(exchange.ranks):
@@ -89,7 +89,7 @@ class Free(Follower):
         return SimJob(self._pairs.env, coroutine, self._jobs, self.fail)
 
     async def is_last(self, step: int) -> bool:
-        """Return whether time ends the run with a step."""
+        """Return whether the time limit ends the run at a step."""
         return await self._node.is_last(step)
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002

@@ -10,7 +10,7 @@ from psgdsim.strategies.base import Program
 
 
 class LockStep(Pairs):
-    """Pairs whose followers exchange their own messages, instantly."""
+    """A coupling whose followers exchange their own messages, instantly."""
 
     async def run(self, program: Program, node: SimNode, first_step: int) -> None:  # noqa: ARG002 - no restarts
         """Run a rank's program with both models."""

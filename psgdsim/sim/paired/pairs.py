@@ -1,4 +1,4 @@
-"""The two nodes of a rank, and their meeting at the end of a step."""
+"""The two nodes of a rank, and their synchronization at the end of a step."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from psgdsim.strategies.base import Program
 
 
 class Ended(NamedTuple):
-    """What a follower has at the end of a step: the tensors that it has recorded, its models and its state."""
+    """A follower's results at the end of a step: its recorded tensors, its models and its state."""
 
     recorded: dict[str, Array]
     models: Sequence[Params]
@@ -48,7 +48,7 @@ class Pairs(ABC):
         shapes: the backend of the timed nodes' values.
         env: schedules the followers' coroutines; its time stays 0.
         free: by rank, the followers that exchange their own messages.
-        next_step: fires when those may begin their next step.
+        next_step: fires when these followers may begin their next step.
         meetings: their unfinished collectives, by operation and tag.
     """
 
@@ -82,7 +82,7 @@ class Follower(Node):
     """The node of the small model.
 
     Attributes:
-        ended: the steps that its timed node has yet to end.
+        ended: the results of the steps that the timed node has not ended yet.
     """
 
     def __init__(self, pairs: Pairs, node: Process, values: Values) -> None:
@@ -133,7 +133,7 @@ class Follower(Node):
             raise
 
     async def read(self, value: Any) -> Any:
-        """Return the numbers."""
+        """Return the contents of a value."""
         return self._values.read(value)
 
     def record(self, **values: Any) -> None:

@@ -57,7 +57,7 @@ class _ParcelSizes(FrameSizes):
 
 
 class Replayed(Pairs):
-    """Pairs whose followers replay a log.
+    """A coupling whose followers replay a log.
 
     Attributes:
         log: the starts, resumptions and ends of the timed nodes' coroutines: a follower, the time [s], and its action.
@@ -188,7 +188,7 @@ class _Logging(TimedNode):
 
 @dataclass(frozen=True)
 class _Job:
-    """A job of either side."""
+    """A job of a timed node or of a follower."""
 
     _cancel: Callable[[], None]
     _wait: Callable[[], Any]
@@ -206,7 +206,7 @@ class _Replaying(Follower):
     Attributes:
         time: the timed node's time at the place that the follower has reached [s].
         calls: the timed node's operations after that place.
-        parcels: the messages among them.
+        parcels: the payloads of the sends among these operations.
         rows: the rows that the timed node has closed with `end_step` since then.
     """
 

@@ -19,7 +19,7 @@ from psgdsim.sim.ranks.standstill import PassingTime
 
 
 class Barrier:
-    """Coordinates the counting ranks at the end of each step.
+    """The barrier that coordinates the counting ranks, which call `Node.checkpoint`, after each step.
 
     `evaluate(step, time)` returns the score of the models, and `fail(rank, error)` ends the run.
     """
@@ -47,7 +47,7 @@ class Barrier:
         self._timer = EvaluationTimer(self._schedule, self._env.now)
         self._opened: simpy.Event = self._env.event()
         self._arrived: list[Rank] = []
-        self._num_arrived = 0  # the ranks of those nodes
+        self._num_arrived = 0  # the number of ranks that these nodes stand for
         self._ended: list[int] = []
         self._continues = True
         self._is_reached = False
@@ -98,7 +98,7 @@ class Barrier:
             self._open_if_all_are_there()
 
     def is_last(self, now: float, step: int) -> bool:
-        """Return whether time ends the run with a step; in lock step, the first rank to ask decides for all."""
+        """Return whether the time limit ends the run at a step; in lock step, the first caller decides."""
         if not self._is_lock_step:
             return self._schedule.is_end(step, now, None)
         if self._passed < step < self._last:
@@ -119,7 +119,7 @@ class Barrier:
         return self._schedule.has_target and self.is_evaluation(now, step)
 
     def pass_until(self, step: int) -> None:
-        """Record that a rank ends all steps up to this one in time."""
+        """Record that a rank ends all steps up to `step` before the time limit."""
         self._passed = max(self._passed, step)
 
     async def decide(self, node: Rank) -> bool:
@@ -150,7 +150,7 @@ class Barrier:
         return not is_last
 
     async def _lead(self, server: Rank) -> bool:
-        """Judge the step of a leading server, and release the workers that have ended it earlier."""
+        """Decide whether a leading server's step ends the run, and release the workers that wait for it."""
         await server.catch_up()
         continues = self._judge(server.step)
         self._verdict = ServerVerdict(server.step, continues)

@@ -215,7 +215,7 @@ class SimJob:
         self._running.cancel()
 
     async def wait(self) -> Any:
-        """Return its result or raise its error."""
+        """Wait for the job, and return its result or raise its error."""
         self._num_waiters += 1
         try:
             if not self._running.is_done:

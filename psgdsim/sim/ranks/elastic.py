@@ -1,4 +1,4 @@
-"""The coordinator of a simulated run whose workers may leave and join. A vote takes a round trip; all else no time."""
+"""The coordinator of a simulated run whose workers may leave and join; only votes take time, one round trip."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def first_quorum(experiment: Experiment) -> Quorum:
 
 
 class ElasticMembers(Membership):
-    """Connects the simulated workers to a `Quorum`; `fail(rank, error)` ends the run.
+    """Membership that connects the simulated workers to a `Quorum`; `fail(rank, error)` ends the run.
 
     Attributes:
         on_leave: called with a rank of a broken group when it stops training, so that no barrier waits for it.
@@ -92,7 +92,7 @@ class ElasticMembers(Membership):
 
     @property
     def reporter(self) -> Process:
-        """The first member, because any worker may be absent."""
+        """The leader, because any particular worker may be absent."""
         return self.first
 
     @property
@@ -107,7 +107,7 @@ class ElasticMembers(Membership):
 
     @property
     def is_paused(self) -> bool:
-        """Whether training waits for workers, until a time at which that is decided anew."""
+        """Whether training is paused for lack of workers, until a deadline."""
         return self._quorum.paused_until is not None
 
     @property
@@ -171,7 +171,7 @@ class ElasticMembers(Membership):
         self._settle()
 
     def _replace_first(self) -> None:
-        """Choose another first member if the present one is none any more."""
+        """Choose a new leader if the current leader is no longer a member."""
         if self._front not in self._state.members:
             members = [self._nodes[rank] for rank in sorted(self._state.members)]
             self._front = max(members, key=lambda each: each.step, default=self.first).rank
@@ -187,7 +187,7 @@ class ElasticMembers(Membership):
         self._settle()
 
     def limit_pause(self) -> bool:
-        """Let a pause without a timeout end after `real.join_timeout`; return whether there is one."""
+        """Limit an unlimited pause to `real.join_timeout`; return whether there was such a pause."""
         if self._quorum.paused_until != math.inf:
             return False
         self._quorum.set_timeout(self._join_timeout)
@@ -195,7 +195,7 @@ class ElasticMembers(Membership):
         return True
 
     def _settle(self) -> None:
-        """Carry out all that the quorum can decide now."""
+        """Apply every decision that the quorum can make now."""
         try:
             effects = self._quorum.settle(float(self._env.now))
         except RankFailed as error:
@@ -243,7 +243,7 @@ class ElasticMembers(Membership):
         return self._state.from_time.values()
 
     def eligible(self, ranks: set[int], now: float = math.inf) -> set[int]:
-        """Return those of some workers that may take part in the next step, at a time [s]."""
+        """Return the subset of `ranks` that may take part in the next step at time `now` [s]."""
         return self._state.eligible(ranks, now)
 
     def are_enough(self, ranks: set[int], _num_left: int) -> bool:
@@ -257,7 +257,7 @@ class ElasticMembers(Membership):
         self._front = min(ranks)
 
     def source(self, rank: int, saved: Collection[int]) -> int:
-        """Return whose part of a checkpoint a worker reads: its own, or that of its place in the first whole group."""
+        """Return the rank whose saved state a worker reads: itself, or its peer in the first complete group."""
         groups = self._state.groups
         candidates = map(groups.of, itertools.chain([rank], range(0, self._state.size, groups.size)))
         group = next(group for group in candidates if all(each in saved for each in group))

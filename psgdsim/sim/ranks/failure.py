@@ -12,7 +12,7 @@ from psgdsim.sim.values.handles import explained
 
 
 class Failure:
-    """Keeps the first error of a run; later ones are mostly its consequences.
+    """The first error of a run; later errors are mostly its consequences.
 
     Attributes:
         error: that error; None while the run continues.

@@ -47,7 +47,7 @@ class Inbox(Mailbox):
 
     @property
     def has_timeouts(self) -> bool:
-        """Whether a receive waits that will end even without a message."""
+        """Whether a waiting receive has a timeout, so that it ends even without a message."""
         return bool(self._timed)
 
     def expect(self, message: Message, stream: Hashable, *, is_shared: bool = False) -> None:
@@ -92,7 +92,7 @@ class Inbox(Mailbox):
         try:
             message: Message | None = await wait(arrived)
         except GeneratorExit:
-            # Each loss is told to one receive from any rank. This one was cancelled before it saw the loss.
+            # Each loss is reported to one receive from any rank. This receive was cancelled before it saw the loss.
             if arrived.triggered and src is ANY and isinstance(arrived.value, PeerLost):
                 lost = arrived.value
                 self._fail(self.tell(Loss(lost.peer, lost.cause)), lost)

@@ -119,7 +119,7 @@ class KernelTimes:
 
 
 def _coded_nbytes(kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> int:
-    """Return the size of what a codec's kernel takes its time for [byte]; see `Kernel.timed`."""
+    """Return the data size that determines a codec kernel's duration [byte]; see `Kernel.timed`."""
     if kernel.timed is None:
         return max(_nbytes(arguments), _nbytes(result))
     return _nbytes([arguments[i] for i in kernel.timed])

@@ -16,7 +16,7 @@ from psgdsim.sim.ranks.rank import Rank
 
 
 class Membership(ABC):
-    """Who takes part in a run. The defaults are for members that never change."""
+    """The ranks that take part in a run. The default methods suit members that never change."""
 
     is_elastic: ClassVar[bool] = False
 
@@ -38,7 +38,7 @@ class Membership(ABC):
     @property
     @abstractmethod
     def first(self) -> Rank:
-        """The node whose models are those of the run."""
+        """The node whose models are the run's result."""
 
     @property
     @abstractmethod
@@ -62,7 +62,7 @@ class Membership(ABC):
 
     @property
     def is_paused(self) -> bool:
-        """Whether training waits for workers, until a time at which that is decided anew."""
+        """Whether training is paused for lack of workers, until a deadline."""
         return False
 
     @property
@@ -94,7 +94,7 @@ class Membership(ABC):
         """Dismiss the workers that wait to be admitted."""
 
     def limit_pause(self) -> bool:
-        """Let a pause without a timeout end, because nothing else will happen; return whether there is one."""
+        """Give an unlimited pause a timeout, since no event is left; return whether there was such a pause."""
         return False
 
     # --- skipped steps ----------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ class Membership(ABC):
         return ()
 
     def eligible(self, ranks: set[int], _now: float = math.inf, /) -> set[int]:
-        """Return those of some ranks that may take part in the next step, at a time [s]."""
+        """Return the subset of `ranks` that may take part in the next step at a given time [s]."""
         return ranks
 
     @abstractmethod
@@ -130,7 +130,7 @@ class Membership(ABC):
 
 
 class FixedMembers(Membership):
-    """All ranks of a run. Its programs may do without a lost one, but no coordinator changes their world."""
+    """All ranks of a run. The programs may tolerate a lost rank, but no coordinator changes the world size."""
 
     def __init__(self, experiment: Experiment, nodes: Sequence[Process]) -> None:
         self._experiment = experiment
@@ -181,7 +181,7 @@ class FixedMembers(Membership):
             self._gone.add(node.rank)
 
     def are_enough(self, ranks: set[int], num_left: int) -> bool:
-        """Return whether all ranks are there; or, if the strategy survives losses, more than it had to stop with."""
+        """Return whether all ranks are up or, if the strategy survives losses, more than when it stopped."""
         num_ranks = self._experiment.num_ranks
         if len(ranks) == num_ranks:
             return True
@@ -191,7 +191,7 @@ class FixedMembers(Membership):
         return ranks.issuperset(servers) and len(ranks) > max(num_left, len(servers))
 
     def admit(self, ranks: Collection[int]) -> None:
-        """Continue with these ranks, and with those that are yet to come back."""
+        """Continue with these ranks, and with the ranks that will still come back."""
         for node in self._nodes:
             if not node.is_up:
                 self.lose(node, None)

@@ -10,10 +10,10 @@ from psgdsim.sim.ranks.rank import Rank
 
 
 class PersonalModels:
-    """The arguments of `Node.keep_local`.
+    """The local parameters that each worker has declared with `Node.keep_local`.
 
     Attributes:
-        known: those at the end of the server's last step; late workers train beyond the end of the run.
+        known: the parameters at the end of the server's last step; late workers train beyond the end of the run.
     """
 
     def __init__(self) -> None:
@@ -41,5 +41,5 @@ class PersonalModels:
         self._restored = dict(saved)
 
     def take_restored(self, rank: int) -> Mapping[str, Any]:
-        """Return a worker's parameters in that checkpoint, for its first process only."""
+        """Return a worker's parameters in the restored checkpoint, for its first process only."""
         return self._restored.pop(rank, {})

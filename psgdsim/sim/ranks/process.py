@@ -58,7 +58,7 @@ class Process(Rank):
 
     @property
     def is_idle(self) -> bool:
-        """Whether it is blocked until a message arrives or the others reach a barrier."""
+        """Whether the rank is blocked until a message arrives or the other ranks reach a barrier."""
         if self._num_alarms or self.mailbox.has_timeouts:
             return False
         return self.log.is_only_waiting
@@ -84,7 +84,7 @@ class Process(Rank):
         self.log.add_event("pause", name, start)
 
     def end_jobs(self) -> None:
-        """End what the program has spawned: nothing of it outlives the program."""
+        """Cancel the jobs that the program has spawned, so that none outlives the program."""
         for job in list(self.jobs):
             job.cancel()
 
@@ -113,7 +113,7 @@ class Process(Rank):
         self.restored = state
 
     def loss(self, remark: str = "") -> RankFailed:
-        """Return the error of a run that cannot continue without this rank; `remark` follows its fate."""
+        """Return the error of a run that cannot continue without this rank; `suffix` follows `down_reason`."""
         return RankFailed(f"rank {self.rank}", f"step {self.log.step}", self.fate + remark)
 
     def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:

@@ -13,12 +13,12 @@ from psgdsim.sim.ranks.coroutines import wait
 
 
 class Processor:
-    """Run computations in the order in which they come.
+    """A CPU that runs computations in FIFO order.
 
     Attributes:
-        factor: how many times as long as at full speed they take.
-        begun: the durations at full speed of those in the current step [s].
-        last_step: the same for the step before.
+        slowdown: the ratio of a computation's duration to its duration at full speed.
+        durations: the full-speed durations of the computations begun in the current step [s].
+        previous_durations: the same for the previous step.
     """
 
     def __init__(self, env: simpy.Environment) -> None:
@@ -51,15 +51,15 @@ class Processor:
         return max(self._longest, sum(self.begun))
 
     def end_step(self) -> None:
-        """Count further computations as those of the next step."""
+        """Attribute further computations to the next step."""
         self._longest = self.step_seconds
         self.last_step = self.begun
         self.begun = []
 
     async def run(self, seconds: Callable[[float], float]) -> None:
-        """Compute for a while; if this is cancelled, the computation is given up and the next begins.
+        """Run one computation; if the caller is cancelled, the computation is dropped and the next begins.
 
-        `seconds` says how long it takes at full speed, given when it begins [s].
+        `seconds` maps the computation's start time to its duration at full speed [s].
         """
         done = Signal(self._env)
         if self._done is not None:
@@ -115,7 +115,7 @@ class Processor:
                 done.succeed()  # not at once: others are still to begin
 
     def slow_down(self, factor: float) -> None:
-        """Make computations take `factor` times as long, including the running one; 1 is full speed, and inf none."""
+        """Make all computations, even the running one, take `factor` times as long; infinity halts them."""
         if self._done is not None:
             now = float(self._env.now)
             self._left = max(0.0, self._left - (now - self._since) / self.factor)

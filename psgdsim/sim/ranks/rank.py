@@ -15,17 +15,17 @@ from psgdsim.sim.values import Digests, known
 
 
 class Rank(Node):
-    """One rank in virtual time, or all vectorized workers.
+    """A node in virtual time, which stands for one rank or for all vectorized workers.
 
     Attributes:
-        ranks: the ranks that it stands for.
-        log: what they did.
+        ranks: the ranks that the node stands for.
+        log: the log of these ranks.
         models: the first rank's models at the last checkpoint.
         step: the last step that ended.
-        incarnation: the number of processes that it has had.
-        is_up: whether its process lives.
-        is_returning: whether it is down, but will be up again.
-        fate: why it is down.
+        incarnation: the number of processes that the node has had.
+        is_up: whether the node's process is alive.
+        is_returning: whether the node is down, but will be up again.
+        down_reason: why the node is down.
     """
 
     def __init__(self, experiment: Experiment, ranks: range, clock: Callable[[], Any]) -> None:
@@ -52,30 +52,30 @@ class Rank(Node):
 
     @property
     def is_restarted(self) -> bool:
-        """Whether its program has crashed and begun anew."""
+        """Whether the node's program has crashed and restarted."""
         return self.incarnation > 1
 
     @property
     @abstractmethod
     def is_idle(self) -> bool:
-        """Whether it is blocked until a message arrives or the others reach a barrier."""
+        """Whether the node is blocked until a message arrives or the other ranks reach a barrier."""
 
     def models_of_each(self) -> list[Sequence[Params]]:
         """Return the models of each of its ranks at the last checkpoint."""
         return [self.models]
 
     def rows_of_each(self, rows: Sequence[Row]) -> Iterable[list[Row]]:
-        """Return older rows of its log, whose values are computed, as plain rows for each rank that keeps them."""
+        """Convert older log rows, whose values are computed, to plain rows for each rank that keeps rows."""
         return [plain_rows(rows, known)]
 
     async def catch_up(self) -> None:
         """Wait until the clock reaches the latest time of any rank; a single rank is never ahead of the clock."""
 
     def set_time(self, time: float) -> None:
-        """Set the time of all ranks; that of a single rank is the clock's."""
+        """Set the time of all the node's ranks; a single rank always follows the clock."""
 
     def end_jobs(self) -> None:
-        """End what the program has spawned: nothing of it outlives the program."""
+        """Cancel the jobs that the program has spawned, so that none outlives the program."""
 
     @abstractmethod
     def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
@@ -83,5 +83,5 @@ class Rank(Node):
 
         Args:
             read: turns values into numbers.
-            digests: of models; None if nothing more can be computed.
+            digests: the cache of model digests; None if nothing more can be computed.
         """

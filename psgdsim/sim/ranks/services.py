@@ -1,4 +1,4 @@
-"""The parts of a simulation that every way of simulating may rely on."""
+"""The parts of a simulation that every engine may rely on."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ MAX_STEPS: Final = 1000
 
 
 class PassingTime:
-    """Checks that virtual time advances from step to step."""
+    """A check that virtual time advances from step to step."""
 
     def __init__(self, experiment: Experiment) -> None:
         schedule = experiment.task.schedule

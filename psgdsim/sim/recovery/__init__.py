@@ -1,1 +1,6 @@
-"""Checkpoints: those that ranks write and restart from in virtual time, and the files that a run resumes from."""
+"""Simulated checkpoints, from which ranks restart in virtual time, and the checkpoint files that resume a run.
+
+In virtual time, `saving` collects the ranks' states; after a fatal loss, `restarts` replaces all processes and
+`rewinding` drops the later results. On disk, `resuming` saves the live values that `rank_values` tracks, and a resumed
+run replays its clock up to them. Read `saving` first for restarts, and `resuming` for the files.
+"""

@@ -1,4 +1,4 @@
-"""What has decided the course of a rank's program: the numbers that it read, and shapes that depended on numbers."""
+"""A log of the data that steers a rank's program: the values that it read, and value-dependent shapes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from psgdsim.base.io.row_series import RowSeries
 from psgdsim.core.run_checkpoints import EARLIER
 
 MAX_SHARED: Final = 1024
-"""The number of distinct notes that later ones may refer to."""
+"""The number of distinct decisions that later decisions may refer to."""
 
 
 class DecisionLog:
@@ -24,18 +24,18 @@ class DecisionLog:
         self._shared: dict[int, Any] = {}
 
     def add(self, note: Any) -> None:
-        """Keep a note."""
+        """Record a decision."""
         self._rows.extend([_row(note)])
 
     def add_recurring(self, note: Any) -> None:
-        """Keep a note that may recur, as a model's shapes do; it is then only the place of the first one."""
+        """Record a decision that may recur, such as a model's shapes; a repeat stores the first one's index."""
         text = repr(note)
         self.add(self._places.get(text, note))
         if len(self._places) < MAX_SHARED:
             self._places.setdefault(text, len(self._rows) - 1)
 
     def recall(self) -> Any:
-        """Return the next saved note, or None after the last."""
+        """Return the next saved decision, or None after the last."""
         note = next(self._to_recall, _row(None))["note"]
         if not isinstance(note, int):
             return note
@@ -44,7 +44,7 @@ class DecisionLog:
         return self._shared[note]
 
     def state(self) -> dict[str, Any]:
-        """Return the latest notes, and a link to the earlier ones."""
+        """Return the latest decisions, and a link to the earlier ones."""
         saved = self._rows.saved()
         return {"decisions": [row["note"] for row in saved["rows"]], EARLIER: saved | {"rows": []}}
 

@@ -30,14 +30,14 @@ MAX_LARGE_READS: Final = 4
 """A rank's checkpoints keep this many reads of more than `FEW_NBYTES` bytes, such as those of the initial model."""
 
 Place = tuple[int, int]
-"""The number of a call, and that of a leaf in its result."""
+"""The index of a call, and the index of a leaf in its result."""
 
 
 class RankValues:
-    """The values of one rank in a run that is checkpointed, or resumed from the result of `state`.
+    """One rank's value backend in a run that is checkpointed, or resumed from the result of `state`.
 
     Attributes:
-        has_caught_up: whether it has made all calls that were saved.
+        has_caught_up: whether the rank has made all calls that were saved.
         obstacle: why its calls cannot be replayed without their values; empty if they can.
     """
 
@@ -54,7 +54,7 @@ class RankValues:
         self._changed = changed  # shared: the ranks with calls since their last `hold`
         self._in_use: WeakValueDictionary[Place, Value] = WeakValueDictionary()
         self._held: dict[Place, Value] = {}
-        self._scalars: dict[Place, Array] = {}  # the numbers of those in use
+        self._scalars: dict[Place, Array] = {}  # the contents of the scalars in use
         self._num_calls = 0
         self._course = 0  # a checksum of the calls
         self._decisions = DecisionLog(file, saved)
@@ -92,7 +92,7 @@ class RankValues:
         return result
 
     def _give(self, value: Value, place: Place) -> None:
-        """Supply the saved contents of a recalled value."""
+        """Supply the saved contents of a replayed value."""
         if isinstance(value, Blank):
             value.give(self._known.get(place))
 
@@ -117,7 +117,7 @@ class RankValues:
         return with_types_of(found, like)
 
     def read(self, value: Any) -> Any:
-        """Return the numbers behind a value."""
+        """Return the contents of a value."""
         if _is_large(value):
             self._num_large_reads += 1
         if self._num_large_reads > MAX_LARGE_READS and not self.obstacle:
@@ -162,7 +162,7 @@ class RankValues:
 
 
 class VectorizedRankValues(RankValues):
-    """The values of all ranks in a checkpointed run of the vectorized engine.
+    """The value backend of all ranks in a checkpointed run of the vectorized engine.
 
     Saving computes nothing, or rounding would depend on when a run is saved. A deferred call keeps its inputs alive,
     so these are saved, and the resumed run defers the call again.
@@ -222,7 +222,7 @@ def _tensors(saved: Mapping[str, Any]) -> dict[Place, Any]:
 
 
 def _noted(tree: Any, data: Callable[[Any], Any]) -> Any:
-    """Return a tree with a text in place of each array: its dtype, data and shape."""
+    """Encode a tree as plain data: its structure, and the dtype, data and shape of each array."""
     plain, leaves = outline(tree)
     return [plain, [[str(leaf.dtype), data(leaf), *leaf.shape] for leaf in leaves]]
 

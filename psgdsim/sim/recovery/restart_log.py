@@ -15,7 +15,7 @@ MAX_IN_VAIN: Final = 1000
 
 
 def start_known_at(experiment: Experiment) -> float | None:
-    """Return the time by which the ranks know of the workers that traces lack at time 0; None if none is lacking."""
+    """Return when the ranks learn of workers that a trace has absent at time 0 [s]; None if none is."""
     traces = [fault for fault in experiment.faults if fault.lacks_workers_at_start]
     if not traces:
         return None
@@ -24,7 +24,7 @@ def start_known_at(experiment: Experiment) -> float | None:
 
 
 class RestartLog:
-    """The restarts of one run; `done` has those so far."""
+    """The log of one run's restarts, which are listed in `records`."""
 
     def __init__(self, experiment: Experiment) -> None:
         self.done: list[Restart] = []
@@ -45,7 +45,7 @@ class RestartLog:
         self.done[-1] = restart._replace(wait_s=now - restart.time + reading_seconds)
 
     def futility(self) -> str | None:
-        """Return why a further restart is in vain, if it is."""
+        """Return a reason to stop if many restarts have not reached the next checkpoint, otherwise None."""
         if self._max_time is not None or len(self.done) < MAX_IN_VAIN:
             return None
         if self.done[-MAX_IN_VAIN].after_step < self.done[-1].after_step:
@@ -55,7 +55,10 @@ class RestartLog:
     def hopelessness(
         self, now: float, absent: Collection[int], gone: Collection[int], *, may_suffice: bool
     ) -> str | None:
-        """Return why to wait no longer for the `absent` ranks; `may_suffice` if those not `gone` would be enough."""
+        """Return a reason to stop waiting for the `absent` ranks, or None.
+
+        `may_suffice` says whether the ranks that are not `gone` would be enough to restart.
+        """
         if self._max_time is not None and now >= self._max_time:
             return f"max_time has passed before the first checkpoint, in a wait for {named(absent)}"
         if may_suffice or self._may_run_out:

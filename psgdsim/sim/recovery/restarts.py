@@ -42,7 +42,7 @@ class Restarts:
     """The restarts of one run.
 
     Attributes:
-        done: those so far.
+        done: the restarts so far.
         has_run_out: whether `max_time` has ended the run during a wait for workers.
         start_known_at: up to this time a restart needs no `checkpoint`, because it waits for workers that never began.
     """
@@ -92,7 +92,7 @@ class Restarts:
         self.look()
 
     def take(self, rank: int, error: BaseException) -> bool:
-        """Begin a restart if that is the answer to an error, and return whether it is."""
+        """Begin a restart if one can recover from the error; return whether a restart handles the error."""
         is_loss = self._has_loss and isinstance(error, PeerLost | RankFailed)
         if not (is_loss and self._is_possible) or self._run.members.has_timed_out:
             return False
@@ -127,12 +127,12 @@ class Restarts:
     # --- the wait for workers ---------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """Decide whether the wait for workers ends, once all that come and go at this time have done so."""
+        """Schedule a check of the wait for workers, after all joins and crashes at the current time."""
         if self._is_waiting:
             self._env.soon(self._decide)
 
     def _decide(self) -> None:
-        """End the wait for workers if enough are there, if the time is up, or if they will never be."""
+        """End the wait if enough workers are up, if `max_time` has passed, or if too few can ever return."""
         if not self._is_waiting:
             return
         run = self._run
@@ -177,7 +177,7 @@ class Restarts:
         ready.succeed((run.saving.last, ranks, seconds))
 
     async def beginning(self, node: Process) -> Beginning:
-        """Return where the program of a new process begins, once it may."""
+        """Wait until a new process may start, and return its program's step and state."""
         if self._cause is None:
             return Beginning()
         checkpoint, ranks, seconds = await wait(self._ready)

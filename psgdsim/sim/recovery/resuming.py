@@ -41,7 +41,7 @@ def obstacle_of(saved: RunState) -> str:
 
 
 def is_timed_otherwise(saved: RunState, experiment: Experiment) -> bool:
-    """Return whether the run that wrote a checkpoint took another course, by other settings or an earlier release."""
+    """Return whether a checkpoint's run was timed differently, due to its settings or an earlier release."""
     return bool(saved.ranks[0].get(_TIMING, "") != _timing(experiment))
 
 
@@ -92,7 +92,7 @@ def is_of_vectorized(saved: RunState) -> bool:
 
 
 class Resuming:
-    """Checkpoints a simulation on the scenario's schedule, and resumes it from a checkpoint."""
+    """The manager that checkpoints a simulation on the scenario's schedule, and resumes it."""
 
     def __init__(self, experiment: Experiment, values: Values, journal: Journal | None) -> None:
         self._saved = experiment.resumed
@@ -119,7 +119,8 @@ class Resuming:
     def hold(self) -> None:
         """Keep all values that are in use now: the calling program may end before the last step is saved.
 
-        A program also uses values that other ranks have computed. Only ranks with new calls need another look.
+        A program also uses values that other ranks have computed. Only ranks with new calls need to pin their values
+        again.
         """
         while self._is_saved and self._changed:
             self._changed.pop().hold()
@@ -201,7 +202,7 @@ class Resuming:
         return is_end or is_late or self._schedule.is_checkpoint(step)
 
     def save_unless_saved(self, step: int) -> None:
-        """Let a run that has ended without a file, after going back to a step, be extended from the start."""
+        """Write an empty checkpoint if a rolled-back run has none, so that it can be extended from the start."""
         if self._journal is not None and not self._has_file:
             self._journal.save(without_state(step))
 

@@ -22,7 +22,7 @@ class _Meetings(Protocol):
 
 
 class Rewound(Run, Protocol):
-    """The parts of a simulation that remember steps."""
+    """The parts of a simulation that hold per-step state, which a restart must roll back."""
 
     resuming: Resuming
     evaluations: Evaluations
@@ -33,7 +33,7 @@ class Rewound(Run, Protocol):
 
     @property
     def meetings(self) -> _Meetings:
-        """The collectives, which are known by the tags of steps."""
+        """The collectives, which are identified by per-step tags."""
 
 
 def rewind(run: Rewound, checkpoint: Checkpoint) -> None:
@@ -52,7 +52,7 @@ def rewind(run: Rewound, checkpoint: Checkpoint) -> None:
 
 
 def reconnect(run: Rewound, ranks: Collection[int]) -> None:
-    """Let the new processes of these ranks continue together, without the news of those that came and went."""
+    """Reconnect the new processes of these ranks, and clear their notifications of earlier losses."""
     for node in run.nodes:
         if node.is_up:
             node.mailbox = Inbox(run.env, node.rank)

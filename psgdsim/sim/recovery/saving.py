@@ -19,7 +19,7 @@ from psgdsim.sim.ranks.services import Run
 
 
 class Written(NamedTuple):
-    """One rank's part of a checkpoint: its program's state and the size of that [byte], and its models."""
+    """One rank's shard of a checkpoint: its program's state, the state's size [byte], and its models."""
 
     state: PyTree
     nbytes: int
@@ -37,16 +37,16 @@ class Checkpoint:
 
     @property
     def first(self) -> Written:
-        """The part of the lowest rank."""
+        """The shard of the lowest rank."""
         return self.ranks[min(self.ranks)]
 
     def has_all(self, writers: Collection[int]) -> bool:
-        """Return whether it has the part of each of these ranks."""
+        """Return whether the checkpoint has a shard from each of these ranks."""
         return len(self.ranks) >= len(writers) and all(rank in self.ranks for rank in writers)
 
 
 class Both(NamedTuple):
-    """A rank's state with `timed_as`: that of the large model, which takes the time, and that of the small one."""
+    """A rank's two states with `timed_as`: the large model's, which sets the time, and the small model's."""
 
     large: PyTree
     small: PyTree
@@ -60,11 +60,11 @@ def timed_schedule(experiment: Experiment) -> Schedule:
 
 
 class Saving:
-    """Chooses the steps to save, and keeps the last checkpoint that all counting ranks have written.
+    """The checkpointer, which chooses the steps to save and keeps the last complete checkpoint.
 
     Attributes:
-        last: that checkpoint; at first, that of step 0 without any state.
-        since: when that was written, or read at a restart [s].
+        last: the last checkpoint that all counting ranks have written; at first, step 0 without any state.
+        since: when that checkpoint was written, or read at a restart [s].
         due_at: the time after which the next step that ends is saved [s].
         has_states: whether the programs hand over their states, as a restart needs.
     """
@@ -107,7 +107,7 @@ class Saving:
         return step in self._open
 
     async def write(self, node: Process, step: int, state: PyTree) -> int | None:
-        """Take the time to write a rank's state if the step is saved, and return its size then [byte]."""
+        """Simulate writing a rank's state, and return its size [byte]; None if the step is not saved."""
         if not self._is_due(step, node.now):
             return None
         nbytes = state_nbytes(state.large if isinstance(state, Both) else state)
@@ -125,7 +125,7 @@ class Saving:
         return float(nbytes / self._settings.read_rate)
 
     def add(self, node: Process, state: PyTree, nbytes: int) -> None:
-        """Take the state that a rank has written at the end of its step."""
+        """Store the state that a rank has written at the end of its step."""
         checkpoint = self._open.get(node.step)
         if checkpoint is None:  # a later one was completed while the rank wrote this one
             return

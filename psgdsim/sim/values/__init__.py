@@ -1,4 +1,9 @@
-"""Compute the values of a simulated run; virtual time does not depend on how they are computed."""
+"""Backends that compute the values of a simulated run; virtual time does not depend on the backend.
+
+A program holds `handles` instead of arrays. Its node passes each kernel call to a `ValueBackend`, which returns new
+handles. `eager` computes at once, `parallel` and `async_torch` overlap the gradients of different ranks, `vectorized`
+batches all ranks into one call, and `shapes` infers only shapes. Read `handles` first, then `eager`.
+"""
 
 from __future__ import annotations
 

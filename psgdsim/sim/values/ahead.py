@@ -1,8 +1,8 @@
-"""Let the simulation run ahead of gradients that PyTorch computes, so that those of different ranks overlap.
+"""Run the simulation ahead of PyTorch's gradients, so that the gradients of different ranks overlap.
 
 A compiled function with a callback returns only with its result. Such a gradient is therefore called in another thread,
 and the program gets handles at once. Other kernels wait in the same way if they need its result. The functions and
-their arguments are the same as one by one, and so are the bits.
+their arguments are the same as in the eager backend, and so are the bits.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Awaited(Value):
 
 
 class Ahead(OneByOne):
-    """The values of the event-driven engine for a PyTorch model, with `num` gradients at a time."""
+    """The event-driven engine's backend for a PyTorch model; it computes `num_threads` gradients at a time."""
 
     def __init__(self, num: int) -> None:
         super().__init__()

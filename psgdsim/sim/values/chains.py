@@ -66,12 +66,12 @@ class Chains:
     def __init__(self, kernel: Kernel, num_at_once: int) -> None:
         self._kernel = kernel
         self._num_at_once = num_at_once
-        # The dtype of the number, for the types of arguments that can be chained.
+        # The dtype of the scalar result, for the types of arguments that can be chained.
         self._numbers: dict[Hashable, DType] = {}
         self._open = weakref.WeakValueDictionary[int, Chain]()  # oldest first
 
     def call(self, state: PyTree, *inputs: PyTree) -> PyTree:
-        """Return handles for the number and the next state."""
+        """Return handles for the call's scalar result and the next state."""
         leaves, tree = jax.tree_util.tree_flatten(state)
         shapes = tuple(map(np.shape, inputs))
         chain = None
@@ -106,7 +106,7 @@ class Chains:
 
 
 class _Call(NamedTuple):
-    """A deferred call: its inputs, and weak references to its number and to the leaves of its state."""
+    """A deferred call: its inputs, and weak references to its scalar result and to the leaves of its state."""
 
     inputs: Sequence[PyTree]
     number: weakref.ref[Pending]
@@ -114,7 +114,7 @@ class _Call(NamedTuple):
 
 
 class Chain:
-    """One rank's deferred calls; `types` has the shape and dtype of the number, and then of each leaf of the state."""
+    """One rank's deferred calls; `types` has the shape and dtype of the scalar, then of each state leaf."""
 
     def __init__(
         self,
@@ -139,7 +139,7 @@ class Chain:
         return is_alike and all(map(operator.is_, leaves, last))
 
     def add(self, inputs: Sequence[PyTree]) -> list[Pending]:
-        """Defer a call; return handles for its number and for the leaves of its state."""
+        """Defer a call; return handles for its scalar result and for the leaves of its state."""
         results = [Pending(self, *each) for each in self._types]
         number, *state = map(weakref.ref, results)
         self.calls.append(_Call(list(map(_snapshot, inputs)), number, state))
@@ -160,7 +160,7 @@ class Chain:
                 start = stop
 
     def _compute(self, calls: list[_Call], handles: list[Pending | None]) -> None:
-        """Compute consecutive calls; settle their numbers, and the `handles` of the last one's state."""
+        """Compute consecutive calls; fill in their scalars, and the `handles` of the last call's state."""
         assert self._kernel.chained is not None
         # Any rank may trigger this, so the device is the one that was the default when the chain began.
         with jax.default_device(self._device):

@@ -110,7 +110,7 @@ def _spec(*, is_row: bool) -> Any:
 
 
 def part(rows: Array, place: int | Array) -> Array:
-    """Return some of the rows on one device; all processes that they are spread over must ask for them."""
+    """Return the indexed rows on one device; every process that holds a shard must make this call."""
     if rows.is_fully_addressable:
         return on_one(rows[place])
     take = _taker(rows.sharding.mesh)

@@ -50,7 +50,7 @@ class Snapshot:
 
 
 class _RowsByStep:
-    """Reads rows that are in the order of their steps, and may be on disk, in one pass unless the run goes back."""
+    """A reader of step-ordered rows, which may be on disk; it makes one pass unless the run rolls back."""
 
     def __init__(self, rows: Sequence[dict[str, Any]]) -> None:
         self._rows = rows
@@ -101,13 +101,13 @@ class Evaluations:
             self._kept.append(Snapshot(0.0, 0, self._experiment.initial_models(), {}))
 
     def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Params]]) -> None:
-        """Keep the models of some workers, by rank, for the evaluation of a step; they may come before or after it."""
+        """Keep workers' models, by rank, for the evaluation of a step; they may arrive before or after `add`."""
         if step > self._last:
             self._replicas.setdefault(step, {}).update(replicas)
             self._settle(len(self._kept))
 
     def add(self, time: float, step: int, models: Sequence[Params], num_awaited: int = 0) -> Score:
-        """Evaluate models after a step, once `num_awaited` workers have added theirs; return `Schedule.score`."""
+        """Evaluate models after a step, once `num_awaited` replicas have arrived; return `Schedule.score`."""
         schedule = self._task.schedule
         needs_replicas = self._task.measures.needs_replicas
         if step <= self._last:
@@ -127,7 +127,7 @@ class Evaluations:
         return None
 
     def rewind(self, step: int, *, has_caught_up: bool) -> None:
-        """Drop the evaluations after a step; those of a resumed run's checkpoint too, once it has passed that."""
+        """Drop the evaluations after a step, including a checkpoint's once the resumed run has caught up."""
         self._log.rewind(step)
         self._kept = [snapshot for snapshot in self._kept if snapshot.step <= step]
         self._replicas = {at: models for at, models in self._replicas.items() if at <= step}
@@ -137,7 +137,7 @@ class Evaluations:
     def end_with(
         self, time: float, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]
     ) -> None:
-        """Evaluate the models of the step that a run has gone back to for good, unless that has been done."""
+        """Evaluate the models of the step at which a rolled-back run ends, unless that has been done."""
         is_evaluated = any(row["step"] == step for row in self._log.until(step)[-1:])
         is_deferred = any(snapshot.step == step for snapshot in self._kept)
         if not (is_evaluated or is_deferred):

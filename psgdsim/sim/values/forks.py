@@ -81,7 +81,7 @@ def forking(host: Host | None) -> Iterator[Callable[[Callable[[], T]], T]]:
 
 
 class Forks:
-    """Forks that are started as calls need them: one at first, then as many as its peak memory allows, up to `most`.
+    """Forks started on demand: one at first, then as many as their peak memory allows, up to `max_forks`.
 
     With `most` of 1, or once a fork has failed where this process does not, all calls are made in this process. With
     `start_process`, new processes take the place of forks.
@@ -106,7 +106,7 @@ class Forks:
         self._context = contextvars.copy_context()  # that of the run's log
 
     def run(self, calls: Sequence[Call]) -> None:
-        """Make calls side by side; any thread may use this."""
+        """Run calls in parallel; any thread may call this method."""
         if len(calls) == 1 or self._most == 1:
             for call in calls:
                 self._make(call)
@@ -117,7 +117,7 @@ class Forks:
             future.result()
 
     def begin(self, call: Call) -> None:
-        """Start a worker's call in the background, in place of one that the worker has given up."""
+        """Start a worker's call in the background, replacing any call that the worker has abandoned."""
         if (abandoned := self._begun.pop(call.worker, None)) is not None:
             abandoned.cancel()
         if self._most > 1:

@@ -29,14 +29,14 @@ KEPT_NBYTES: Final = 2 << 20
 """The maximum number and total size [byte] of kept results of a decoder, which each rank calls once per sender."""
 
 UNCOMPILED_NBYTES: Final = 256 << 20
-"""That size for a decoder on the host, whose calls take longer."""
+"""The same size limit for a decoder on the host, whose calls take longer."""
 
 MOST_KNOWN: Final = 1024
 """At this many cached calls, or twice as many as after the last purge, those that cannot recur are purged."""
 
 
 class OneByOne:
-    """The values of the event-driven engine.
+    """The event-driven engine's backend that computes each call immediately.
 
     Ranks often repeat a computation, such as decoding one message or applying one sum to one model. Such a call runs
     only once.

@@ -19,7 +19,7 @@ class OfAllRanks(Kernel):
     """The result of a collective, as a function of all ranks' values, which are stacked along a first axis.
 
     Args:
-        is_shared: whether all ranks get the same result; otherwise theirs are stacked, too, and shaped as their values.
+        is_shared: whether all ranks get the same result; otherwise the results are stacked, and shaped like the inputs.
     """
 
     is_shared: bool = True

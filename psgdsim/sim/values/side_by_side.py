@@ -39,10 +39,11 @@ MEMORY_SHARE: Final = 0.5
 
 
 class SideBySide(OneByOne):
-    """The values of the event-driven engine, with the ranks' gradients in parallel.
+    """The event-driven engine's backend that computes the ranks' gradients in parallel.
 
     Attributes:
-        devices: those that the ranks take in turn; none unless there are several and a gradient is worth moving.
+        devices: the devices, assigned to ranks round-robin; empty unless there are several and a gradient is worth
+            moving.
         is_parallel: whether a gradient has been found worth a thread or a device.
     """
 
@@ -55,7 +56,7 @@ class SideBySide(OneByOne):
         self.is_parallel = False
 
     def of_rank(self, rank: int) -> Values:
-        """Return the values that one rank uses."""
+        """Return the backend that one rank uses."""
         self._num_ranks = max(self._num_ranks, rank + 1)
         if len(_like_devices()) > 1:
             return _OnDevice(self, rank)
@@ -99,7 +100,7 @@ class SideBySide(OneByOne):
 
 
 class _OnDevice:
-    """The values of a rank that computes on its own device; jax moves arguments there that lie elsewhere."""
+    """The backend of a rank that computes on its own device; jax moves the arguments to that device."""
 
     def __init__(self, values: SideBySide, rank: int) -> None:
         self._values = values

@@ -37,7 +37,7 @@ _Held = tuple[tuple[Source, bool], ...]
 
 
 class VectorizedValues:
-    """The values of vectorized ranks."""
+    """The backend that computes the values of all vectorized ranks together."""
 
     def __init__(self, num_ranks: int, smallest_chunk: int = SMALLEST_CHUNK) -> None:
         self._num = num_ranks
@@ -250,7 +250,7 @@ class _Graph:
         return Source(-1, place)
 
     def plan(self) -> Plan:
-        """Return the plan of the computation, with `kept` still empty."""
+        """Return the plan of the computation, with `outputs` still empty."""
         inputs = tuple(_input_kind(leaf) for leaf, _ in self.outside)
         calls = tuple(call.traced for call in self.calls)
         sources = tuple(self._sources)

@@ -13,7 +13,7 @@ from psgdsim.sim.vectorized.timeline import Timeline
 
 
 def split_report(whole: RankReport, timeline: Timeline, *, is_untraced: bool) -> list[RankReport]:
-    """Return the report of each worker; without a trace, all rows but the last are those of the first alone."""
+    """Return the report of each worker; without a trace, only the first worker has more than the last row."""
     events = timeline.events()
     num = len(events)
     num_of_first = len(whole.rows) - 1 if is_untraced else 0

@@ -164,7 +164,7 @@ class VectorizedNode(Rank):
         self.log.enter("transfer")
 
     def burst_ends(self, burst: Burst, src: int, nbytes: int) -> None:
-        """Take what has arrived at all ranks."""
+        """Deliver the server's messages, which have now arrived at all ranks."""
         assert self._waits_for is not None
         self.timeline.add("receive", self._waits_for[1], self.times, burst.ends, self.log.step, peer=src, nbytes=nbytes)
         self.times = burst.ends
@@ -249,7 +249,7 @@ class VectorizedNode(Rank):
         record_kernels(self.timeline, after, self.times, self.log.step)
 
     def _pass(self, course: Course, sent: Ints, free_at: float) -> None:
-        """Move each rank to its end of a collective, whose links are free from a time on [s], and count it."""
+        """Advance each rank to its end of a collective, and count it; the links are free from `free_at` [s]."""
         if course.traffic.start * (1 + SAME_TIME) < free_at:
             raise Parted("a collective begins while the messages of another are in flight")
         self._run.cluster.link_stats.book(course.traffic)
@@ -287,7 +287,7 @@ class VectorizedNode(Rank):
         return [await coroutines[0]]
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
-        """Refuse."""
+        """Refuse: vectorized workers cannot run concurrent jobs."""
         coroutine.close()
         self._part("spawn")
 
@@ -320,7 +320,7 @@ class VectorizedNode(Rank):
         return [whole] if self._is_untraced else split_rows(whole, len(self.ranks))
 
     async def is_last(self, step: int) -> bool:
-        """Return whether time ends the run with a step."""
+        """Return whether the time limit ends the run at a step."""
         return self._run.resuming.is_last(step, is_over=self._run.barrier.is_last(self.earliest, step))
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - all ranks end it now

@@ -14,10 +14,10 @@ from psgdsim.strategies.coded.packets import MAX_GROWTH_IN_16_BITS
 
 @dataclass(frozen=True)
 class CodeSettings:
-    """A code with the strategy's parameters of the same names.
+    """The code of `gradient_coding`, and the strategy's parameters that configure the code.
 
     Raises:
-        ValueError: the code cannot use one of them.
+        ValueError: the code cannot use one of the parameters.
     """
 
     part: CodePart

@@ -31,13 +31,13 @@ MAX_COEFFICIENTS: Final = 2**25
 
 @dataclass(frozen=True)
 class ShuffleScheme:
-    """A code for a number of workers.
+    """A code of `coded_shuffle`, built for one world size.
 
     Attributes:
         name: the code's name.
         placement: the ranks that compute each block.
         exchange: returns a rank's exchange.
-        note: what a run should say about the code; may be empty.
+        note: a note on the code, shown before the run; may be empty.
         check_task: raises `ValueError` if the code does not suit the model.
     """
 

@@ -26,17 +26,17 @@ FEW: Final = 8
 """Up to this many updates are sorted by exchanges of whole vectors, which on a CPU is much faster than `sort`."""
 
 MANY: Final = 128
-"""Up to this many, a CPU makes the exchanges in a loop; their number grows with the square, so more go to `sort`."""
+"""Up to this many updates, a CPU loops over the exchanges; the cost is quadratic, so more updates go to `sort`."""
 
 BLOCK: Final = 1000
-"""The coordinates that such a loop sorts at a time, so that they stay in the cache."""
+"""The number of coordinates that the exchange loop sorts at a time, so that they stay in the cache."""
 
 TOUCHING: Final = 1e-6
 """A point is on an update if their distance is at most this share of its norm, which allows for rounding."""
 
 
 class Context(NamedTuple):
-    """The state and the randomness of a rule.
+    """The state and the random key that an aggregation rule may use.
 
     Attributes:
         previous: the result of the previous aggregation, `(d,)`; zeros at first.
@@ -137,7 +137,7 @@ def _sorted(updates: Any) -> Any:
 
 
 def _sorted_in_blocks(updates: Any) -> Any:
-    """Sort by the same exchanges of neighbours, odd-even transposition, without unrolling them."""
+    """Sort each coordinate by odd-even transposition, in a loop over blocks of coordinates."""
     num, size = updates.shape
     places = jnp.arange(num)
 

@@ -1,4 +1,4 @@
-"""A server's step from its workers' updates to one: the attackers' forgery, then the mean or a robust rule."""
+"""Aggregation on a server: forge the attackers' updates, then apply the mean or a robust rule."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from psgdsim.strategies.common.ops import ZEROS
 class Aggregator:
     """Combines updates on a server.
 
-    Attackers that see the honest updates are played here, the only place where all updates meet. Their own messages
+    Attackers that see the honest updates are simulated here, the only place where all updates meet. Their own messages
     arrive like any other, and are replaced after decoding.
 
     Args:
@@ -42,7 +42,7 @@ class Aggregator:
         return (state, self._previous) if self._has_state else state
 
     async def attacked(self, senders: Sequence[int], updates: Sequence[PyTree], step: int) -> Sequence[PyTree]:
-        """Return the updates with those of attackers forged; without an honest update they stay as they are."""
+        """Return the updates with the attackers' updates forged; nothing is forged if no update is honest."""
         active = [group for group in self._attackers if step >= group.first_step]
         if not active:
             return updates

@@ -64,7 +64,7 @@ async def dismiss(node: Node, workers: Workers) -> None:
 
 
 class StepCounts(Stateful):
-    """The local steps that each of some ranks has reported (`steps`), from which a server counts those of the run."""
+    """The number of local steps that each rank has reported, from which a server counts the run's steps."""
 
     kept = saved_as(steps="steps")
 
@@ -87,7 +87,7 @@ class StepCounts(Stateful):
 
 
 class Member:
-    """A worker's side of the protocol."""
+    """A worker's connection to the server of an asynchronous strategy."""
 
     def __init__(self, node: Node) -> None:
         self._node, [self._server] = node, node.servers
@@ -129,7 +129,7 @@ class Trainer:
         self._own = None if task.model.own_round is None else OwnRounds(node, task)
 
     async def train(self, params: Params, steps: int, progress: int, staleness: int = 0) -> tuple[Any, float]:
-        """Return the parameters after some steps, and the time per step [s].
+        """Return the parameters after `steps` local steps, and the time per step [s].
 
         Args:
             params: the starting parameters.

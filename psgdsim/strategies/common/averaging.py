@@ -86,7 +86,7 @@ class Reducer:
     chunk: float | None = None
 
     def in_chunks(self, channels: int | None, chunk: float | None, *, is_sharded: bool = False) -> Reducer:
-        """Return these settings with a strategy's keys for rings in chunks; those of shards suit any algorithm.
+        """Return these settings with the keys `channels` and `chunk`; if sharded, any algorithm takes them.
 
         Raises:
             ValueError: a key would be ignored.
@@ -293,7 +293,7 @@ class _Waited(Stateful):
 
 
 class _WaitedRounds(_Waited):
-    """The same for `Reduced`, whose state has no key of its own in a checkpoint."""
+    """A blocking averager for `ReductionCoder`, whose state has no key of its own in a checkpoint."""
 
     @property
     def snapshot(self) -> Any:

@@ -110,7 +110,7 @@ class CodedGroups(Stateful):
 
 
 class _Kernels(NamedTuple):
-    """The kernels that arrange an update so that a ring's equal pieces of its vectors are its parts.
+    """The kernels that flatten an update so that each of a ring's equal chunks is one part of the update.
 
     Attributes:
         zeros: `(like) -> part`.

@@ -15,7 +15,7 @@ from psgdsim.data.blocks.order import split_rows
 
 
 class Contribution(Protocol):
-    """A rank's own mean gradient of a step.
+    """A callable that computes a rank's mean gradient for one step.
 
     Attributes:
         rows: the number of samples behind each rank's mean; 0 if it contributes nothing.
@@ -79,7 +79,7 @@ class MicroBatches:
 async def own_gradient(
     node: Node, task: Task, params: Params, ids: Array, step: int, draw: int | None = None
 ) -> tuple[Any, Any]:
-    """Return the loss and the gradient on some samples. A non-finite gradient that is to be skipped becomes zeros.
+    """Return the loss and the gradient of a batch. A non-finite gradient to be skipped becomes zeros.
 
     Args:
         node: the rank.

@@ -31,7 +31,7 @@ _APPLIED: Final = placeholder("apply")
 
 
 async def local_step(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
-    """Return the loss on some samples, and the state after applying their gradient."""
+    """Return the loss of a batch, and the state after applying the batch's gradient."""
     loss, finish = await begin_local_step(node, task, state, ids, step)
     return loss, await finish()
 

@@ -13,7 +13,7 @@ FLOAT32: Final = 4
 
 
 def implied_nbytes(state: PyTree) -> int:
-    """Return what master copies and moments in float32 add to the arrays of a program's state [byte].
+    """Return the size that float32 master copies and moments add to a program's state [byte].
 
     An array that occurs several times counts once.
     """

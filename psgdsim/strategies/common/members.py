@@ -1,4 +1,4 @@
-"""A node whose world is some of the workers: a program sees them as ranks 0, 1, ..."""
+"""A node whose world is a subgroup of the workers, which a program sees as ranks 0, 1, ..."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from psgdsim.core.wrapped_node import WrappedNode
 
 
 class Members(WrappedNode):
-    """A worker as one of several members; its methods are those of `Node`.
+    """A worker as a member of a subgroup, with the interface of `Node`.
 
     Args:
         node: the worker in the larger world.
-        members: their ranks in that world, ascending, as a range or a tuple.
+        members: the members' ranks in that world, ascending, as a range or a tuple.
         number: appended to the tags of their messages.
     """
 
-    # The larger world's versions of these would take the members' places for ranks.
+    # The wrapped node's versions of these methods would mistake local ranks for global ranks.
     view = Node.view
     recv_each = Node.recv_each
     send_each = Node.send_each
@@ -47,7 +47,7 @@ class Members(WrappedNode):
         return inner
 
     def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
-        """Return a collective of some members as one event, if the driver has one."""
+        """Return a collective among members as one event, if the driver has one."""
         in_world = exchange._replace(ranks=self._ranks_of(exchange.ranks))
         return self._node.shortcut(in_world, value, tag_in(self._number, tag))
 

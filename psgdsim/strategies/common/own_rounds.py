@@ -1,4 +1,4 @@
-"""Rounds that the model's own PyTorch code makes: `from_torch(train=)`, or `optimizer=` with local steps."""
+"""Local rounds run by the model's PyTorch code: `from_torch(train=)`, or `optimizer=` with local steps."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class OwnRounds:
         serial: int | None = None,
         is_fresh: bool = False,
     ) -> tuple[dict[str, float], TrainState]:
-        """Make a round, in the time of the batches that it takes; return its numbers and the state after it.
+        """Run a round and charge the time of the batches used; return the metrics and the new state.
 
         Args:
             state: the model in training.

@@ -24,7 +24,7 @@ def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Colle
     Args:
         strategy: a strategy whose workers pass their updates to the scenario's codec.
         postprocessor: the change.
-        ranks: the workers that make it; None for all.
+        ranks: the workers that apply the postprocessor; None for all.
 
     Raises:
         ValueError: the postprocessor would not see all that the workers send, or only pieces of it.

@@ -25,7 +25,7 @@ class SideStream(WrappedNode):
         self._owed: list[tuple[Kernel, tuple[Any, ...]]] = []
 
     def fork(self) -> None:
-        """Run further kernels beside those of the rank."""
+        """Run further kernels concurrently with the rank's other kernels."""
         self._is_forked = True
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:

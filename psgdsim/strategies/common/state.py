@@ -9,7 +9,7 @@ from psgdsim.base import trees
 
 
 def saved_as(**attributes: str) -> Mapping[str, str]:
-    """Return a component's `kept`. Attributes may be renamed; a renamed key needs `compat.checkpoints`."""
+    """Map checkpoint keys to attribute names. Renaming a key, unlike an attribute, needs `compat.checkpoints`."""
     return attributes
 
 
@@ -27,7 +27,7 @@ class Stateful:
 
     Example:
         >>> class Counter(Stateful):
-        ...     kept = saved_as(count="num")
+        ...     saved_attributes = saved_as(count="num")
         ...     num = 0
         >>> one, other = Counter(), Counter()
         >>> one.num = 3

@@ -1,4 +1,4 @@
-"""The three parts of an average: encoding a rank's contribution, exchanging payloads, and decoding the result."""
+"""Coders, which average in three phases: encode a rank's update, exchange payloads, decode the result."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ Run = Callable[..., Coroutine[Any, Any, Any]]
 
 
 def beside(node: Node) -> Run:
-    """Return the `Run` of a job, beside which the rank may compute and send."""
+    """Return the collective runner for a background job, during which the rank may compute and send."""
     return lambda operation, value, *, tag: operation(node, value, tag=tag)
 
 
 class Coder(Protocol):
-    """Computes the sample-weighted mean of a pytree over all workers, in three parts."""
+    """Computes the sample-weighted mean of a pytree over all workers, in three phases."""
 
     snapshot: Any
 
@@ -254,7 +254,7 @@ class Weights:
         return own if self._factor is None else await self._scaled(self._factor, own)
 
     async def after(self, total: Any) -> Any:
-        """Return the mean."""
+        """Return the mean, given the sum of all ranks' scaled updates."""
         return await self._scaled(1 / self._node.world_size, total)
 
     async def _scaled(self, factor: Any, tree: PyTree) -> Any:

@@ -36,7 +36,7 @@ def driven_by_server(
 
 
 class Workers:
-    """The workers of one server.
+    """One server's record of its workers, with a decoder for each worker.
 
     Args:
         task: the training task, whose codec the workers use.
@@ -72,7 +72,7 @@ class Workers:
 
     @property
     def num_present(self) -> int:
-        """Their number."""
+        """The number of workers that are not known to be lost."""
         return len(self.ranks) - len(self.lost)
 
     def require_any(self) -> None:

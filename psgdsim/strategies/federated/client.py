@@ -98,7 +98,7 @@ class Clients:
 
     @property
     def idle_keys(self) -> dict[str, str]:
-        """See `Needs`."""
+        """The keys that have no effect with these settings, for `Needs.idle_keys`."""
         return {"drop_last": "with full_batch"} if self.is_full_batch else {}
 
     def num_active(self, world_size: int) -> int:

@@ -31,10 +31,10 @@ async def work(clients: Clients, node: Node, task: Task) -> None:
 
 
 class _Client:
-    """The program of a worker.
+    """The program of a federated client.
 
     Args:
-        node: its node.
+        node: the client's node.
         task: the training task.
         clients: the client settings.
     """

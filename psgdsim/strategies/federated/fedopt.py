@@ -117,7 +117,7 @@ def fed_yogi(
 
 
 def _adaptive(b1: float, tau: float, follow: Callable[[Any, Any], Any]) -> PerArray:
-    """Return the transformation with `v <- follow(v, g)`. optax's Adam and Yogi always apply bias correction."""
+    """Return the transformation with `v <- update_v(v, g)`. optax's Adam and Yogi always apply bias correction."""
 
     def init(params: Params) -> Any:
         return jax.tree.map(jnp.zeros_like, params), jax.tree.map(lambda p: jnp.full_like(p, tau**2), params)

@@ -155,7 +155,7 @@ def _steps(
 
 
 def _in_pytorch(task: Task, kernel: Kernel) -> Kernel:
-    """Return the kernel of `_steps`; where PyTorch can make the same steps, they are one call of it."""
+    """Return the kernel of `_step_loop`, changed to run all steps in one PyTorch call where possible."""
     direct = task.direct
     descent, schedule = task.optimizer.descent, task.optimizer.schedule
     if direct is None or descent is None or task.accumulation > 1:

@@ -78,7 +78,7 @@ class Privacy(Settings):
         return self
 
     def budget(self, sampling_rate: float) -> Budget:
-        """Return what the strategy declares."""
+        """Return the privacy budget that the strategy declares in `Updates.privacy`."""
         return Budget(sampling_rate, self.delta, self.noise, self.epsilon)
 
 
@@ -102,7 +102,7 @@ class _Sum(NamedTuple):
 
 
 class _Mechanism(NamedTuple):
-    """The numbers of a noisy mean; the bound stays where it is if `rate` is 0."""
+    """The parameters of a noisy mean; the clipping bound is constant if `rate` is 0."""
 
     num_expected: float
     noise: float
@@ -147,7 +147,7 @@ _RELEASE: Final = Kernel("add_noise", lazy_jit(_release))
 
 
 class PrivateServer(RoundServer):
-    """The server of `fedavg` with `privacy`. It clips what it has decoded, because a codec may lengthen an update."""
+    """The server of `fedavg` with `privacy`. It clips after decoding, because a codec may raise an update's norm."""
 
     def __init__(
         self, node: Node, task: Task, clients: Clients, rounds: Rounds, attackers: Sequence[Attackers], privacy: Privacy

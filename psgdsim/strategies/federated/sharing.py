@@ -35,7 +35,7 @@ class Sharing:
         return {name: leaf for name, leaf in named.items() if name not in local}
 
     def kept(self, params: Params) -> dict[str, Any]:
-        """Return the local parameters by name; there must be some."""
+        """Return the local parameters by name; the model must have at least one."""
         shared = self.shared(params)
         return {name: leaf for name, leaf in trees.named_leaves(params) if name not in shared}
 
@@ -52,7 +52,7 @@ class Sharing:
 
 
 def _beside_their_layers(names: Collection[str]) -> dict[str, str]:
-    """Return the names of the state by the names that they would have among their layers' parameters.
+    """Map the name that each state array would have among its layer's parameters to the array's real name.
 
     Example:
         >>> _beside_their_layers(["norm.weight", "state/norm.running_mean"])

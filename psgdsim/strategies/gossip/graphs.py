@@ -62,7 +62,7 @@ class MixingGraph:
 
     @property
     def idle_keys(self) -> dict[str, str]:
-        """See `Needs`."""
+        """The keys that have no effect with this graph, for `Needs.idle_keys`."""
         return {} if self.kind == "random_regular" else {"graph_seed": f"with graph {self.kind}, which is not random"}
 
     def neighbours(self, world_size: int) -> Neighbours:

@@ -88,7 +88,7 @@ class Pace:
 
 
 class LazyWorker:
-    """The program of a worker, which answers each call from the server, and without a `pace` always sends."""
+    """The program of a worker, which answers each call from the server; without a skip rule it always sends."""
 
     def __init__(self, node: Node, task: Task, pace: Pace | None, tolerated: Tolerated) -> None:
         self._node, self._task, self._pace, self._tolerated = node, task, pace, tolerated

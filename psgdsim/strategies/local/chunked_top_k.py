@@ -34,7 +34,7 @@ class TopOfChunks:
         density: the fraction of each chunk to send, at least one value.
         has_dct: whether the values are the coefficients of the chunk's cosine transform.
         bits: bits per value; None for float32.
-        layout: that of the arrays; chunks are cut from their matrices.
+        layout: the layout of the arrays; chunks are cut from their matrices.
     """
 
     chunk: int

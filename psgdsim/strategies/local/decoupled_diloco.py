@@ -140,8 +140,8 @@ class _Fragmented(Stateful):
 
     Attributes:
         num: the number of fragments, at most one per array.
-        layouts: the layout of each.
-        codings: the codec's kernels for each.
+        layouts: the layout of each fragment.
+        codings: the codec's kernels for each fragment.
     """
 
     kept = saved_as(params="params")

@@ -64,7 +64,7 @@ def on_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = No
 
 
 class _Island(Members):
-    """A rank among those with the same shard; it computes gradients together with the `size` ranks of its island."""
+    """A node whose world is the ranks with the same shard; gradients come from its island of `size` ranks."""
 
     def __init__(self, node: Node, task: Task, sharding: Sharding, size: int) -> None:
         super().__init__(node, sharding.peers(node, range(node.world_size)))

@@ -67,7 +67,7 @@ class Averaging(Protocol):
 
 @dataclass(frozen=True)
 class Rounds:
-    """When workers average, and how.
+    """The rounds of local SGD: their length, the local step, and the method of averaging.
 
     Args:
         period: local steps per round.
@@ -91,7 +91,7 @@ class Rounds:
 
     @property
     def between_steps(self) -> str | None:
-        """See `Steps`."""
+        """The action on single steps that rules out a model with `train=`, for `Steps.between_steps`."""
         actions = {
             "averages between the steps of a round": self.inner is not local_step,
             "begins with synchronous steps (post_local)": self.post_local > 0,

@@ -199,7 +199,7 @@ def _with_heavy_ball(_layout: Layout) -> Kernel:
 
 
 def outer_rule(optimizer: Optimizer | None, momentum: OuterRule, *, default_rate: float) -> OuterRule:
-    """Return any optimizer as an outer optimizer, or without one `momentum`, which must otherwise be the default."""
+    """Return `optimizer` as an outer optimizer, or else `momentum`; raise if the user has configured both."""
     if optimizer is None:
         return momentum
     if momentum != momentum_rule(default_rate, 0.9):

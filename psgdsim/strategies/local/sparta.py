@@ -113,7 +113,7 @@ def sparta(
 
 @functools.lru_cache(maxsize=16)
 def draw_kernel(seed: int, density: float) -> Kernel:
-    """Return `(params, step) -> (places, values)`, each a list with a vector per piece of the parameters."""
+    """Return `(params, step) -> (indices, values)`, each a list with a vector per piece of the parameters."""
 
     def draw(params: Params, step: Any) -> tuple[list[Any], list[Any]]:
         key, vectors = jax.random.fold_in(rng.key(seed, "sparta"), step), list(itertools.chain(*_pieces(params)))

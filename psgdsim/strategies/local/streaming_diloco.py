@@ -166,7 +166,7 @@ def _check(given: Reducer, world_size: int, codec: Codec) -> None:
 
 @dataclass
 class _Fragment(Stateful):
-    """Some arrays of the model, averaged together.
+    """A subset of the model's arrays that is averaged in one exchange.
 
     Args:
         places: their leaf indices in the model.
@@ -263,4 +263,4 @@ def _mix(own: PyTree, shared: Any, share: Any) -> Any:
 
 
 MIX = Kernel("mix", lazy_jit(_mix))
-"""`(own, shared, share) -> tree`: `share * own + (1 - share) * shared`."""
+"""`(local, shared, share) -> tree`: `share * local + (1 - share) * shared`."""

@@ -20,7 +20,7 @@ from psgdsim.strategies.common.state import Stateful, saved_as
 
 @dataclass(frozen=True, eq=False)
 class Holding:
-    """The model copy and the downlink codec state shared by some workers. Instances compare by identity.
+    """The model copy and the downlink codec state shared by a set of workers. Instances compare by identity.
 
     Attributes:
         params: the workers' parameters.
@@ -36,7 +36,7 @@ class Holding:
 class Holdings:
     """The server's record of each worker's copy of the model.
 
-    Workers that have received the same replies share one holding, so their next reply is encoded only once.
+    Workers that have received the same replies share one `WorkerCopy`, so their next reply is encoded only once.
     """
 
     def __init__(self, node: Node, task: Task, codec: Codec) -> None:

@@ -46,7 +46,7 @@ def answer_tag(version: int, term: int) -> str:
 
 @dataclass(frozen=True)
 class Rule:
-    """When the server updates the model, with what, and how it answers.
+    """The settings that say when the server updates the model, from which gradients, and how it replies.
 
     Args:
         num_gradients: the number of gradients per update; None for one from every live worker.

@@ -1,4 +1,4 @@
-"""Servers that call their workers: a call may arrive during a computation, and reports on earlier gradients.
+"""Servers that call their workers: they send a model at any time, with the outcomes of earlier gradients.
 
 Every call has the tag of the reply to a model request, and is `(params, version, outcomes, lead)`. `params` is None if
 the run is over. `outcomes` has the resulting version and the staleness of each of this worker's gradients applied since

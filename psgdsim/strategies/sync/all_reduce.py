@@ -166,7 +166,7 @@ _ZEROS = Kernel("zeros", _zeros)
 
 @dataclass(frozen=True)
 class _Plan:
-    """The settings of the strategy."""
+    """The settings and the worker program of `all_reduce`."""
 
     reducer: Reducer
     redundancy: Redundancy

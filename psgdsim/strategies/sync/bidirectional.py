@@ -50,7 +50,7 @@ def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None
 
 @dataclass(frozen=True)
 class _Plan:
-    """The settings of the strategy."""
+    """The settings of `bidirectional`, and the program of its workers and its server."""
 
     downlink: Codec | None
     aggregation: Aggregation | None

@@ -1,4 +1,4 @@
-"""A rank's way to the mean gradient of all ranks, for `all_reduce`: the interface, and the plain way."""
+"""`MeanGradient`, which gives `all_reduce` the mean gradient of all ranks, and its version without overlap."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ class Unit(NamedTuple):
     dtype: str
 
     def own(self, leaves: Sequence[Array]) -> list[Array]:
-        """Return its arrays among those of the model."""
+        """Return this unit's arrays, given all leaves of the model."""
         return [leaves[i] for i in self.leaves]
 
 

@@ -45,7 +45,7 @@ class Sharding:
         return world_size // group
 
     def peers(self, node: Node, ranks: range) -> range:
-        """Return those of some ranks that hold the same shard as a node."""
+        """Return the members of `ranks` that hold the same shard as `node`."""
         group = self.shard.group_size(node.world_size)
         return ranks[node.rank % group :: group]
 
@@ -63,7 +63,7 @@ class Sharding:
 
 
 class ShardedGradient:
-    """Takes the time of a gradient, and sends its messages.
+    """Simulates a sharded gradient: spends the compute time and runs the collectives, without values.
 
     Args:
         node: this rank.

@@ -24,7 +24,7 @@ from psgdsim.strategies.sync.sharded import ShardedGradient, Sharding
 
 
 def sharded_mean(node: Node, task: Task, reducer: Reducer, sharding: Sharding, *, is_late: bool) -> MeanGradient:
-    """Return the mean of all groups; if it `is_late`, they average one step's gradients during the next."""
+    """Return the `MeanGradient` over all groups; with `is_late`, gradients are averaged during the next step."""
     reducer = replace(reducer, chunk=reducer.chunk or math.inf)  # one message per ring is simulated much faster
     peers = sharding.peers(node, range(node.world_size))
     if not is_late:
@@ -38,7 +38,7 @@ def sharded_mean(node: Node, task: Task, reducer: Reducer, sharding: Sharding, *
 
 
 def _is_one_group(node: Node, task: Task, sharding: Sharding) -> bool:
-    """Return whether the run has only one group; one that has lost all others keeps its way of summing."""
+    """Return whether the run began with one group; a group that outlives all others sums as before."""
     has_all_workers = sum(task.blocks(node.world_size).rows) == task.global_rows
     return has_all_workers and sharding.shard.group_size(node.world_size) == node.world_size > 1
 
@@ -58,7 +58,7 @@ def is_cast(codec: Codec) -> bool:
 
 
 class _ByUnits(MeanGradient):
-    """The mean gradient of the groups of some `peers`, which is complete when the step ends unless it `is_late`.
+    """The mean gradient over the groups of `peers`; unless `is_late`, it is complete when the step ends.
 
     Attributes:
         rows: the weight of each of the run's groups, as in a `Contribution`.
@@ -89,7 +89,7 @@ class _ByUnits(MeanGradient):
 
 
 class _WithinGroup(Stateful):
-    """The `Coder` of a single group, which sends what its late gradient has left out."""
+    """The coder of a single group: it runs the collectives that a late `ShardedGradient` has deferred."""
 
     def __init__(self, gradient: ShardedGradient) -> None:
         self._gradient = gradient

@@ -140,7 +140,7 @@ def _base_keywords(network: Pretrained) -> dict[str, Any]:
 
 
 def _save_inputs(network: Pretrained, folder: Path) -> None:
-    """Save what turns a user's texts or images into inputs, and the settings for generating text."""
+    """Save the tokenizer or the image processor, and the settings for generating text."""
     is_generative = network.checkpoint.task.is_generative
     if network.problem.has_images:
         network.images.save(folder, network.problem)
@@ -167,8 +167,8 @@ def _stop_after_answers(file: Path, network: Pretrained) -> None:
 def _prepared(network: Pretrained, merge: Callable[[], None]) -> Tensor:
     """Merge adapters, convert the model to its dtype, and return the outputs that the export must have in float32.
 
-    They are those of the unmerged model in the target's unit, plus the effect of rounding the merged matrices and a new
-    head. A comparison in bfloat16 would need a tolerance that hides a missing adapter.
+    These are the unmerged model's outputs in the target's unit, plus the effect of rounding the merged matrices and a
+    new head. A comparison in bfloat16 would need a tolerance that hides a missing adapter.
     """
     module, dtype = network.module, getattr(torch, network.checkpoint.dtype)
     with _in_float32(module):

@@ -1,4 +1,4 @@
-"""The head of a classifier: its parameters, and the unit of its number."""
+"""The head of a classifier or regressor: its parameters, and the scale of a regression output."""
 
 from __future__ import annotations
 

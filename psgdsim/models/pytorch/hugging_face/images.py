@@ -53,7 +53,7 @@ class Images:
     def save(self, folder: Path, problem: Problem) -> None:
         """Write the settings of a processor that does to an image file what the data and `prepared` did.
 
-        It is ViT's for every model, because those of others always crop.
+        Every model gets ViT's processor, because the other processors always crop.
         """
         height, width = self._size or problem.inputs.shape[1:3]
         (shift, scale), (mean, spread) = problem.pixel_moments, self._moments if len(self._moments) == 2 else (0, 1)

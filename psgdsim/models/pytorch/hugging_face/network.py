@@ -117,7 +117,7 @@ class Pretrained(Network):
             self.notes.append(f"texts are padded on the {other}; on the tokenizer's side, that changes their outputs")
 
     def _fit_head(self) -> None:
-        """Give each class its output, and a number the scale of the data's target."""
+        """Match classes with outputs; for a regression, record which formats can undo the target's scale."""
         checkpoint, problem = self.checkpoint, self.problem
         if checkpoint.task.predict == "number":
             can_scale = problem.target_scale is not None and heads.last_layer(self.module) is not None
@@ -178,13 +178,13 @@ class Pretrained(Network):
             self._to_data_scale(weights.weight_files(str(tuning.weights))[0].parent)
 
     def _to_data_scale(self, folder: Path) -> None:
-        """Let the head of an export, which gives the target's own values, give scaled ones if the data has those."""
+        """Rescale an exported head from the target's units to the data's scaled target, if it is scaled."""
         scale, layer = self.problem.target_scale, heads.last_layer(self.module)
         if scale is not None and layer is not None and (kept := meaning.in_folder(folder)) and kept.has_units:
             heads.from_units(layer, scale)
 
     def _has(self, name: str, array: Any) -> bool:
-        """Return whether an array is the module's own, in the precision of either."""
+        """Return whether an array equals the module's array of that name, in the lower precision."""
         if name not in self._owners or name in self.new:
             return False
         own = self.tensor(name).detach()

@@ -132,6 +132,6 @@ def _attention(config: Any) -> tuple[int, int] | None:
 
 
 def _first(config: Any, *keys: str) -> int | None:
-    """Return the first of some settings that is a positive whole number."""
+    """Return the first of the settings `keys` that is a positive whole number."""
     values = (getattr(config, key, None) for key in keys)
     return next((value for value in values if isinstance(value, int) and value > 0), None)

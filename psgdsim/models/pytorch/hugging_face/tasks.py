@@ -1,4 +1,4 @@
-"""The tasks that a model of `transformers` can be tuned for: which data means which, and what the model is given."""
+"""The fine-tuning tasks of `transformers`: the task for each kind of data, and the model's arguments."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def check_vocabulary(config: Any, num: int) -> None:
 
 
 def own_terms(module: Any, outputs: Any) -> Tensor | None:
-    """Return what a mixture of experts adds to its loss in `transformers`, if `output_router_logits` is set."""
+    """Return the auxiliary router loss of a mixture of experts, if `output_router_logits` is set."""
     holders = module, module.config.get_text_config()
     keys = "router_aux_loss_coef", "aux_loss_coef"
     factor = next((getattr(each, key) for each in holders for key in keys if hasattr(each, key)), 0)
@@ -109,6 +109,6 @@ def _padded_texts(config: Any, inputs: Tensor) -> dict[str, Any]:
 
 
 def _unpadded(inputs: Tensor, padding: int) -> dict[str, Any]:
-    """Return rows of tokens in which -1 is padding, cut to the longest."""
+    """Return `input_ids` and `attention_mask` for rows padded with -1, cut to the longest row."""
     inputs = inputs[:, : max(1, int((inputs >= 0).sum(1).max()))]
     return {"input_ids": inputs.masked_fill(inputs < 0, padding), "attention_mask": (inputs >= 0).long()}

@@ -20,7 +20,7 @@ def save_tokenizer(folder: Path, problem: Problem, config: Any, side: str | None
     """Write the tokenizer that made the data, with its special tokens and its chat template.
 
     It gets the generic class: a model's own class would rebuild it from its vocabulary, by that model's rules.
-    `side` is where it pads; None for where it did.
+    `side` is the padding side; None keeps the original tokenizer's.
     """
     if problem.tokenizer is None:
         logger.info("the run had no data.tokenizer, so the exported tokenizer turns a text into its UTF-8 bytes")

@@ -45,7 +45,7 @@ class _Fit:
 
     @cached_property
     def left_out(self) -> dict[int, float]:
-        """The time of each row as fitted to the others, where those determine the unknowns [s]."""
+        """Each row's time [s] as predicted by a fit to the other rows, where such a fit is unique."""
         others = {row: {each: time for each, time in self.rows.items() if each != row} for row in self.rows}
         return {row: self.timer(row, found) for row, rest in others.items() if (found := self.solver.solve(rest))}
 
@@ -54,7 +54,7 @@ class _Fit:
         return self.error_of({row: self.timer(row, self.values) for row in self.rows}, self.rows)
 
     def is_hidden(self, unknown: Unknown) -> bool:
-        """Whether half of a value changes no row, as where computation and communication overlap."""
+        """Whether halving an unknown changes no row, as when computation and communication overlap."""
         halved = {**self.values, unknown: self.values[unknown] / 2}
         return all(self.timer(row, halved) > 0.999 * self.timer(row, self.values) for row in reversed(list(self.rows)))
 
@@ -62,7 +62,7 @@ class _Fit:
         return statistics.fmean(abs(times[row] / self.rows[row] - 1) for row in rows)
 
     def beats(self, other: _Fit) -> bool:
-        """Whether it is much closer to the rows, also to those that are left out, with no value at its bound."""
+        """Whether this fit has much smaller errors than `other`, also on left-out rows, and no value at a bound."""
         if self.error * GAIN > other.error or any(each.is_lowest(value) for each, value in self.values.items()):
             return False
         both = self.left_out.keys() & other.left_out.keys()
@@ -134,7 +134,7 @@ def _best(timer: RowTimer, rows: Mapping[int, float], resolved: Scenario) -> _Fi
 
 
 def _slowed(timer: RowTimer, rows: Mapping[int, float], values: Values, link: Unknown) -> dict[Unknown, float]:
-    """Return a bandwidth that limits the largest row; nothing if none does. A hidden one would have no slope."""
+    """Return a start bandwidth that limits the largest row, if any; otherwise the fit would see no slope."""
     workers, pace = max(rows), max(link.start, link.small)
     at_first = timer(workers, {**values, link: pace})
     while pace < 1 / unknowns.SLOWEST:

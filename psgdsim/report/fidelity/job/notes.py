@@ -1,4 +1,4 @@
-"""Sentences on what a fit assumed, and on what its rows cannot determine."""
+"""Notes on the assumptions of a fit, and on quantities that the measured rows cannot determine."""
 
 from __future__ import annotations
 

@@ -14,10 +14,10 @@ class FittedRow(NamedTuple):
     """The time of a step with one number of workers.
 
     Args:
-        workers: their number.
+        workers: the number of workers.
         measured: as given; the median of repeated rows [s].
         fitted: simulated with the fitted settings [s].
-        left_out: simulated with settings fitted to the other rows [s]; None if those do not determine them.
+        left_out: simulated with settings fitted to the other rows [s]; None if that fit is not unique.
     """
 
     workers: int
@@ -41,7 +41,7 @@ class StepFit:
     """Settings fitted to step times; `str()` gives the file for scenarios to include.
 
     Attributes:
-        name: that of the scenario.
+        name: the scenario's name.
         settings: the top-level keys of the scenario that the fit changes, with their whole values.
         rows: in ascending order of workers.
         notes: what was fitted and assumed, and what the rows cannot determine.

@@ -35,7 +35,7 @@ class Solver:
         self._has_result = False
 
     def solve(self, rows: Mapping[int, float], *, is_unique: bool = True) -> Values | None:
-        """Return the values that fit best; None if rows are too few or, with `is_unique`, cannot tell them apart."""
+        """Return the best-fitting values; None if rows are too few or, with `is_unique`, the fit is ambiguous."""
         if len(rows) < len(self._unknowns):
             return None
         at, measured = self._start, np.array(list(rows.values()))
@@ -58,7 +58,7 @@ class Solver:
         return None if is_open else self._values(at)
 
     def least_error(self, rows: Mapping[int, float], further: Unknown) -> float:
-        """Estimate the mean error with a further unknown, near the first result; infinite if one meets its bound."""
+        """Estimate the mean error with one more unknown, near the first result; infinite if a bound is hit."""
         values, step = self._values(self._start), 0.02 * max(further.start, further.small)
         at, measured = np.append(self._start, further.start), np.array(list(rows.values()))
         times = self._times(rows, self._start)

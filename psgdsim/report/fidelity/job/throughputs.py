@@ -27,18 +27,18 @@ class Throughput(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Its name in messages."""
+        """The column's name in messages."""
         return f"{self.noun}_per_s_per_gpu" if self.is_per_worker else f"{self.noun}_per_s"
 
     def titles_in(self, text: str) -> tuple[str, ...]:
-        """Return its titles that occur in a text, as `Column` spells them: in lower case, with spaces between words."""
+        """Return the column's titles that occur in a text, in lower case with spaces, as `Column` spells them."""
         end = f"({_PER_SECOND}{_PER_WORKER}|{_PER_WORKER}{_PER_SECOND})" if self.is_per_worker else _PER_SECOND
         words = re.sub(r"[ \xa0_()\[\]]+", " ", text.lower())
         found = re.finditer(f"((train|throughput)[ /])?{_NOUNS[self.noun]}{end}", words)
         return tuple({each[0] for each in found})
 
     def as_times(self, rates: Rows, given: Scenario) -> tuple[Rows, str]:
-        """Return the times of the scenario's steps at these rates [s], and a sentence that says how they follow.
+        """Convert rates to step times [s], and return them with a note that states the formula.
 
         Raises:
             ScenarioError: the scenario does not tell the samples or tokens of a step.
@@ -51,7 +51,7 @@ class Throughput(NamedTuple):
             )
         size, origin = _tokens_per_sample(self.name, given) if self.noun == "tokens" else (1.0, "")
         samples = given.global_batch_size or given.batch_size or 0
-        power = (given.global_batch_size is None) - self.is_per_worker  # that of the number of workers
+        power = (given.global_batch_size is None) - self.is_per_worker  # the exponent of the worker count
         times = {num: [samples * size * num**power / rate for rate in each] for num, each in rates.items()}
         workers = {1: " x workers", 0: "", -1: " / workers"}[power]
         return times, f"Converted: step_s = {samples:,} samples{origin}{workers} / {self.name}."

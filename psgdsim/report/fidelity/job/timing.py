@@ -67,7 +67,7 @@ class RowTimer:
 
 
 def _large_alone(experiment: Experiment) -> dict[str, Any]:
-    """Return the keys that replace `timed_as` by its model: the small one's data may not suffice for a large row."""
+    """Return keys that replace `timed_as` by the large model; the data may be too small for many workers."""
     large = experiment.large
     if large is None or large.tuning or experiment.task.partition.has_rates or experiment.task.optimizer.groups:
         return {}

@@ -19,14 +19,14 @@ SLOWEST: Final = 1e3
 
 @dataclass(frozen=True, eq=False)
 class Unknown:
-    """A quantity to fit. Its value is a time [s], or the time of one bit for a bandwidth: steps grow linearly with it.
+    """A quantity to fit: a time [s], or seconds per bit for a bandwidth, so that step time grows linearly.
 
     Attributes:
-        name: its name in messages.
+        name: the name in messages.
         start: the scenario's value.
         small: the order of the smallest values that matter.
-        keys: the keys that it sets, each with its ratio to the first.
-        dimension: that of the keys.
+        keys: the scenario keys to set, each with its ratio to the first key.
+        dimension: the physical dimension of the keys.
     """
 
     name: str
@@ -45,7 +45,7 @@ class Unknown:
         return value <= 1.001 * self.lowest
 
     def text(self, value: float, ratio: float = 1.0, digits: int = 4) -> str:
-        """Return a value as a scenario has it."""
+        """Format a value for a scenario file."""
         quantity = ratio / value if self.dimension is BANDWIDTH else ratio * value
         return self.dimension.format(float(f"{quantity:.{digits}g}"))
 

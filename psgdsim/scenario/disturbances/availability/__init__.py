@@ -1,4 +1,8 @@
-"""Availability traces: files that say when machines are up, as the outages of a run's workers."""
+"""Availability traces: files that say when machines are up, converted to the outages of a run's workers.
+
+`formats` parses a file into `rows`; `records` and `named_columns` help with tables that have extra columns. `slots`
+maps the trace's machines to the run's. Read `outages` first: it calls these steps and returns each worker's outages.
+"""
 
 from psgdsim.scenario.disturbances.availability.outages import Outage, Outages, Reading, read_outages
 from psgdsim.scenario.disturbances.availability.titled import Role, Selection

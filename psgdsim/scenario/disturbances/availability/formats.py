@@ -35,7 +35,7 @@ _JSON_EVENT: Final = re.compile(r"\s*\[\s*\d[^,\n]*,\s*\"")
 
 
 def read_trace(path: str, unit: str | None, selection: Selection) -> Trace:
-    """Return the selected part of the trace in a file; `unit` replaces the format's own for times without one.
+    """Return the selected part of the trace in a file; `unit` overrides the format's default time unit.
 
     Raises:
         ValueError: the file cannot be read, or is not valid; the message begins with the path and the place.

@@ -28,7 +28,7 @@ class Outage(NamedTuple):
 
 
 Outages = Mapping[int, Sequence[Outage]]
-"""The outages of some workers, by rank and in order. They neither touch nor overlap, and none is empty."""
+"""Each affected rank's outages, in order. Outages neither touch nor overlap, and none is empty."""
 
 
 class Reading(NamedTuple):

@@ -29,7 +29,7 @@ class Records(NamedTuple):
 
     Attributes:
         titles: the names of the columns.
-        rows: the cells below them.
+        rows: the rows below the header.
         place: returns where a row is in the file, given its `line`.
         separator: between the cells of a table.
     """
@@ -68,7 +68,7 @@ class Records(NamedTuple):
         return self._replace(rows=rows)
 
     def values(self, choices: Sequence[Choice]) -> Iterator[tuple[str, tuple[Any, ...]]]:
-        """Yield the place of each row, and its values in some columns; errors name a column by its title."""
+        """Yield the place of each row, and its values in the chosen columns; errors name a column by its title."""
         columns = [replace(each.column, name=self.titles[each.position]) for each in choices]
         units = tuple(each.unit or each.column.unit for each in choices)
         layout = Layout(1, len(self.titles), tuple(each.position for each in choices), units)

@@ -16,8 +16,8 @@ class Row(NamedTuple):
     """One entry of a trace.
 
     Attributes:
-        place: where it is in the file, for messages.
-        time: from when it holds [s].
+        place: the entry's location in the file, for messages.
+        time: the time from which the entry applies [s].
         machine: the name of a machine; empty with a count.
         event: what happens to that machine: `up`, `down`, `add`, `remove`, `fault_start` or `fault_end`.
         number: how many machines are up, if no machine is named.
@@ -98,13 +98,13 @@ COUNT_COLUMN: Final = Column("count", parse_count, ("machines", "nodes", "instan
 
 
 def timed(cells: Sequence[dict[str, Any]], form: str, unit: str, order: str | None = None) -> Trace:
-    """Return the trace with the fields of some rows, whose times are all numbers or all dates.
+    """Build a trace from the fields of its rows, whose times must be all numbers or all dates.
 
     Args:
         cells: the fields of each `Row`.
         form: the name of the format.
-        unit: what to say of times that are numbers.
-        order: of day and month, if the format has one and the dates do not show it.
+        unit: the description of the time unit, shown if the times are numbers.
+        order: the format's order of day and month, used if the dates are ambiguous.
     """
     if cells and isinstance(cells[0]["time"], str):
         return Trace(list(_dated(cells, order)), f"{form}, with dates (UTC unless they have a zone)", has_dates=True)

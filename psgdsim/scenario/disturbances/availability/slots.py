@@ -33,7 +33,7 @@ def by_count(rows: Iterable[Row], size: int) -> Iterator[Switch]:
 
 
 def as_ranks(rows: Iterable[Row], size: int) -> dict[str, int]:
-    """Return the number of each machine, which is its name."""
+    """Return the rank of each machine, for a trace whose machine names are ranks."""
     numbers = {}
     for row in rows:
         found = re.fullmatch(r"([0-9]{1,9})([.,]0)?", row.machine)
@@ -73,7 +73,7 @@ def of_machines(rows: Sequence[Row], numbers: Mapping[str, int], size: int) -> I
 
 
 def replacing(switches: Iterable[Switch], num_machines: int, size: int, delay: float) -> Iterator[Switch]:
-    """Give a slot that lost its machine a free one after `delay` [s], unless its own returns sooner.
+    """Give a slot that lost its machine a free one after `delay` [s], unless the lost machine returns sooner.
 
     The lowest slot chooses first, and takes the machine that has been free for longest.
     """

@@ -97,7 +97,7 @@ def find_records(text: str, path: str, selection: Selection) -> Records | None:
 
 
 def read_records(records: Records, path: str, unit: str | None, selection: Selection) -> Trace:
-    """Return the trace in some records, and say which of them were used."""
+    """Return the trace in `records`, with notes on the columns and rows that were used."""
     left_out = []
     if records.has_totals:
         records = records._replace(rows=records.rows[:-1])

@@ -54,7 +54,7 @@ class Calls:
         self._sent: torch.Tensor | None = None
 
     def make(self, op: Any, args: Any, kwargs: dict[str, Any], *, has_values: bool) -> Any:
-        """Return the result of an operation that is complete."""
+        """Complete an operation at once, and return its result."""
         name = op.overloadpacket.__name__
         written = tensors_in(args[:1], [])
         if self._objects.are_passed:

@@ -1,4 +1,4 @@
-"""The calls that pass Python objects without values. Those that gather them give each rank copies of its own."""
+"""The calls that pass Python objects in a run without values; a gather repeats the rank's own object."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Objects:
     """Carries the bytes of objects that are broadcast or sent, through the mailbox.
 
     Attributes:
-        are_passed: whether the running call of a process group belongs to one for objects.
+        are_passed: whether the running call of a process group is part of a call that passes objects.
     """
 
     def __init__(self, rank: int) -> None:
@@ -43,7 +43,7 @@ class Objects:
             self.are_passed = False
 
     def carry(self, op: str, tensor: torch.Tensor, group: Any, place: int) -> None:
-        """Carry out `broadcast_`, `send` or `recv_`, given the place of its root or other end."""
+        """Carry out `broadcast_`, `send` or `recv_`; `peer` is the group rank of the root or other end."""
         ranks = dist.get_process_group_ranks(group)
         src = self._rank if op == "send" else ranks[place]
         dst = {"send": ranks[place], "recv_": self._rank}.get(op, "all")

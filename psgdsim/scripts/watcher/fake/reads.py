@@ -60,7 +60,7 @@ class Reads:
         return self.told(stand_in(tensor))
 
     def told(self, value: bool | int | float) -> bool | int | float:  # noqa: FBT001 - any stand-in
-        """Note that the running line gets a stand-in, and return that."""
+        """Tell the user that the running line gets the stand-in `value`, and return the value."""
         if len(self._places) < MAX_PLACES and (place := current_place()) not in self._places:
             self._places.add(place)
             self._reporter.note(f"{place} reads a value that is not computed, and gets {value}")

@@ -40,10 +40,10 @@ class Layout(NamedTuple):
 
 @dataclass(slots=True)
 class Mark:
-    """The attribute of a fake storage, which lives as long as that does.
+    """The attribute that marks a storage as fake; it lives as long as the storage.
 
     Attributes:
-        memory: where it is counted.
+        memory: the tracker that counts the storage.
         nbytes: the size that the script has given it.
         truth: the stand-in for its elements, if they are booleans.
     """

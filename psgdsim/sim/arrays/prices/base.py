@@ -1,4 +1,4 @@
-"""The interface of prices, and the groups that perform a collective side by side."""
+"""The interface of cost models, and the layout of the groups that run a collective in parallel."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Groups:
         of_worker: the group of each worker.
 
     Example:
-        >>> Groups(range(0, 4, 2), 8).places.T.tolist()
+        >>> GroupLayout(range(0, 4, 2), 8).members.T.tolist()
         [[0, 2], [1, 3], [4, 6], [5, 7]]
     """
 
@@ -79,18 +79,18 @@ class Demand(NamedTuple):
 
 
 class Price(ABC):
-    """A collective of all groups at once, with no other traffic. Arrays have an entry for each worker.
+    """The cost of one collective of all groups, without other traffic. Arrays have one entry per worker.
 
     Attributes:
         groups: the groups.
         sent: each worker's total of frames and of the tensors in them [byte].
         seconds: the time of each group if its members enter together.
-        demand: what it competes for with other collectives.
-        load: its load on the links.
+        demand: the link time for which the collective competes with other collectives.
+        load: the collective's load on the links.
         is_dense: whether each member sends to all others.
         has_shared_rounds: whether members change their peers, so that an early one may slow a late one's links.
-        is_fragile: whether its times are far off if members enter it while others are in the previous one.
-        peers: the worker to which each one sends over its slowest route.
+        is_fragile: whether the times are far off if members enter while others are in the previous collective.
+        peers: the peer to which each worker sends over its slowest route.
         peer_seconds: the time in which that route carries its traffic.
     """
 
@@ -107,15 +107,15 @@ class Price(ABC):
 
     @abstractmethod
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether its times are those of its messages, given when each worker enters [s]."""
+        """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
 
     @abstractmethod
     def passage(self, starts: Floats) -> Passage:
-        """Perform it, given when each worker enters [s]."""
+        """Return the collective's timing, given when each worker enters [s]."""
 
     @abstractmethod
     def course(self, starts: Floats, conditions: Conditions) -> Floats:
-        """Return roughly when each worker ends under some conditions [s]; only differences between these are used."""
+        """Return each worker's approximate end time under `conditions` [s]; callers use only differences."""
 
     @abstractmethod
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:

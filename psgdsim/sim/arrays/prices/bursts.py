@@ -1,4 +1,4 @@
-"""The prices of collectives whose messages leave in bursts: all at once, as in an all-to-all, or in a few rounds.
+"""Cost models of collectives that send in bursts: all at once, as in an all-to-all, or in a few rounds.
 
 A bottleneck never rests while it has a message. So whatever the shares are, it finishes when a queue would that serves
 the messages in their order of entry.
@@ -26,7 +26,7 @@ EVEN: Final = 1e-6
 
 
 class Burst:
-    """One message of `nbits` bits on each of some flows, which stands for `weight` such messages.
+    """One message of `nbits` bits on each of `flows`; each message stands for `weight` equal messages.
 
     Attributes:
         sent: each worker's total of frames and of the tensors in them [byte].
@@ -86,7 +86,7 @@ class Burst:
 
     @cached_property
     def messages(self) -> QueuedMessages:
-        """Its rough model."""
+        """The rough model of the burst, for disturbed collectives."""
         return QueuedMessages(self.flows, self.nbits, self._weight, self._queue, self._work)
 
     def _drained(self, enters: Floats) -> Floats:
@@ -120,7 +120,7 @@ class Burst:
 
 
 class Rounds(Price):
-    """Bursts one after the other: a worker begins the next when all its messages of the last have arrived.
+    """Consecutive bursts: a worker begins a burst once all its messages of the previous burst have arrived.
 
     With `is_dense`, each member exchanges messages with all others, so a group ends a burst together.
     """
@@ -169,11 +169,11 @@ class Rounds(Price):
         return ends
 
     def is_exact(self, _starts: Floats, /) -> bool:
-        """Return whether its times are those of its messages."""
+        """Return whether the model's times equal those of simulated messages."""
         return self.is_dense and all(burst.is_even for burst in self._bursts)
 
     def passage(self, starts: Floats) -> Passage:
-        """Perform it, given when each worker enters [s]."""
+        """Return the collective's timing, given when each worker enters [s]."""
         ends = starts
         for burst in self._bursts:
             ends = self._ends(burst, ends, burst.arrivals(ends, burst.windows))
@@ -182,7 +182,7 @@ class Rounds(Price):
         return Passage(ends, np.minimum(ends - starts, self.groups.spread(self.seconds)))
 
     def course(self, starts: Floats, conditions: Conditions) -> Floats:
-        """Return roughly when each worker ends under some conditions [s]."""
+        """Return each worker's approximate end time under `conditions` [s]."""
         for burst in self._bursts:
             arrivals = burst.messages.arrivals(starts[burst.flows.src], conditions)
             starts = conditions.ready(self._ends(burst, starts, arrivals))

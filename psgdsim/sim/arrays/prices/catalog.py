@@ -1,4 +1,4 @@
-"""Prices each collective once for its shape, its members and the state of the links."""
+"""A cache with one cost model per collective, payload shape, set of members and state of the links."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from psgdsim.sim.values.shapes import Blank
 
 
 class Part(Blank):
-    """The first worker's result of a reduce-scatter; `lengths` has those of all workers, which may differ by one."""
+    """The first worker's result of a reduce-scatter; all workers' `lengths` may differ by one."""
 
     __slots__ = ("lengths",)
 
@@ -41,7 +41,7 @@ class Part(Blank):
 
 @dataclass
 class _Known:
-    """The paths and prices in one state of the links."""
+    """The flows and cost models for one state of the links."""
 
     state: LinkState
     flows: dict[Hashable, Flows] = field(default_factory=dict)
@@ -49,7 +49,7 @@ class _Known:
 
 
 class Catalog:
-    """The prices of the collectives among some `ranks`; a worker's place is its index in them."""
+    """The cost models of the collectives among `ranks`; a worker's position is its index in `ranks`."""
 
     def __init__(self, links: Links, ranks: Ints, *, has_only_streams: bool) -> None:
         self._links = links
@@ -64,11 +64,11 @@ class Catalog:
         self.use(links.priced_at(0.0))
 
     def use(self, state: LinkState) -> None:
-        """Price the next collectives in a state of the links."""
+        """Select the state of the links for the next collectives."""
         self._known = self._known_in(state)
 
     def forget(self) -> None:
-        """Drop all prices."""
+        """Drop all cached cost models."""
         self._known_in.cache_clear()
         self.use(self._known.state)
 
@@ -78,7 +78,7 @@ class Catalog:
             windows.used = windows.used + seconds
 
     def price(self, exchange: Exchange, value: Payload) -> Price:
-        """Return the price of the first worker's collective together with those of all other groups."""
+        """Return the cost model of the first worker's collective, run by all groups at once."""
         key = exchange, self._shape_of(value)
         price = self._known.prices.get(key)
         if price is None:
@@ -108,7 +108,7 @@ class Catalog:
         return value
 
     def copies(self, pairs: Sequence[tuple[int, int]], payloads: Sequence[Payload]) -> Price:
-        """Return the price of sending all payloads at once from the first rank of each pair to the second."""
+        """Return the cost model of sending all payloads at once from each pair's first rank to its second."""
         src, dst = np.searchsorted(self._ranks, pairs).repeat(len(payloads), axis=0).T
         frames = np.array([self._sizes.of(payload) for payload in payloads] * len(pairs))
         return Rounds(self._groups_of(range(len(self._ranks))), [self._burst(src, dst, frames)])

@@ -24,16 +24,16 @@ MAX_BLOCKS: Final = 64
 
 
 class Messages:
-    """One message of `nbits` bits on each of some flows, which waits for all others on its links.
+    """One message of `nbits` bits on each of `flows`; each message waits for all others on its links.
 
-    It may stand for `num_turns` equal messages, one after the other.
+    A message may stand for `num_turns` equal, consecutive messages.
 
     Attributes:
-        delay: the time before each enters its links.
-        least: the time that its window allows.
-        seconds: the time of its slowest link.
-        effects: those of random delays.
-        with_loss: the time that packet loss allows.
+        delay: the time before each message enters its links.
+        window_seconds: each message's minimum time, given TCP's window.
+        seconds: each message's time on its slowest link.
+        effects: the effects of random delays.
+        loss_seconds: each message's minimum time, given packet loss.
     """
 
     def __init__(self, flows: Flows, nbits: Floats, num_turns: int | Ints = 1) -> None:
@@ -64,7 +64,7 @@ class Messages:
         return self.delay(state) + self.seconds(state)
 
     def arrivals(self, begins: Floats, conditions: Conditions, shares: Floats | float = 1.0) -> Floats:
-        """Return when these shares of them arrive [s]. A message keeps the latency and the window of its beginning."""
+        """Return when `shares` of the messages arrive [s]; each keeps its initial latency and window."""
         flows = self.flows
         least = conditions.at(begins, self.least)
         if (delays := conditions.delays) is not None:
@@ -76,7 +76,7 @@ class Messages:
 
 
 class QueuedMessages(Messages):
-    """Messages that stand for `weight` each. One needs its own time, and each queue that of all its messages.
+    """Messages that stand for `weight` each; they arrive after their own time, once their queues drain.
 
     Args:
         queue: the queue of each entry of the flows' matrix.
@@ -114,7 +114,7 @@ class QueuedMessages(Messages):
         return np.where(2 * num_cut > np.bincount(self._queue), np.inf, np.bincount(self._queue, work))
 
     def arrivals(self, begins: Floats, conditions: Conditions, shares: Floats | float = 1.0) -> Floats:
-        """Return when each arrives [s]."""
+        """Return when each message arrives [s]."""
         arrivals = super().arrivals(begins, conditions, shares)
         if self.flows.are_apart or not len(self._queues):
             return arrivals
@@ -128,9 +128,9 @@ class QueuedMessages(Messages):
 
 
 class CoarseRing:
-    """The rings of all groups, whose parts have `nbits` bits in each.
+    """A coarse model of the rings of all groups; `nbits` is the size of a part in each ring.
 
-    Each block of neighbours is one member with the block's slowest hop, and as many phases are one.
+    A block of k neighbours counts as one member with the block's slowest hop, and k phases count as one.
     """
 
     def __init__(self, groups: Groups, flows: Flows, nbits: Floats, num_phases: int) -> None:
@@ -177,7 +177,7 @@ class CoarseRing:
         return times.take(self._entry_of)
 
     def _delay_per_phase(self, hops: Floats, delays: RandomDelays) -> Floats:
-        """Return what random delays add to a phase of each ring [s], in a small ring of the hops around its slowest."""
+        """Return each ring's random delay per phase [s], sampled on a small ring around its slowest hop."""
         pools = self._streams.effects(delays).pools.reshape(-1, *hops.shape)
         num = len(self._firsts)
         slowest = (hops + delays.means(pools)).argmax(axis=0)

@@ -18,7 +18,7 @@ STOPPED: Final = 1e20
 
 
 class DisturbedTraffic:
-    """Some `traffic`, of whose flows a share `duty` has a message at a time."""
+    """The model of disturbed `traffic`; `duty` is the fraction of its flows that are active at a time."""
 
     def __init__(self, traffic: Traffic, duty: float) -> None:
         self.traffic = traffic
@@ -35,7 +35,7 @@ class DisturbedTraffic:
         return cost, np.minimum(flows.seconds_in(state, cost), STOPPED)
 
     def times(self, starts: Floats, conditions: Conditions, step: float) -> Times:
-        """Return the result of `Traffic.shared` under some conditions."""
+        """Return the result of `Traffic.shared` under `conditions`."""
         return _DisturbedPassing(self, starts, conditions).follow(step)
 
 
@@ -43,8 +43,8 @@ class _DisturbedPassing(Passing):
     def __init__(self, model: DisturbedTraffic, starts: Floats, conditions: Conditions) -> None:
         self._model = model
         self._conditions = conditions
-        self._kept = np.full(len(model.traffic.nbits), STOPPED)  # each message's first pace at which it has moved
-        self._least = np.zeros(len(model.nbits))  # each flow's pace by TCP, as it was when its last message began
+        self._kept = np.full(len(model.traffic.nbits), STOPPED)  # from each message's first progress
+        self._least = np.zeros(len(model.nbits))  # by flow, from when its last message began
         super().__init__(model.traffic, starts, None)
 
     def follow(self, step: float) -> Times:

@@ -17,11 +17,11 @@ from psgdsim.sim.network.network import Network
 
 MAX_EXACT: Final = 24
 COARSE: Final = 0.05
-"""After `MAX_EXACT` changes of the rates, those within this share of the time so far count as one."""
+"""After `MAX_EXACT` rate changes, changes within this share of the time so far count as one."""
 
 
 class Flows:
-    """One flow from each of the places `src` to its entry in `dst`; `hosts` has the host of each place.
+    """One flow from each worker position in `src` to its entry in `dst`; `hosts` has each position's host.
 
     The `network` is in the given `state`.
 
@@ -69,7 +69,7 @@ class Flows:
             raise Parted("network.message_overhead.cpu")
 
     def shared_routes(self) -> Ints | None:
-        """Return a number for each flow that is equal for those between the same hosts; None if there are none."""
+        """Return a route index per flow, equal between the same hosts; None if no flows share a route."""
         routes, numbers = np.unique(np.array([self._src_host, self._dst_host]), axis=1, return_inverse=True)
         return numbers.ravel() if routes.shape[1] < len(self.src) else None
 
@@ -129,12 +129,12 @@ class Flows:
     # --- in other states of the links -------------------------------------------------------------------------
 
     def cost_in(self, state: LinkState) -> Floats:
-        """Return `cost`; it is infinite on a link that is down."""
+        """Return `cost` in another state of the links; it is infinite on a link that is down."""
         with np.errstate(divide="ignore"):
             return self._coefficient / self.goodput / state.bandwidth[self.link]
 
     def delay_in(self, state: LinkState) -> Floats:
-        """Return `delay`."""
+        """Return `delay` in another state of the links."""
         factor = 1.0 if self._tcp is None else self._tcp.latency_factor
         return self.delay + factor * self.along_routes(state.latency - self.state.latency)
 
@@ -183,7 +183,7 @@ class Flows:
         return np.bincount(self.flow, crossings * of_links[self.link], len(self.src)).astype(float)
 
     def load(self, nbits: Floats, pace: Floats, weight: float = 1.0) -> Load:
-        """Return the load if each flow stands for `weight` messages of `nbits` bits, at a pace [s/bit]."""
+        """Return the load if each flow stands for `weight` messages of `nbits` bits, at `bit_time` [s/bit]."""
         crossings = weight * np.floor(self._coefficient)  # the fraction is that of acknowledgements
         each = nbits.ravel()[self.flow]
         return Load(

@@ -1,4 +1,4 @@
-"""The prices of rings. Each hop has the mean rate that it gets if all members of all groups send together."""
+"""Cost models of rings. Each hop has the mean rate that it gets if all members of all groups send together."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class _RingPrice(Price):
         return total
 
     def is_exact(self, _starts: Floats, /) -> bool:
-        """Return whether its times are those of its messages."""
+        """Return whether the model's times equal those of simulated messages."""
         return self._windows is None and self._are_apart
 
     def _seconds_of(self, streams: Floats, delays: Floats) -> Floats:
@@ -101,13 +101,13 @@ class _RingPrice(Price):
         is_new = np.equal(shares, 1)  # a frozen worker begins no stream, but one that has begun continues
         sends = np.where(is_new, conditions.ready(groups.flat(begins))[groups.places].ravel(), begins.ravel())
         arrivals = self._streams.arrivals(sends, conditions, shares).reshape(begins.shape)
-        # As in a meeting, a chunk's hops have the latencies of the end, unless the ring was cut on its way.
+        # As in `AnalyticChunkedRing`, a chunk's hops have the final latencies, unless the ring fell back midway.
         hops_at = np.where(is_new, arrivals.ravel(), begins.ravel())
         delays = conditions.at(hops_at, self._streams.delay).reshape(begins.shape)
         return groups.flat(begins) + self._seconds_of(arrivals - begins, delays)
 
     def sent_before(self, starts: Floats, stops: Floats) -> Ints:
-        """The bytes of a ring in chunks count once all members have entered."""
+        """Return the sizes sent before `stops`; a chunked ring's bytes count once all members have entered."""
         return self.sent * (self.groups.latest(starts) < stops)[:, None]
 
 
@@ -128,13 +128,13 @@ class Streams(_RingPrice):
         return network.nbits(self._sent[..., 0])
 
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether its times are those of its streams, which share links as priced if they begin together."""
+        """Return whether the times equal those of simulated streams; on shared links, all must begin together."""
         if self._windows is not None:
             return False
         return self._are_apart or bool(np.ptp(self.groups.largest(starts)) <= 1e-7 * self.seconds.max())
 
     def passage(self, starts: Floats) -> Passage:
-        """Perform it, given when each worker enters [s]."""
+        """Return the collective's timing, given when each worker enters [s]."""
         begins = self.groups.latest(starts)
         seconds = self._warm_seconds
         if self._windows is not None:
@@ -144,7 +144,7 @@ class Streams(_RingPrice):
         return Passage(begins + seconds, seconds)
 
     def course(self, starts: Floats, conditions: Conditions) -> Floats:
-        """Return roughly when each worker ends under some conditions [s]."""
+        """Return each worker's approximate end time under `conditions` [s]."""
         return self._ends_of_streams(self.groups.latest(starts)[self.groups.places], conditions)
 
 
@@ -216,7 +216,7 @@ class PlainRing(_Recurrence):
             starts = np.maximum(arrivals, from_predecessors(arrivals))
 
     def passage(self, starts: Floats) -> Passage:
-        """Perform it, given when each worker enters [s]."""
+        """Return the collective's timing, given when each worker enters [s]."""
         starts = starts[self.groups.places]
         if not self._paths or self._may_fall_idle(starts):
             passage = self._phase_by_phase(starts, self._phases(starts, self._windows))
@@ -228,7 +228,7 @@ class PlainRing(_Recurrence):
         return Passage(*map(self.groups.flat, passage))
 
     def course(self, starts: Floats, conditions: Conditions) -> Floats:
-        """Return roughly when each worker ends under some conditions [s]."""
+        """Return each worker's approximate end time under `conditions` [s]."""
         return self._coarse.ends(starts, conditions)
 
     def _ramp(self, windows: Windows, starts: Floats) -> Floats:
@@ -248,7 +248,7 @@ class PlainRing(_Recurrence):
         ready = starts + self._ramp(copy.copy(self._windows), starts)
         bearable = ready.max(axis=0) + NEGLIGIBLE * (self.seconds + np.ptp(starts))
         # Follow each member's first part while it finds idle connections, each of which delays it further.
-        # A member runs dry when the latest of those between it and that part's origin does.
+        # A member runs out of parts when the latest member between it and that part's origin does.
         place, ring = np.indices(ready.shape).reshape(2, -1)
         front: Floats = ready.ravel()
         dry = np.zeros_like(front)
@@ -302,7 +302,7 @@ class RingInChunks(_Recurrence):
         return Passage(ends + laps, transfer + laps)
 
     def passage(self, starts: Floats) -> Passage:
-        """Perform it, given when each worker enters [s]."""
+        """Return the collective's timing, given when each worker enters [s]."""
         starts = starts[self.groups.places]
         lost = np.zeros(1)
         if self._windows is not None:
@@ -311,7 +311,10 @@ class RingInChunks(_Recurrence):
         return Passage(self.groups.flat(ends), self.groups.flat(transfer + lost))
 
     def course(self, starts: Floats, conditions: Conditions) -> Floats:
-        """From its first disturbance on, or from its last entry if that is later, the rest of a ring is streams."""
+        """Return each worker's approximate end time under `conditions` [s].
+
+        A ring continues as streams from its first disturbance on, or from its last entry if that is later.
+        """
         groups = self.groups
         entries = starts[groups.places]
         ends = self._grouped_passage(entries).ends

@@ -38,7 +38,7 @@ class Round(NamedTuple):
 
 
 class Frames(NamedTuple):
-    """The sizes of a payload and of its parts; `lengths` has those of the groups' vectors if they may differ."""
+    """The sizes of a payload and its parts; `lengths` has each group's vector length if these may differ."""
 
     sizes_of: SizesOf
     payload: Payload

@@ -28,7 +28,7 @@ NUM_PIECES: Final = 8
 
 
 class _Runs:
-    """The entries of an array that have the same key, for keys from 0 to `num - 1`."""
+    """An index from each key, 0 to `num - 1`, to the entries of an array that have this key."""
 
     def __init__(self, keys: Ints, num: int) -> None:
         self._order = np.argsort(keys, kind="stable")
@@ -36,7 +36,7 @@ class _Runs:
         self._firsts = np.cumsum(self._counts) - self._counts
 
     def of(self, keys: Ints) -> tuple[Ints, Ints]:
-        """Return all entries with some keys, and for each the index of its key in `keys`."""
+        """Return all entries that have one of `keys`, and for each entry the index of its key in `keys`."""
         counts = self._counts[keys]
         owner = np.repeat(np.arange(len(keys)), counts)
         shifts = self._firsts[keys] - (np.cumsum(counts) - counts)
@@ -44,7 +44,7 @@ class _Runs:
 
 
 class Spans(NamedTuple):
-    """Messages on some `flows`: the flow of each, and when it enters and leaves its links [s]."""
+    """Messages on `flows`: each message's flow, and when it enters and leaves its links [s]."""
 
     flows: Flows
     flow: Ints
@@ -101,7 +101,7 @@ class Order:
 
 
 class _Gates:
-    """The state of the gates in one passage; `times` has when each has opened [s]."""
+    """The state of the gates in one run of a collective; `times` has when each gate opened [s]."""
 
     def __init__(self, order: Order) -> None:
         self._order = order
@@ -156,7 +156,7 @@ class Traffic:
         return Passing(self, starts, windows, earliest).run(pace_of, step)
 
     def bottlenecks(self, messages: Ints) -> Floats:
-        """Return a bound on the time of each of some messages on its links, if they all enter together [s]."""
+        """Return a bound on each message's time on its links, if all `messages` enter together [s]."""
         flows = self.flows
         entry, owner = self._entries.of(self.flow[messages])
         link = flows.link[entry]
@@ -167,7 +167,7 @@ class Traffic:
         return seconds
 
     def on_links(self, messages: Ints) -> Ints:
-        """Return how many of some messages load each link."""
+        """Return how many of `messages` load each link."""
         entry, _ = self._entries.of(self.flow[messages])
         return np.bincount(self.flows.link[entry], minlength=self.flows.num_links)
 
@@ -197,7 +197,7 @@ class Traffic:
 
 
 class Passing:
-    """One passage of some traffic, whose clocks start at these times [s]."""
+    """A solver for one run of `traffic`, whose clocks begin at `starts` [s]."""
 
     def __init__(
         self, traffic: Traffic, starts: Floats, windows: Windows | None, earliest: Floats | None = None
@@ -215,7 +215,7 @@ class Passing:
         self._send(*self._gates.reach(traffic.order.first, starts))
 
     def run(self, pace_of: Callable[[Ints], Floats], step: float) -> Times:
-        """Return all times, given the time per bit of messages on some flows, and the length of a step [s]."""
+        """Return all times, given a function from flows to their time per bit, and the length of a step [s]."""
         while len(self._live) or len(self._waiting):
             self._advance(pace_of(self._traffic.flow[self._live]), step)
         return self._times()

@@ -1,4 +1,4 @@
-"""The prices of collectives whose messages leave in rounds: trees, recursive doubling, and leaders."""
+"""Cost models of collectives whose messages leave in rounds: trees, recursive doubling, and leaders."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ from psgdsim.sim.network.ring_model import from_predecessors
 _Number = TypeVar("_Number", bound=np.generic)
 
 Connect = Callable[[Ints, Ints], tuple[Flows, Windows | None]]
-"""Returns the connections from some workers to others."""
+"""A function from sender and receiver positions to their flows and congestion windows."""
 
 NUM_STEPS: Final = 400
 NUM_DISTURBED_STEPS: Final = 100
 NUM_ROUGH_STEPS: Final = 20
-"""About how often the rates on shared links are computed: in a passage, in a course, and for `Price.seconds`."""
+"""The approximate number of rate updates on shared links for a model's `timing`, `rough_ends` and `seconds`."""
 
 FEW_LEADERS: Final = 16
 FEW_MESSAGES: Final = 2**16
@@ -45,7 +45,7 @@ NUM_BULKS: Final = 16
 
 
 def price_of_rounds(network: Network, connect: Connect, exchange: Exchange, groups: Groups, frames: Frames) -> Price:
-    """Return the price of a collective with one of the patterns in `SCHEDULED`."""
+    """Return the cost model of a collective with one of the patterns in `SCHEDULED`."""
     if exchange.pattern is Pattern.BROADCAST and groups.places[0, 0] and frames.payload is None:
         raise Parted("strategy (only the root of a broadcast knows its size)")
     if exchange.pattern is Pattern.LEADER_ALL_REDUCE and not _are_few(groups.places[:: exchange.group_size]):
@@ -77,7 +77,7 @@ class Schedule(Price):
         numbers = np.repeat(np.arange(len(rounds)), counts)
         order = Order(numbers, lanes + self._src, lanes + dst, self._num_lanes * places.size)
         self._traffic = Traffic(flows, flow, network.nbits(self._frames[:, 0]), order)
-        self._checked: tuple[Floats, Times | None] | None = None  # `is_exact` follows a passage with the same starts
+        self._checked: tuple[Floats, Times | None] | None = None  # `is_exact` gets the same starts as `timing`
         self.has_shared_rounds = flows.has_sharing
         self.sent = self._total(self._frames)
         self._describe(np.split(np.arange(len(flow)), np.cumsum(counts)[:-1]))
@@ -140,16 +140,16 @@ class Schedule(Price):
         return self._unhindered(starts) or self._shared(starts, windows, self.seconds.max() / NUM_STEPS)
 
     def exact_spans(self, starts: Floats) -> tuple[Spans, Floats] | None:
-        """Return its messages and when each worker ends [s]; None if they are estimates."""
+        """Return the messages' spans and each worker's end time [s]; None if these are estimates."""
         times = self._unhindered(starts)
         return None if times is None else (self._spans(times), self._ends(times))
 
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether its times are those of its messages, given when each worker enters [s]."""
+        """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
         return self._unhindered(starts) is not None
 
     def passage(self, starts: Floats) -> Passage:
-        """Perform it, given when each worker enters [s]."""
+        """Return the collective's timing, given when each worker enters [s]."""
         times = self._times(starts, self._windows)
         ends = self._ends(times)
         return Passage(ends, np.minimum(ends - starts, self._transfer(times)))
@@ -160,7 +160,7 @@ class Schedule(Price):
         return DisturbedTraffic(self._traffic, min(1.0, max(self.load.most.sum(), 1.0) / max(num_crossings, 1.0)))
 
     def course(self, starts: Floats, conditions: Conditions) -> Floats:
-        """Return roughly when each worker ends under some conditions [s]."""
+        """Return each worker's approximate end time under `conditions` [s]."""
         step = self.seconds.max() / NUM_DISTURBED_STEPS
         return self._ends(self._disturbed.times(np.tile(starts, self._num_lanes), conditions, step))
 
@@ -202,7 +202,7 @@ def _joined(demands: Sequence[Demand]) -> Demand:
 
 
 class ManyLeaders(Price):
-    """A reduction to the leaders, their ring and a broadcast, each with a price of its own."""
+    """A reduction to the leaders, their ring and a broadcast, each with its own cost model."""
 
     def __init__(self, network: Network, connect: Connect, groups: Groups, group_size: int, frames: Frames) -> None:
         rounds = reduction(groups.size, group_size, frames)
@@ -234,7 +234,7 @@ class ManyLeaders(Price):
         return replaced
 
     def is_exact(self, starts: Floats, /) -> bool:
-        """Return whether its times are those of its messages, given when each worker enters [s]."""
+        """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
         if (found := self._up.exact_spans(starts)) is None or not self._ring.is_exact(starts[self._leaders]):
             return False
         up, reduced = found
@@ -246,7 +246,7 @@ class ManyLeaders(Price):
         return found is not None and not overload(up, ring, found[0])
 
     def passage(self, starts: Floats) -> Passage:
-        """Perform it, given when each worker enters [s]."""
+        """Return the collective's timing, given when each worker enters [s]."""
         up = self._up.passage(starts)
         reduced = up.ends
         if self.has_shared_rounds and not self.is_exact(starts):
@@ -260,7 +260,7 @@ class ManyLeaders(Price):
         return Passage(down.ends, transfer)
 
     def course(self, starts: Floats, conditions: Conditions) -> Floats:
-        """Return roughly when each worker ends under some conditions [s]."""
+        """Return each worker's approximate end time under `conditions` [s]."""
         reduced = self._up.course(starts, conditions)
         ends = self._ring.course(reduced[self._leaders], conditions.among(self._leaders))
         return self._down.course(self._with_leaders(reduced, ends), conditions)

@@ -1,4 +1,7 @@
-"""Linear codes for the sum of gradients, as plain numpy: what each worker sends, and how the sum is decoded.
+"""Linear codes for the sum of gradients, in plain numpy: each worker's coefficients, and the decoding weights.
 
-Begin with `base`, then `parts`.
+`registry` turns the scenario's `code` into a `GradientCode` from `cyclic`, `fractional`, `approximate` or `matrix`.
+A worker encodes with the code's `row`, and the receiver decodes with the `weights` of the workers that have replied.
+
+Read `base` first, then `registry`.
 """

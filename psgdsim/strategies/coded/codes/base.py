@@ -21,7 +21,7 @@ class GradientCode(ABC):
     Attributes:
         num_blocks: the number of blocks; N unless a subclass changes it.
         is_exact: whether decoding gives the exact gradient.
-        note: what a run should say about the code; may be empty.
+        note: a note on the code, shown before the run; may be empty.
     """
 
     is_exact = True
@@ -45,7 +45,7 @@ class GradientCode(ABC):
             arrived: the workers whose sums have arrived, in arrival order.
 
         Returns:
-            Weights of some of these workers; None if their sums are not enough.
+            Weights for a subset of these workers; None if their sums are not enough.
         """
 
     def growth(self) -> float:

@@ -43,7 +43,7 @@ def cyclic_code(num: int, stragglers: int, pieces: int, seed: int) -> GradientCo
     """
     if pieces == 1 and (ring := _random_ring(num, stragglers, seed)):
         return ring
-    teams = in_place_of_rings(num, stragglers, pieces)  # what it refuses, rings cannot do either
+    teams = in_place_of_rings(num, stragglers, pieces)  # if this raises, rings would fail too
     return _small_rings(num, stragglers, pieces, seed) or teams
 
 
@@ -63,7 +63,7 @@ class RandomRing(GradientCode):
         self.matrix = matrix
 
     def growth(self) -> float:
-        """Return that of the worst set of stragglers."""
+        """Return the growth of rounding errors for the worst set of stragglers."""
         return MatrixCode(self.matrix[..., None], self.stragglers).growth() if self.stragglers else 1.0
 
     def row(self, worker: int) -> dict[int, float]:
@@ -126,7 +126,7 @@ class SmallRings(GradientCode):
             self.note = f"{len(rings)} groups of workers code their own blocks, which keeps rounding errors small"
 
     def growth(self) -> float:
-        """Return that of the worst set of stragglers."""
+        """Return the growth of rounding errors for the worst set of stragglers."""
         return max(ring.growth() for ring in self._rings)
 
     def row(self, worker: int) -> dict[int, Weight]:

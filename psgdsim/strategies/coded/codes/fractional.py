@@ -78,7 +78,7 @@ class TeamRepetition(GradientCode):
             )
 
     def growth(self) -> float:
-        """Return that of the worst set of stragglers."""
+        """Return the growth of rounding errors for the worst set of stragglers."""
         return self._teams.growth()
 
     def row(self, worker: int) -> dict[int, Weight]:

@@ -80,7 +80,7 @@ class MatrixCode(GradientCode):
         return _nonzero_rows(decoder / self._norms)
 
     def growth(self) -> float:
-        """Return that of the worst set of stragglers."""
+        """Return the growth of rounding errors for the worst set of stragglers; 1 for an approximate code."""
         return self.worst_case.growth if self.is_exact else 1.0
 
     def deviation(self, stragglers: Sequence[int]) -> float:
@@ -89,7 +89,7 @@ class MatrixCode(GradientCode):
         return float(np.abs(columns @ np.linalg.lstsq(columns, self._target)[0] - self._target).max())
 
     def largest_weight(self, straggler_sets: np.ndarray) -> float:
-        """Return the largest decoding weight for some sets of stragglers; infinity if a set cannot be decoded."""
+        """Return the largest decoding weight for these sets of stragglers; infinity if a set cannot be decoded."""
         return max(float(np.abs(decoders / self._norms).max()) for decoders in self._in_batches(straggler_sets))
 
     @cached_property
@@ -98,7 +98,7 @@ class MatrixCode(GradientCode):
         return self.worst_of(straggler_sets(self.num, self.stragglers))
 
     def worst_of(self, straggler_sets: np.ndarray) -> WorstCase:
-        """Return the worst of some sets of stragglers. Without coding, the growth of rounding errors would be 1."""
+        """Return the worst of these sets of stragglers. Without coding, the growth of rounding errors would be 1."""
         norms = [np.linalg.norm(decoders, axis=1).max(axis=1) for decoders in self._in_batches(straggler_sets)]
         growths = np.concatenate(norms) / math.sqrt(self.num_blocks)
         return WorstCase(tuple(straggler_sets[growths.argmax()].tolist()), float(growths.max()))

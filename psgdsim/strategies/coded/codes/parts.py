@@ -31,7 +31,7 @@ class CodePart(MatrixPart):
 
     @property
     def is_random(self) -> bool:
-        """Whether it depends on a seed."""
+        """Whether the code depends on a seed."""
         return self.takes("rng") or self.takes("code_seed")
 
     def build(
@@ -80,7 +80,7 @@ class CodePart(MatrixPart):
         return coefficients
 
     def check(self, code: GradientCode, advice: str = "") -> str:
-        """Return what a run should say about a code that it has built.
+        """Check that a built code decodes, and return a note to show before the run.
 
         Args:
             code: the result of `build`.

@@ -1,7 +1,10 @@
 """Make a synchronous strategy survive lost workers, and admit new ones; `core.views` describes the protocol.
 
-The strategy's program needs no change. It runs once per view, on a node whose world is the members of that view, and
-continues from the state that it last passed to `Node.checkpoint`, as if it were resumed.
+The strategy's program needs no change. It runs once per view, on a node whose world is the members of that view
+(`view`), and continues from the state that it last passed to `Node.checkpoint`, as if it were resumed. `state`
+carries that state into the next view, and packs it for a worker that joins.
+
+Read `worker` first: it holds the loop over views.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A program's state on its way into the next view, or to another worker."""
+"""The transfer of a program's state into the next view, or to another worker."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ RESET: Final = "start anew"
 """In a state, the placeholder for a part that takes its initial value."""
 
 NUM_PARTS: Final = 8
-"""The messages of a copy, so that it may exceed the largest frame; fixed, because both models of `timed_as` send it."""
+"""Messages per state transfer, so that a state may exceed a frame; fixed, as both models of `timed_as` send them."""
 
 _PADDING: Final = "array of padding"
 _OUTLINE: Final = "outline of a container"
 
 
 def renewed(state: Any, initial: Any) -> Any:
-    """Return a state in new containers like those of `initial`, with its parts in place of `RESET`.
+    """Return `state` in new containers of the types in `initial`, with initial values in place of `RESET`.
 
     Example:
         >>> renewed({"step": 7, "codec": RESET}, {"step": 0, "codec": [0.0]})
@@ -61,7 +61,7 @@ def carried_over(initial: Any, own: Any, step: int) -> Any:
 def packed(state: Any, padding: int = 0) -> list[Payload]:
     """Return a state as `NUM_PARTS` payloads. An array that occurs several times, as the model does, is sent once.
 
-    A state without values may have some `padding` [byte], which only takes time.
+    A state without values may have `padding` [byte], which only adds transfer time.
     """
     plain, arrays = outline(state)
     names: dict[int, str] = {}

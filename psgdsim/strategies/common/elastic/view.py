@@ -139,7 +139,7 @@ class ViewTask:
 
 
 class _ViewOrder:
-    """Some blocks of a `SampleOrder`, numbered from 0."""
+    """The blocks of a `SampleOrder` that belong to a view's members, numbered from 0."""
 
     def __init__(self, order: SampleOrder, members: Sequence[int]) -> None:
         self._order, self._members, rows = order, members, order.rows
@@ -160,7 +160,7 @@ _ORDERS: Final[WeakValueDictionary[tuple[int, int], _ViewOrder]] = WeakValueDict
 
 
 def _order_of(order: SampleOrder, members: Sequence[int]) -> _ViewOrder:
-    """Return the blocks of some members; simulated ranks share them, or each would list all others."""
+    """Return the members' sample order; simulated ranks share it, or each rank would list all members."""
     key = id(order), id(members)  # an entry keeps both alive
     found = _ORDERS.get(key)
     if found is None:

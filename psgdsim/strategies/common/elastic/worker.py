@@ -30,17 +30,17 @@ class Plan(NamedTuple):
 
 
 class ViewEnded(Exception):
-    """Leave the program, which continues in the next view."""
+    """The signal to leave the strategy's program, which continues in the next view."""
 
 
 class ElasticWorker:
-    """The program of a worker.
+    """A worker's program that runs the strategy's program once per view.
 
     Only steps that end with a vote are ever interrupted. All members therefore give up the same step, and none of them
     leaves a view while others wait for it at a barrier.
 
     Attributes:
-        step: the last step whose state it has.
+        step: the last step whose state the worker has.
         state: that state; None before the first step.
     """
 
@@ -50,9 +50,9 @@ class ElasticWorker:
         self._plan = plan
         self.step, self._was_told_last = 0, False
         self.state: Any = None
-        self._own: Any = None  # the state whose error feedback it keeps when the members change
-        self._peers: tuple[int, ...] = ()  # the members when it had that state
-        self._received_nbytes = 0  # the master copies in the last state that it has received
+        self._own: Any = None  # the state whose error feedback outlasts a change of members
+        self._peers: tuple[int, ...] = ()  # the members at the time of that state
+        self._received_nbytes = 0  # the master copies in the last received state
         self._view = View(0, ())
         self._is_revoked = self._is_interruptible = False
         self._tried_at: float | None = None  # when the current step began, if it needs a vote [s]
@@ -68,7 +68,7 @@ class ElasticWorker:
                 return
 
     def _resume(self, saved: Any) -> None:
-        """Take the state of a checkpoint, if any; in a method of its own, so that no variable keeps it in memory."""
+        """Load a checkpoint's state, if any; a separate method, so that no local keeps the state in memory."""
         if saved is None:
             return
         members, self.state = saved
@@ -95,7 +95,7 @@ class ElasticWorker:
         return bool(has_ended)
 
     def _has_lost_residuals(self, view: View) -> bool:
-        """Return whether a member took along a part of residuals that are only meaningful as a sum.
+        """Return whether a lost member held one of the residuals that are only meaningful as a sum.
 
         In a codec's `Reduction`, each residual holds all differences so far between its worker's updates and the mean.
         These cancel out over all members. Without one of them, the rest would hit the model in a single step.
