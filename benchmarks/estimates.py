@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 import psgdsim
-from psgdsim.report.fidelity.measurement import rows_of
-from psgdsim.report.fidelity.training_steps import BLOCKS, LOCAL_STEP, LOCAL_TOKENS, SAMPLE
+from psgdsim.report.fidelity.measurement import read_bundled_table
+from psgdsim.report.fidelity.training_steps import LOCAL_STEP_TIME, LOCAL_TOKENS, MPT_SHAPES, SAMPLE_TIME
 
 Errors = Iterator[tuple[list[str], float]]
 """The relative error of each measured step, with the groups that it counts in."""
@@ -61,10 +61,10 @@ def playbook() -> Errors:
 
 def llm_foundry() -> Errors:
     """A micro-batch of FSDP on A100 and H100."""
-    for row in rows_of("llm_foundry"):
+    for row in read_bundled_table("llm_foundry"):
         gpus, batch, context = (int(row[key]) for key in ("gpus", "micro_batch", "context"))
         device = row["gpu"].partition("_")[0]
-        keys: dict[str, Any] = dict(zip(("model.layers", "model.width"), BLOCKS[row["model"]], strict=True))
+        keys: dict[str, Any] = dict(zip(("model.layers", "model.width"), MPT_SHAPES[row["model"]], strict=True))
         keys["strategy"] = RING | {"shard": {"stage": 3 if row["sharding"] == "FULL_SHARD" else 2}}
         job = gpus * batch * context / float(row["tokens_per_s"]), row["parameters"], "your scenario"
         options = {"gpus": gpus, "device": device, "batch_size": batch, "context": context, "bandwidth": "1600 Gbit/s"}
@@ -76,7 +76,7 @@ def llm_foundry() -> Errors:
 
 def adaptdl() -> Errors:
     """DDP on a cloud's Ethernet; the step on one machine is the compute time."""
-    rows = rows_of("adaptdl")
+    rows = read_bundled_table("adaptdl")
     series = [(row["model"], row["batch"], row["gpus_per_node"]) for row in rows]
     alone = {key: float(row["step_s"]) for key, row in zip(series, rows, strict=True) if row["nodes"] == "1"}
     for key, row in zip(series, rows, strict=True):
@@ -89,8 +89,8 @@ def adaptdl() -> Errors:
 
 def fsdp_slow_links() -> Errors:
     """FSDP between 12 sites, as one unit of stage 2."""
-    for row in rows_of("fsdp_slow_links"):
-        keys = taking(int(row["batch"]) * SAMPLE) | {"model.layers": 1, "model.width": None}
+    for row in read_bundled_table("fsdp_slow_links"):
+        keys = taking(int(row["batch"]) * SAMPLE_TIME) | {"model.layers": 1, "model.width": None}
         keys["strategy"] = RING | {"shard": {"stage": 2}}
         link = {"bandwidth": f"{row['gbit_per_s']} Gbit/s", "latency": f"{row['one_way_delay_ms']} ms"}
         yield ["all"], error(float(row["step_s"]), "110M", "your scenario", keys, sites=12, gpus=1, **link)
@@ -98,8 +98,8 @@ def fsdp_slow_links() -> Errors:
 
 def ft_diloco() -> Errors:
     """DiLoCo of torchft between two workers."""
-    for row in rows_of("ft_diloco"):
-        job = LOCAL_TOKENS / float(row["tokens_per_s"]), 51_192_320, "DiLoCo", taking(LOCAL_STEP)
+    for row in read_bundled_table("ft_diloco"):
+        job = LOCAL_TOKENS / float(row["tokens_per_s"]), 51_192_320, "DiLoCo", taking(LOCAL_STEP_TIME)
         link = {"bandwidth": f"{row['mbit_per_s']} Mbit/s", "latency": "10 ms"}
         yield ["all"], error(*job, sites=2, gpus=1, period=int(row["period"]), **link)
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import psgdsim
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.cli.output import show
 from psgdsim.report.units import bytes_text
 
@@ -41,7 +41,7 @@ def main(folder: Path) -> None:
     print("to see each worker's timeline, open these files in https://ui.perfetto.dev:")
     print(f"  {folder / 'sim/trace.json'}  {folder / 'real/trace.json'}\n", flush=True)
     rows = [row_of(RUNS[name][0], summary, summaries["alone"]) for name, summary in summaries.items()]
-    show(Table(("5 epochs at 100 Mbit/s", "time", "speed-up", "sent", "accuracy"), rows, right=(1, 2, 3, 4)))
+    show(TextTable(("5 epochs at 100 Mbit/s", "time", "speed-up", "sent", "accuracy"), rows, right=(1, 2, 3, 4)))
 
 
 def row_of(title: str, summary: Mapping[str, Any], alone: Mapping[str, Any]) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ from scipy.optimize import newton
 import psgdsim
 from psgdsim.report.metrics import Quantity, metric_over
 from psgdsim.report.plots.colours import method_styles
-from psgdsim.report.plots.curves import MEASURED
+from psgdsim.report.plots.curves import MEASURED_STYLE
 from psgdsim.report.plots.legends import merge_legends
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
@@ -46,8 +46,8 @@ def add_rings(axes: Axes, emulated: str, x: Quantity) -> None:
     sweep = psgdsim.load_sweep(emulated)
     styles = method_styles(sweep.table["name"])
     for name, run in zip(sweep.table["name"], sweep.runs, strict=True):
-        axes.plot(*metric_over(run, "test_loss", x), color=styles[name]["color"], **MEASURED)
-    axes.plot([], [], color="black", label="measured in real mode", **MEASURED)
+        axes.plot(*metric_over(run, "test_loss", x), color=styles[name]["color"], **MEASURED_STYLE)
+    axes.plot([], [], color="black", label="measured in real mode", **MEASURED_STYLE)
     axes.legend()
 
 

@@ -15,7 +15,7 @@ from psgdsim.fidelity.pairs import compare
 from psgdsim.fidelity.suite import Cell
 from psgdsim.real.launch import kept_template
 from psgdsim.report.plots.colours import method_styles
-from psgdsim.report.plots.curves import MEASURED, finish
+from psgdsim.report.plots.curves import MEASURED_STYLE, finish
 
 WORKERS = (1, 2, 4, 6, 8)
 WAYS = {
@@ -45,10 +45,10 @@ def main(emulate: str = "user") -> None:
     for name, style in method_styles(WAYS).items():
         simulated, real = speedups(*WAYS[name], emulate)
         axes.plot(WORKERS, simulated, label=name, **style)
-        axes.plot(WORKERS, real, color=style["color"], **MEASURED)
+        axes.plot(WORKERS, real, color=style["color"], **MEASURED_STYLE)
         pairs = (f"{num}: {one:.2f} / {other:.2f}" for num, one, other in zip(WORKERS, simulated, real, strict=True))
         sys.stdout.write(f"{name:20} simulated / real  {'   '.join(pairs)}\n")
-    axes.plot([], [], color="black", label="measured in real mode", **MEASURED)
+    axes.plot([], [], color="black", label="measured in real mode", **MEASURED_STYLE)
     axes.set(xlabel="number of workers", ylabel="speed-up in samples per second", ylim=(0, None))
     axes.legend(frameon=False)
     finish(axes, title)

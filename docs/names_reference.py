@@ -7,12 +7,12 @@ from typing import Any
 
 from python_reference import escape
 
-from psgdsim.base.names import Differs, key_of, names_of
-from psgdsim.base.registry import Family
+from psgdsim.base.names import RejectedAlias, aliased_key, aliases_of
+from psgdsim.base.registry import PartRegistry
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.reading.advice import refusal
+from psgdsim.scenario.reading.advice import format_key_refusal
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.vocabulary import other_kinds, other_names, presets_of
+from psgdsim.scenario.vocabulary import key_aliases, kind_aliases, presets_of
 
 HEAD = """# Names in other tools and in papers
 
@@ -24,9 +24,9 @@ thing; otherwise the error says what to write, with your value in place of X.
 
 def names_page() -> str:
     """Return the page."""
-    keys = names_of(Scenario).keys
+    keys = aliases_of(Scenario).keys
     lines = [HEAD, "## Keys at the top", ""]
-    lines += _table(("you write", "it means"), ((_codes(names), _codes([key])) for key, names in other_names().items()))
+    lines += _table(("you write", "it means"), ((_codes(names), _codes([key])) for key, names in key_aliases().items()))
     translated = {names: meaning for names, meaning in keys.items() if callable(meaning) and meaning.__doc__}
     lines += _table(("key", "what psgdsim does"), _accepted(translated))
     lines += _table(("refused", "why"), _refused(keys))
@@ -36,12 +36,12 @@ def names_page() -> str:
     return "\n".join(lines)
 
 
-def _family(family: Family) -> Iterator[str]:
+def _family(family: PartRegistry) -> Iterator[str]:
     parts = [part for part in family if part.is_built_in and not part.module.startswith("psgdsim.testing")]
     kinds = [(_codes(row.names), f"`{row.spec}`") for row in presets_of(family)]
-    kinds += [(_codes(other_kinds(part)), f"`{part.name}`") for part in parts if other_kinds(part)]
+    kinds += [(_codes(kind_aliases(part)), f"`{part.name}`") for part in parts if kind_aliases(part)]
     yield from _table(("kind", "it means"), kinds)
-    owners = {"any": family.names.keys} | {f"`{part.name}`": names_of(part.factory).keys for part in parts}
+    owners = {"any": family.names.keys} | {f"`{part.name}`": aliases_of(part.factory).keys for part in parts}
     accepted = [(owner, *row) for owner, table in owners.items() for row in _accepted(table)]
     yield from _table(("in", "key", "it means"), accepted)
     refused = [("kind", *row) for row in _refused(family.names.kinds)]
@@ -51,15 +51,15 @@ def _family(family: Family) -> Iterator[str]:
 
 def _accepted(table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for names, meaning in table.items():
-        if not isinstance(meaning, Differs):
-            key = key_of(meaning)
+        if not isinstance(meaning, RejectedAlias):
+            key = aliased_key(meaning)
             yield _codes(names.split()), escape(meaning.__doc__ or "") if key is None else f"`{key}`"
 
 
 def _refused(table: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for names, meaning in table.items():
-        if isinstance(meaning, Differs):
-            yield _codes(names.split()), escape(refusal(meaning, "X"))
+        if isinstance(meaning, RejectedAlias):
+            yield _codes(names.split()), escape(format_key_refusal(meaning, "X"))
 
 
 def _codes(names: Iterable[str]) -> str:

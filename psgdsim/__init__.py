@@ -18,7 +18,7 @@ from psgdsim.base.system import search_path as _search_path
 from psgdsim.base.xla import internals as _internals
 
 # Both must come before any library is used.
-_search_path.adopt()
+_search_path.adopt_parent_path()
 _pools.limit_size(has_started=_internals.has_started_backend())
 
 __all__ = [

@@ -20,13 +20,13 @@ from psgdsim.base.errors import (
     SimulationError,
     Standstill,
     StrategyError,
-    closest,
-    nearest,
-    of_program,
-    place,
-    shown,
-    told,
 )
+from psgdsim.base.errors import closest_name as closest
+from psgdsim.base.errors import error_location as place
+from psgdsim.base.errors import format_error as told
+from psgdsim.base.errors import format_value as shown
+from psgdsim.base.errors import name_hint as nearest
+from psgdsim.base.errors import wrap_program_error as of_program
 
 __all__ = [
     "CheckpointError",

@@ -3,6 +3,7 @@
 The public import path; the code is in `psgdsim.base.per_rank`.
 """
 
-from psgdsim.base.per_rank import ByRank, Each, Parted, PerRank, per_rank, pick
+from psgdsim.base.per_rank import ByRank, Each, PerRank, per_rank, pick
+from psgdsim.base.per_rank import EngineNotApplicable as Parted
 
 __all__ = ["ByRank", "Each", "Parted", "PerRank", "per_rank", "pick"]

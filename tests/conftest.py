@@ -19,7 +19,7 @@ from hypothesis import HealthCheck, settings
 
 from psgdsim.base.system import event_loop
 from psgdsim.base.system.platforms import IS_WINDOWS
-from psgdsim.base.wording import on_the_command_line
+from psgdsim.base.wording import cli_wording
 from psgdsim.base.xla.jit import use_cache_on_disk
 from psgdsim.scenario.parts.families import FAMILIES
 
@@ -66,7 +66,7 @@ def tiny() -> dict[str, Any]:
 @pytest.fixture
 def command_line() -> Iterator[None]:
     """Messages name flags, as they do for the command."""
-    with on_the_command_line():
+    with cli_wording():
         yield
 
 

@@ -21,13 +21,13 @@ from typing import Any, Final
 from psgdsim.base.functions import closure_values, code_names, nested_code
 from psgdsim.base.generators import generator_state, global_generators, is_global_generator
 from psgdsim.base.lazy import np
-from psgdsim.base.sources import is_library, is_users, top_of
+from psgdsim.base.sources import is_library, is_users, top_level_name
 
 MAX_NBYTES: Final = 2**30
 """Of a larger array, evenly spaced rows of about this size are hashed."""
 
 _ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})
-_OF_THE_PROCESS: Final = frozenset({"Random", "RandomState", "Logger"})
+_PER_PROCESS_CLASSES: Final = frozenset({"Random", "RandomState", "Logger"})
 """Classes whose objects differ between processes: the generator behind `random.randint`, and a script's logger."""
 
 _HASHED_MODULES: Final = {
@@ -48,7 +48,7 @@ def content_digest(root: object) -> str:
         >>> [content_digest(scale(factor)) == content_digest(scale(2)) for factor in (2, 3)]
         [True, False]
     """
-    return _digest(root, _parts)
+    return _digest(root, _object_parts)
 
 
 def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
@@ -63,8 +63,8 @@ def factory_digest(factory: object) -> tuple[str, list[FunctionType]]:
     def parts_of(value: Any) -> list[Any]:
         if isinstance(value, FunctionType) and not is_library(value.__globals__.get("__name__", "")):
             functions.append(value)
-            return _of_own_function(value)
-        return _parts(value) + _details(value)
+            return _user_function_parts(value)
+        return _object_parts(value) + _factory_only_parts(value)
 
     return _digest(factory, parts_of), functions
 
@@ -105,83 +105,83 @@ def _is_user_data(value: object) -> bool:
 
 
 def _digest(root: object, parts_of: Callable[[Any], list[Any]]) -> str:
-    found, todo = hashlib.sha256(), [root]
+    hasher, todo = hashlib.sha256(), [root]
     seen: dict[int, tuple[int, object]] = {}  # it holds each object, so that no other gets its id
     while todo:
         value = todo.pop()
         if type(value) in _ATOMS:
-            found.update(f"{value:x},".encode() if type(value) is int else f"{value!a},".encode())
+            hasher.update(f"{value:x},".encode() if type(value) is int else f"{value!a},".encode())
         elif id(value) in seen:
-            found.update(f"@{seen[id(value)][0]},".encode())
+            hasher.update(f"@{seen[id(value)][0]},".encode())
         else:
             if type(value) not in (tuple, frozenset):  # whether equal constants are one object is up to Python
                 seen[id(value)] = len(seen), value
             parts = parts_of(value)
-            found.update(f"{type(value).__qualname__}({len(parts)}".encode())
+            hasher.update(f"{type(value).__qualname__}({len(parts)}".encode())
             todo += parts
-    return found.hexdigest()
+    return hasher.hexdigest()
 
 
-def _parts(value: Any) -> list[Any]:
+def _object_parts(value: Any) -> list[Any]:
     """Return the values that determine an object, or its attributes if the object hides its state."""
     with suppress(Exception):  # the object's own code may raise anything
-        return _of_code(value) or _of_array(value) or _of_values(value)
+        return _code_parts(value) or _array_parts(value) or _value_parts(value)
     with suppress(Exception):
         return [type(value), dict(vars(value))]
     return []
 
 
-def _of_code(value: Any) -> list[Any]:
+def _code_parts(value: Any) -> list[Any]:
     """Return the parts of a module, class or function, without the user's file names and lines; else nothing."""
     if isinstance(value, ModuleType | BuiltinFunctionType):
         return [value.__name__]
     if isinstance(value, CodeType):
         return [value.co_code, value.co_consts, value.co_names]
     if isinstance(value, type):
-        return _of_class(value)
+        return _class_parts(value)
     if isinstance(value, FunctionType):
-        return _of_function(value)
+        return _function_parts(value)
     if isinstance(value, property):
         return [value.fget]
     is_wrapper = isinstance(value, classmethod) or (callable(value) and not isinstance(value, MethodType))
-    return _wrapped(value) if is_wrapper else []
+    return _wrapper_parts(value) if is_wrapper else []
 
 
-def _wrapped(wrapper: Any) -> list[Any]:
+def _wrapper_parts(wrapper: Any) -> list[Any]:
     """Return the function that a wrapper holds, such as that of `jax.jit` without its cache; else nothing."""
     is_plain = inspect.unwrap(wrapper) is wrapper  # it raises for a proxy that makes up attributes without end
     return [] if is_plain else [wrapper.__wrapped__]
 
 
-def _of_class(kind: type) -> list[Any]:
+def _class_parts(kind: type) -> list[Any]:
     if is_library(kind.__module__):
         module = _HASHED_MODULES.get(kind.__module__, kind.__module__)
         return [_HASHED_MODULES.get(f"{kind.__module__}.{kind.__qualname__}", module), kind.__qualname__]
-    defined = _as_defined(kind).items()
-    own = [(name, each) for name, each in defined if isinstance(each, FunctionType) or name[:2] != "__"]
-    return [kind.__qualname__, kind.__bases__, *own]
+    defined = _class_attributes(kind).items()
+    members = [(name, member) for name, member in defined if isinstance(member, FunctionType) or name[:2] != "__"]
+    return [kind.__qualname__, kind.__bases__, *members]
 
 
-def _as_defined(kind: type) -> dict[str, Any]:
+def _class_attributes(kind: type) -> dict[str, Any]:
     """Return a class's attributes, without the wrapper that PyTorch gives an optimizer's `step` at its first use."""
     attributes = dict(vars(kind))
     step = attributes.get("step")
-    original = _unhooked(step)
+    original = _unwrap_step(step)
     if original is step:
         return attributes
-    if any(_unhooked(vars(base).get("step")) is original for base in kind.__mro__[1:]):
+    if any(_unwrap_step(vars(base).get("step")) is original for base in kind.__mro__[1:]):
         del attributes["step"]
     else:
         attributes["step"] = original
     return attributes
 
 
-def _unhooked(step: Any) -> Any:
+def _unwrap_step(step: Any) -> Any:
     is_hooked = isinstance(step, FunctionType) and "hooked" in vars(step)
     return getattr(step, "__wrapped__", step) if is_hooked else step
 
 
-def _of_function(function: FunctionType) -> list[Any]:
+def _function_parts(function: FunctionType) -> list[Any]:
     parts = [function.__qualname__, *closure_values(function).values()]
     if is_library(function.__globals__.get("__name__", "")):
         return parts
@@ -190,13 +190,13 @@ def _of_function(function: FunctionType) -> list[Any]:
     for space in spaces:  # it grows by the user's modules, for `nets.UNet`
         for value in (space[name] for name in names if name in space):
             parts.append(value)
-            is_own = isinstance(value, ModuleType) and not is_library(value.__name__)
-            if is_own and all(vars(value) is not each for each in spaces):
+            is_user_module = isinstance(value, ModuleType) and not is_library(value.__name__)
+            if is_user_module and all(vars(value) is not known for known in spaces):
                 spaces.append(vars(value))
     return [*parts, function.__code__, function.__defaults__, function.__kwdefaults__]
 
 
-def _of_own_function(function: FunctionType) -> list[Any]:
+def _user_function_parts(function: FunctionType) -> list[Any]:
     """Return the parts of a user's function for `factory_digest`."""
     code, space = function.__code__, function.__globals__
     read = _operands(code, "LOAD_GLOBAL", "LOAD_NAME")
@@ -207,9 +207,9 @@ def _of_own_function(function: FunctionType) -> list[Any]:
     modules = [
         *closure_values(function).values(),
         *map(space.get, read),
-        *map(_imported, _operands(code, "IMPORT_NAME")),
+        *map(_import_user_module, _operands(code, "IMPORT_NAME")),
     ]
-    values += _attributes(modules, code_names(code))
+    values += _module_attributes(modules, code_names(code))
     return [*values, code, function.__defaults__, function.__kwdefaults__, dict(vars(function))]
 
 
@@ -219,27 +219,27 @@ def _operands(code: CodeType, *operations: str) -> list[str]:
     return list(dict.fromkeys(instruction.argval for instruction in instructions if instruction.opname in operations))
 
 
-def _imported(name: str) -> ModuleType | None:
+def _import_user_module(name: str) -> ModuleType | None:
     """Return a user's module that a function imports; the hash must be the same before and after its first call."""
     with suppress(Exception):  # the function will report it
-        return importlib.import_module(name) if is_users(top_of(name)) else None
+        return importlib.import_module(name) if is_users(top_level_name(name)) else None
     return None
 
 
-def _attributes(values: list[Any], names: list[str]) -> list[Any]:
+def _module_attributes(values: list[Any], names: list[str]) -> list[Any]:
     """Return the attributes `names` of the user's modules in `values`, including their submodules."""
-    found, seen, todo = [], set(), list(values)
+    collected, seen, todo = [], set(), list(values)
     while todo:
         module = todo.pop()
-        if isinstance(module, ModuleType) and module not in seen and is_users(top_of(module.__name__)):
+        if isinstance(module, ModuleType) and module not in seen and is_users(top_level_name(module.__name__)):
             seen.add(module)
             attributes = [vars(module)[name] for name in names if name in vars(module)]
-            found += attributes
+            collected += attributes
             todo += attributes
-    return found
+    return collected
 
 
-def _details(value: Any) -> list[Any]:
+def _factory_only_parts(value: Any) -> list[Any]:
     """Return the parts that only `factory_digest` covers."""
     if isinstance(value, CodeType):
         return [value.co_varnames, value.co_freevars, value.co_exceptiontable]
@@ -247,41 +247,41 @@ def _details(value: Any) -> list[Any]:
         return [getattr(value, name, None) for name in ("jvp", "fwd", "bwd")]
     if type(value).__name__ in ("Random", "RandomState") and not is_global_generator(value):
         with suppress(Exception):
-            return _state(value)
+            return _pickle_state(value)
     return []
 
 
-def _of_array(value: Any) -> list[Any]:
+def _array_parts(value: Any) -> list[Any]:
     """Return the parts of an array or a tensor; else nothing."""
     if isinstance(value, np.generic):
         return [value.tobytes()]
     if isinstance(value, np.ndarray) and value.dtype.hasobject:
         return [value.tolist()]
     if isinstance(value, np.ndarray):
-        rows = np.ascontiguousarray(_rows(value)).reshape(-1).view(np.uint8)
+        rows = np.ascontiguousarray(_sample_rows(value)).reshape(-1).view(np.uint8)
         return [str(value.dtype), value.shape, hashlib.sha256(rows.data).digest()]
     if (torch := sys.modules.get("torch")) is not None and isinstance(value, torch.Tensor):
-        flat = _rows(value.detach()).cpu().contiguous().reshape(-1).view(torch.uint8)
+        flat = _sample_rows(value.detach()).cpu().contiguous().reshape(-1).view(torch.uint8)
         return [str(value.dtype), tuple(value.shape), value.requires_grad, hashlib.sha256(flat.numpy()).digest()]
     return []
 
 
-def _of_values(value: Any) -> list[Any]:
+def _value_parts(value: Any) -> list[Any]:
     kind = type(value)
     if kind in (list, tuple, dict):
         return list(value.items() if kind is dict else value)
     if isinstance(value, set | frozenset):  # the order of texts differs between processes
-        return sorted(repr(each) for each in value if type(each) in (*_ATOMS, tuple))
+        return sorted(repr(member) for member in value if type(member) in (*_ATOMS, tuple))
     if dataclasses.is_dataclass(kind) and is_library(kind.__module__):  # without what it has cached
-        return [kind, *(getattr(value, each.name) for each in dataclasses.fields(kind))]
-    return [] if kind.__name__ in _OF_THE_PROCESS else _state(value)
+        return [kind, *(getattr(value, field.name) for field in dataclasses.fields(kind))]
+    return [] if kind.__name__ in _PER_PROCESS_CLASSES else _pickle_state(value)
 
 
-def _rows(array: Any) -> Any:
+def _sample_rows(array: Any) -> Any:
     return array if array.nbytes <= MAX_NBYTES else array[:: math.ceil(array.nbytes / MAX_NBYTES)]
 
 
-def _state(value: Any) -> list[Any]:
+def _pickle_state(value: Any) -> list[Any]:
     """Return the state from which `copy.copy` would build a copy."""
     state = value.__reduce_ex__(4)
-    return [state] if isinstance(state, str) else [list(each) if isinstance(each, Iterator) else each for each in state]
+    return [state] if isinstance(state, str) else [list(item) if isinstance(item, Iterator) else item for item in state]

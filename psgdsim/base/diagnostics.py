@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final, Self
 
 from psgdsim.base.diagnostic_codes import CODES, NOTE_CODES
-from psgdsim.base.errors import PsgdsimError, closest, shown
+from psgdsim.base.errors import PsgdsimError, closest_name, format_value
 
 SILENCE_VARIABLE: Final = "PSGDSIM_SILENCE"
 
@@ -74,8 +74,10 @@ def check_silenced_codes() -> None:
     for label in sorted(_silenced_labels()):
         code = label.partition(":")[0]
         if code not in CODES:
-            example = closest(code, CODES) or "no-effect"
-            raise PsgdsimError(f"{SILENCE_VARIABLE}: expected codes of warnings, such as {example}; got {shown(code)}")
+            example = closest_name(code, CODES) or "no-effect"
+            raise PsgdsimError(
+                f"{SILENCE_VARIABLE}: expected codes of warnings, such as {example}; got {format_value(code)}"
+            )
 
 
 def _silenced_labels() -> set[str]:

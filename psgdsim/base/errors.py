@@ -16,17 +16,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.names import plain
+from psgdsim.base.names import normalize_name
 
 _LETTERS_PER_TYPO: Final = (4, 10)
 """The least length of a name with one typing error, and with two."""
 
-MAX_NAME: Final = 200
+MAX_NAME_LENGTH: Final = 200
 """The longest name that is kept or shown in a list [character]."""
 
-_PACKAGE = str(Path(__file__).parents[1])
+_PACKAGE_DIR = str(Path(__file__).parents[1])
 
-_IN_CALLBACK: Final = re.compile(r"callback: Traceback.*\n(?:Psgdsim|Dataset)Error: ([^\n]+)", re.DOTALL)
+_CALLBACK_ERROR: Final = re.compile(r"callback: Traceback.*\n(?:Psgdsim|Dataset)Error: ([^\n]+)", re.DOTALL)
 """A psgdsim error at the end of the traceback that jax reports for a callback."""
 
 
@@ -37,9 +37,9 @@ class PsgdsimError(Exception):
 
     def _render_traceback_(self) -> list[str]:
         """Return the traceback for IPython: the message, below the user's own lines that led to it."""
-        frames = _own_frames(self)
+        frames = _user_frames(self)
         if self.__cause__ is not None:
-            frames += _own_frames(self.__cause__)
+            frames += _user_frames(self.__cause__)
         return [*map(str.rstrip, traceback.format_list(frames)), f"{type(self).__name__}: {self}"]
 
 
@@ -177,54 +177,54 @@ class Standstill(SimulationError):
     """A run keeps taking steps without advancing time, although only a time limit can end it."""
 
 
-def nearest(name: object, valid: Iterable[str]) -> str:
+def name_hint(name: object, valid: Iterable[str]) -> str:
     """Return a hint that names the closest valid name, or the valid names.
 
     Returns:
         Text such as `did you mean 'ring'? (valid: broadcast, ring)`.
 
     Example:
-        >>> nearest("rng", ["ring", "broadcast"])
+        >>> name_hint("rng", ["ring", "broadcast"])
         "did you mean 'ring'? (valid: broadcast, ring)"
     """
     names = sorted(valid)
     listing = f"valid: {', '.join(names)}" if names else "none exist"
-    close = closest(name, names)
+    close = closest_name(name, names)
     return listing if close is None else f"did you mean {close!r}? ({listing})"
 
 
-def closest(name: object, valid: Iterable[str]) -> str | None:
+def closest_name(name: object, valid: Iterable[str]) -> str | None:
     """Return the valid name that was probably meant, or None; `name` may be misspelt or abridged.
 
     Example:
-        >>> [closest(name, ["learning_rate", "top_k"]) for name in ("TopK", "rate", "lerning_rate", "momentum")]
+        >>> [closest_name(name, ["learning_rate", "top_k"]) for name in ("TopK", "rate", "lerning_rate", "momentum")]
         ['top_k', 'learning_rate', 'learning_rate', None]
-        >>> closest("hots0.*", ["host0.up", "host0.down"])
+        >>> closest_name("hots0.*", ["host0.up", "host0.down"])
         'host0.*'
     """
     names = list(valid)
     if str(name).endswith(".*"):
-        return misspelt(name, {f"{each.rpartition('.')[0]}.*" for each in names if "." in each})
-    longer = [each for each in names if _is_abridged(name, each)]
-    return misspelt(name, names) or (longer[0] if len(longer) == 1 else None)
+        return correct_typo(name, {f"{option.rpartition('.')[0]}.*" for option in names if "." in option})
+    longer = [option for option in names if _is_abridged(name, option)]
+    return correct_typo(name, names) or (longer[0] if len(longer) == 1 else None)
 
 
-def misspelt(name: object, valid: Iterable[str]) -> str | None:
+def correct_typo(name: object, valid: Iterable[str]) -> str | None:
     """Return the valid name that differs from a name only by a typing error or two; None if none or several do.
 
     Letter case, dashes and underscores are ignored.
 
     Example:
-        >>> [misspelt(name, ["ring", "sgp", "linear_regression"]) for name in ("rnig", "ssp", "logistic_regression")]
+        >>> [correct_typo(name, ["ring", "sgp", "linear_regression"]) for name in ("rnig", "ssp", "logistic_regression")]
         ['ring', None, None]
     """
-    given, near = plain(name), {}
-    for each in sorted(valid, reverse=True):
-        other = plain(each)
-        allowed = _allowed_typos(given, other)
-        if abs(len(given) - len(other)) <= allowed and (num := _num_typos(given, other)) <= allowed:
-            near[other] = (num, not other.startswith(given)), each
-    best = sorted(near.values())[:2]
+    typed, matches = normalize_name(name), {}
+    for candidate in sorted(valid, reverse=True):
+        other = normalize_name(candidate)
+        allowed = _allowed_typos(typed, other)
+        if abs(len(typed) - len(other)) <= allowed and (num := _num_typos(typed, other)) <= allowed:
+            matches[other] = (num, not other.startswith(typed)), candidate
+    best = sorted(matches.values())[:2]
     return best[0][1] if best and (len(best) == 1 or best[0][0] < best[1][0]) else None
 
 
@@ -254,23 +254,23 @@ def _num_typos(a: str, b: str) -> int:
     return rows[-1][-1]
 
 
-def listed(names: Sequence[object], num: int = 10, separator: str = ", ") -> str:
+def format_list(names: Sequence[object], num: int = 10, separator: str = ", ") -> str:
     """Return the first names of a list on one line, and how many more there are.
 
     Example:
-        >>> listed(["a", "b", "c"], 2)
+        >>> format_list(["a", "b", "c"], 2)
         'a, b and 1 more'
     """
-    texts = (str(name)[:MAX_NAME] for name in names[:num])
+    texts = (str(name)[:MAX_NAME_LENGTH] for name in names[:num])
     first = separator.join(text if text.isprintable() else repr(text) for text in texts)
     return f"{first} and {len(names) - num:,} more" if len(names) > num else first
 
 
-def shown(value: object) -> str:
+def format_value(value: object) -> str:
     """Format a value for an error message: in YAML notation, shortened, without control characters.
 
     Example:
-        >>> shown(None), shown("10 Gbps"), shown([1])
+        >>> format_value(None), format_value("10 Gbps"), format_value([1])
         ('null', "'10 Gbps'", 'a list')
     """
     if value is None:
@@ -287,16 +287,16 @@ def shown(value: object) -> str:
     return text if len(text) <= 60 else f"{text[:50]}... ({len(str(value))} characters)"
 
 
-def told(error: BaseException) -> str:
+def format_error(error: BaseException) -> str:
     """Return the message of an error in a program, with the location in the user's code that raised it."""
     if not isinstance(error, PsgdsimError):
-        in_callback = _IN_CALLBACK.search(str(error))
-        return in_callback[1] if in_callback else f"{type(error).__name__}: {error}{place(error)}"
+        in_callback = _CALLBACK_ERROR.search(str(error))
+        return in_callback[1] if in_callback else f"{type(error).__name__}: {error}{error_location(error)}"
     is_mistake = isinstance(error, ProgramError | CodecError)
-    return f"{error}{_shown(_own_frames(error))}" if is_mistake else str(error)
+    return f"{error}{_format_location(_user_frames(error))}" if is_mistake else str(error)
 
 
-def of_program(error: BaseException, where: str) -> Exception:
+def wrap_program_error(error: BaseException, where: str) -> Exception:
     """Return the exception to show the user when a program ends with an error.
 
     Args:
@@ -304,35 +304,35 @@ def of_program(error: BaseException, where: str) -> Exception:
         where: which program failed, and when.
     """
     if isinstance(error, ProgramError | CodecError):
-        return type(error)(told(error)).with_traceback(error.__traceback__)
+        return type(error)(format_error(error)).with_traceback(error.__traceback__)
     if isinstance(error, PsgdsimError):
         return error
-    wrapped = StrategyError(f"{where}: {told(error)}" if where else told(error))
+    wrapped = StrategyError(f"{where}: {format_error(error)}" if where else format_error(error))
     wrapped.__cause__ = error
     return wrapped
 
 
-def place(error: BaseException) -> str:
+def error_location(error: BaseException) -> str:
     """Return the location of an unexpected error as ` (file:line)`, preferring the user's code.
 
     Returns:
         The innermost frame outside this package and its libraries, or else the innermost frame overall; empty if there
         is no traceback.
     """
-    return _shown(_own_frames(error) or traceback.extract_tb(error.__traceback__))
+    return _format_location(_user_frames(error) or traceback.extract_tb(error.__traceback__))
 
 
-def _own_frames(error: BaseException) -> list[traceback.FrameSummary]:
+def _user_frames(error: BaseException) -> list[traceback.FrameSummary]:
     """Return the frames outside this package and the libraries it uses."""
-    libraries = (_PACKAGE, "<", str(Path(traceback.__file__).parent))
+    libraries = (_PACKAGE_DIR, "<", str(Path(traceback.__file__).parent))
     frames = traceback.extract_tb(error.__traceback__)
     return [f for f in frames if not f.filename.startswith(libraries) and "site-packages" not in f.filename]
 
 
-def _shown(frames: Sequence[traceback.FrameSummary]) -> str:
+def _format_location(frames: Sequence[traceback.FrameSummary]) -> str:
     return "".join(f" ({frame.filename}:{frame.lineno})" for frame in frames[-1:])
 
 
-def notes_of(error: BaseException) -> list[str]:
+def error_notes(error: BaseException) -> list[str]:
     """Return the notes that were added to an error, without jax's remark on its traceback."""
     return [note for note in getattr(error, "__notes__", []) if "JAX_TRACEBACK_FILTERING" not in note]

@@ -16,9 +16,9 @@ from psgdsim.base.system import shell
 CORE_REQUIREMENTS: Final = Path(__file__).parents[1] / "requirements.txt"
 """The `dependencies` of pyproject.toml, as a file for an installer's `-r`."""
 
-_NAME: Final = "psgdsim"
-_OF_EXTRA: Final = re.compile(r"(?P<requirement>[^;]+?) *; *extra == ['\"](?P<extra>[\w-]+)['\"]")
-_OWN_EXTRAS: Final = re.compile(rf"{_NAME}\[(.*)\]")
+_DISTRIBUTION: Final = "psgdsim"
+_EXTRA_REQUIREMENT: Final = re.compile(r"(?P<requirement>[^;]+?) *; *extra == ['\"](?P<extra>[\w-]+)['\"]")
+_NESTED_EXTRAS: Final = re.compile(rf"{_DISTRIBUTION}\[(.*)\]")
 
 
 def install_command(extra: str, *, without: str | None = None) -> str:
@@ -29,15 +29,15 @@ def install_command(extra: str, *, without: str | None = None) -> str:
     out, and would replace their libraries with any version that the extra asks for.
     """
     try:
-        distribution = metadata.distribution(_NAME)
+        distribution = metadata.distribution(_DISTRIBUTION)
     except metadata.PackageNotFoundError:
-        return _from_source(extra, installer="")
+        return _source_install_command(extra, installer="")
     installer = (distribution.read_text("INSTALLER") or "").strip()
-    requirements = _requirements(distribution.requires or [], extra)
+    requirements = _extra_requirements(distribution.requires or [], extra)
     if not requirements:  # the metadata of an editable install may be older than the extra
-        return _from_source(extra, installer)
-    libraries = [f'"{each}"' for each in requirements if _name_of(each) != without]
-    return " ".join([_installing(installer), *libraries, "-r", shell.quote(str(CORE_REQUIREMENTS))])
+        return _source_install_command(extra, installer)
+    libraries = [f'"{requirement}"' for requirement in requirements if _library_name(requirement) != without]
+    return " ".join([_installer_prefix(installer), *libraries, "-r", shell.quote(str(CORE_REQUIREMENTS))])
 
 
 def check_versions(extra: str, *libraries: str) -> None:
@@ -46,12 +46,12 @@ def check_versions(extra: str, *libraries: str) -> None:
     No installer has checked the bound of a library that was installed without the extra.
     """
     with contextlib.suppress(metadata.PackageNotFoundError):
-        for requirement in _requirements(metadata.requires(_NAME) or [], extra):
-            name = _name_of(requirement)
+        for requirement in _extra_requirements(metadata.requires(_DISTRIBUTION) or [], extra):
+            name = _library_name(requirement)
             bound = re.search(r">=([\d.]+)", requirement)
             if name not in libraries or bound is None:
                 continue
-            if is_older(name, _numbers_of(bound[1])):
+            if is_older(name, _version_tuple(bound[1])):
                 installed = metadata.version(name)
                 raise ValueError(f"needs {name} {bound[1]} or later, not {installed}: {install_command(extra)}")
 
@@ -59,32 +59,34 @@ def check_versions(extra: str, *libraries: str) -> None:
 def is_older(library: str, release: tuple[int, ...]) -> bool:
     """Return whether a library is known to be older than a release, without importing it."""
     try:
-        return _numbers_of(metadata.version(library)) < release
+        return _version_tuple(metadata.version(library)) < release
     except metadata.PackageNotFoundError:
         return False
 
 
-def _numbers_of(version: str) -> tuple[int, ...]:
+def _version_tuple(version: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", version)))
 
 
-def _name_of(requirement: str) -> str:
+def _library_name(requirement: str) -> str:
     return re.split(r"[^\w.-]", requirement)[0]
 
 
-def _requirements(declared: list[str], extra: str) -> list[str]:
-    found: list[str] = []
-    for match in filter(None, map(_OF_EXTRA.fullmatch, declared)):
+def _extra_requirements(declared: list[str], extra: str) -> list[str]:
+    requirements: list[str] = []
+    for match in filter(None, map(_EXTRA_REQUIREMENT.fullmatch, declared)):
         if match["extra"] != extra:
             continue
-        if own := _OWN_EXTRAS.fullmatch(match["requirement"]):
-            found += [each for other in own[1].split(",") for each in _requirements(declared, other.strip())]
+        if nested := _NESTED_EXTRAS.fullmatch(match["requirement"]):
+            requirements += [
+                spec for other in nested[1].split(",") for spec in _extra_requirements(declared, other.strip())
+            ]
         else:
-            found.append(match["requirement"])
-    return list(dict.fromkeys(found))
+            requirements.append(match["requirement"])
+    return list(dict.fromkeys(requirements))
 
 
-def _installing(installer: str) -> str:
+def _installer_prefix(installer: str) -> str:
     """Return the command without its packages. The environments of pipx and uv have no pip of their own."""
     environment = Path(sys.prefix)
     if (environment / "pipx_metadata.json").exists():
@@ -92,21 +94,21 @@ def _installing(installer: str) -> str:
     has_pip = find_spec("pip") is not None
     has_uv = shutil.which("uv") is not None
     if has_pip and not (installer == "uv" and has_uv):
-        return f"{_python()} -m pip install"
+        return f"{_python_command()} -m pip install"
     if installer == "uv" or has_uv:
         return f"uv pip install --python {shell.quote(sys.executable)}"
     return f"pip --python {shell.quote(sys.executable)} install"
 
 
-def _from_source(extra: str, installer: str) -> str:
+def _source_install_command(extra: str, installer: str) -> str:
     project = f"{Path(__file__).parents[2]}[{extra}]"
-    return f"{_installing(installer)} -e {shell.quote(project)}"
+    return f"{_installer_prefix(installer)} -e {shell.quote(project)}"
 
 
-def _python() -> str:
+def _python_command() -> str:
     """Return how a shell starts this interpreter. Links are not followed: they lead out of a virtual environment."""
-    found = shutil.which("python")
-    is_on_path = found is not None and Path(found).parent == Path(sys.executable).parent
-    if is_on_path and Path(sys.executable).samefile(str(found)):
+    python = shutil.which("python")
+    is_on_path = python is not None and Path(python).parent == Path(sys.executable).parent
+    if is_on_path and Path(sys.executable).samefile(str(python)):
         return "python"
     return shell.quote_program(sys.executable)

@@ -11,9 +11,9 @@ from types import ModuleType
 from typing import Any, Final
 
 from psgdsim.base import rng
-from psgdsim.base.global_rng import LOCK
+from psgdsim.base.global_rng import RNG_LOCK
 
-_GENERATORS: Final = {
+_RNG_ACCESSORS: Final = {
     "random": attrgetter("getstate", "setstate", "seed"),
     "numpy.random": attrgetter("get_state", "set_state", "seed"),
     "torch": attrgetter("get_rng_state", "set_rng_state", "default_generator.manual_seed"),
@@ -27,31 +27,31 @@ def seeded_if_imported(seed: int, purpose: str) -> Iterator[None]:
 
     A library that the block itself imports is seeded right after the import.
     """
-    with LOCK, contextlib.ExitStack() as stack:
+    with RNG_LOCK, contextlib.ExitStack() as stack:
 
-        def seed_one(name: str, module: ModuleType) -> None:
-            read, restore, set_seed = _GENERATORS[name](module)
+        def seed_module(name: str, module: ModuleType) -> None:
+            read, restore, set_seed = _RNG_ACCESSORS[name](module)
             stack.callback(restore, read())
             set_seed(rng.derive(seed, f"{purpose} by {name}") % 2**32)
 
-        for name in _GENERATORS:
+        for name in _RNG_ACCESSORS:
             if (module := sys.modules.get(name)) is not None:
-                seed_one(name, module)
-        watch = _ImportWatch(seed_one)
-        sys.meta_path.insert(0, watch)
-        stack.callback(sys.meta_path.remove, watch)
+                seed_module(name, module)
+        hook = _SeedingImportHook(seed_module)
+        sys.meta_path.insert(0, hook)
+        stack.callback(sys.meta_path.remove, hook)
         yield
 
 
-class _ImportWatch:
-    """An import hook that calls a function after one of `_GENERATORS` has been imported."""
+class _SeedingImportHook:
+    """An import hook that calls a function after one of `_RNG_ACCESSORS` has been imported."""
 
     def __init__(self, on_import: Callable[[str, ModuleType], None]) -> None:
         self._on_import = on_import
 
     def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Return the spec that the other finders give, with a loader that calls `on_import` after loading."""
-        if name not in _GENERATORS:
+        if name not in _RNG_ACCESSORS:
             return None
         later = sys.meta_path[sys.meta_path.index(self) + 1 :]
         spec = next(filter(None, (finder.find_spec(name, path, target) for finder in later)), None)

@@ -10,13 +10,13 @@ from typing import Any
 
 from psgdsim.base.lazy import np
 
-LOCK = threading.RLock()
+RNG_LOCK = threading.RLock()
 """jax runs callbacks in threads of its own, and the generators belong to the whole process."""
 
-_OF_NUMPY = 0x9E3779B9
+_NUMPY_SEED_MASK = 0x9E3779B9
 """PyTorch and numpy have the same generator, and would draw the same numbers from the same seed."""
 
-_spares: list[Any] = []
+_spare_generators: list[Any] = []
 """Generators that stand in for numpy's; saving and restoring its state takes as long as reading five samples."""
 
 
@@ -25,18 +25,18 @@ def seed_all(seed: int) -> None:
     import torch
 
     torch.default_generator.manual_seed(seed)
-    np.random.seed(seed % 2**32 ^ _OF_NUMPY)
+    np.random.seed(seed % 2**32 ^ _NUMPY_SEED_MASK)
     random.seed(seed)
 
 
-def states() -> tuple[Any, ...]:
+def get_states() -> tuple[Any, ...]:
     """Return the states of the generators that `seed_all` seeds."""
     import torch
 
     return torch.get_rng_state(), np.random.get_state(), random.getstate()
 
 
-def continue_from(saved: tuple[Any, ...]) -> None:
+def set_states(saved: tuple[Any, ...]) -> None:
     """Restore the generators from a result of `get_states`."""
     import torch
 
@@ -51,15 +51,15 @@ def seeded(seed: int) -> Iterator[None]:
     import torch
 
     numpy: Any = np.random
-    with LOCK:
-        of_torch, of_numpy, of_python = torch.get_rng_state(), numpy.get_bit_generator(), random.getstate()
-        spare = _spares.pop() if _spares else numpy.MT19937()
+    with RNG_LOCK:
+        torch_state, numpy_generator, python_state = torch.get_rng_state(), numpy.get_bit_generator(), random.getstate()
+        spare = _spare_generators.pop() if _spare_generators else numpy.MT19937()
         numpy.set_bit_generator(spare)
         seed_all(seed)
         try:
             yield
         finally:
-            torch.set_rng_state(of_torch)
-            numpy.set_bit_generator(of_numpy)
-            _spares.append(spare)
-            random.setstate(of_python)
+            torch.set_rng_state(torch_state)
+            numpy.set_bit_generator(numpy_generator)
+            _spare_generators.append(spare)
+            random.setstate(python_state)

@@ -18,24 +18,24 @@ from psgdsim.base.system.processes import after_fork
 
 T = TypeVar("T")
 
-_Job = tuple[Callable[[], Any], "Future[Any]"]
+_PendingCall = tuple[Callable[[], Any], "Future[Any]"]
 
 
-class _Home:
+class _HomeThread:
     """The thread that started the run and now serves calls, if any, and its queue."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.thread: threading.Thread | None = None
-        self.jobs: queue.SimpleQueue[_Job | None] = queue.SimpleQueue()
+        self.jobs: queue.SimpleQueue[_PendingCall | None] = queue.SimpleQueue()
 
 
-_home = _Home()
+_home = _HomeThread()
 
-after_fork(partial(_Home.__init__, _home))
+after_fork(partial(_HomeThread.__init__, _home))
 
 
-def at_home(function: Callable[[], T]) -> T:
+def call_in_home_thread(function: Callable[[], T]) -> T:
     """Call a function in the thread that is in `run_serving_calls`, or in this thread if there is none."""
     result: Future[T] = Future()
     with _home.lock:
@@ -45,21 +45,21 @@ def at_home(function: Callable[[], T]) -> T:
     return result.result() if is_away else function()
 
 
-def serving(run: Callable[[], T]) -> T:
+def run_serving_calls(run: Callable[[], T]) -> T:
     """Call `run` in a new thread; until it returns, serve `call_in_home_thread` in this thread."""
     with _home.lock:
-        is_taken = _home.thread is not None
-        if not is_taken:
+        is_serving = _home.thread is not None
+        if not is_serving:
             _home.thread, _home.jobs = threading.current_thread(), queue.SimpleQueue()
-    if is_taken:
+    if is_serving:
         return run()
     jobs, result = _home.jobs, Future[T]()
-    result.add_done_callback(lambda _: _close(jobs))
+    result.add_done_callback(lambda _: _stop_serving(jobs))
     work = partial(contextvars.copy_context().run, run)
-    threading.Thread(target=_settle, args=(work, result), name="simulation", daemon=True).start()
+    threading.Thread(target=_resolve_future, args=(work, result), name="simulation", daemon=True).start()
     try:
         while (job := jobs.get()) is not None:
-            _settle(*job)
+            _resolve_future(*job)
     except KeyboardInterrupt as interruption:
         while (job := jobs.get()) is not None:  # the run must not outlive this call
             job[1].set_exception(interruption)
@@ -67,13 +67,13 @@ def serving(run: Callable[[], T]) -> T:
     return result.result()
 
 
-def _close(jobs: queue.SimpleQueue[_Job | None]) -> None:
+def _stop_serving(jobs: queue.SimpleQueue[_PendingCall | None]) -> None:
     with _home.lock:
         _home.thread = None
         jobs.put(None)
 
 
-def _settle(function: Callable[[], T], result: Future[T]) -> None:
+def _resolve_future(function: Callable[[], T], result: Future[T]) -> None:
     try:
         result.set_result(function())
     except BaseException as error:  # it is raised in the thread that waits

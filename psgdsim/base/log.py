@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.display import as_lines
-from psgdsim.base.terminal import page_of
-from psgdsim.base.text_tables import Styled
+from psgdsim.base.terminal import layout_for
+from psgdsim.base.text_tables import StyledText
 
 Listener = Callable[[str], None]
 
@@ -71,7 +71,7 @@ def _printable(record: logging.LogRecord) -> str:
     """Return a message for the terminal. Other listeners get plain text, which they may store or send."""
     if isinstance(record.msg, Diagnostic):
         return record.msg
-    return Styled(record.getMessage(), "warning" if record.levelno >= logging.WARNING else None)
+    return StyledText(record.getMessage(), "warning" if record.levelno >= logging.WARNING else None)
 
 
 logger: Final[logging.Logger] = _Logger(_public.name)
@@ -95,7 +95,7 @@ def print_note(line: str) -> None:
 def print_message(line: str) -> None:
     """Print a message to standard error, which keeps standard output for results."""
     if sys.stderr is not None:
-        sys.stderr.write("".join(f"{text}\n" for text in as_lines([line], page_of(sys.stderr))))
+        sys.stderr.write("".join(f"{text}\n" for text in as_lines([line], layout_for(sys.stderr))))
         sys.stderr.flush()
 
 

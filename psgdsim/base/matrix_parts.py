@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from psgdsim.base.errors import shown, told
+from psgdsim.base.errors import format_error, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.sources import is_built_in
 
@@ -19,17 +19,17 @@ class MatrixPart:
 
     Attributes:
         key: the strategy's parameter that names the part; error messages begin with this key.
-        about_randomness: the advice for a function that returns another matrix at each call.
+        randomness_advice: the advice for a function that returns another matrix at each call.
     """
 
     key: ClassVar[str]
-    about_randomness: ClassVar[str]
+    randomness_advice: ClassVar[str]
 
     name: str
     function: Callable[..., Any]
     parameters: dict[str, Any]
 
-    def takes(self, argument: str) -> bool:
+    def has_argument(self, argument: str) -> bool:
         """Whether the function has an argument of this name."""
         return argument in inspect.signature(self.function).parameters
 
@@ -39,13 +39,13 @@ class MatrixPart:
         Raises:
             ValueError: the function fails.
         """
-        arguments = {name: value for name, value in supplied.items() if self.takes(name)}
+        arguments = {name: value for name, value in supplied.items() if self.has_argument(name)}
         if is_built_in(self.function):
             return self.function(**self.parameters, **arguments)
         try:
             return self.function(**copy.deepcopy(self.parameters | arguments))  # each call gets a fresh generator
         except Exception as error:
-            raise self.error(told(error)) from error
+            raise self.error(format_error(error)) from error
 
     def matrix(self, **supplied: Any) -> np.ndarray:
         """Return the function's result in float64, with the axes `(worker, block, ...)`.
@@ -56,7 +56,7 @@ class MatrixPart:
         matrix = self._as_array(self.call(**supplied))
         # Each process of a real run calls the function itself.
         if not np.array_equal(matrix, self._as_array(self.call(**supplied))):
-            raise self.error(f"two calls gave different matrices, so workers would disagree; {self.about_randomness}")
+            raise self.error(f"two calls gave different matrices, so workers would disagree; {self.randomness_advice}")
         world_size = supplied["world_size"]
         if matrix.ndim < 2 or len(matrix) != world_size or not matrix.size:
             expected = f"a row for each of the {world_size} workers, and a column for each block"
@@ -75,9 +75,11 @@ class MatrixPart:
         try:
             matrix = np.asarray(result)
         except (ValueError, RuntimeError):
-            raise self.error(f"expected a single matrix with rows of equal length; got {shown(result)}") from None
+            raise self.error(
+                f"expected a single matrix with rows of equal length; got {format_value(result)}"
+            ) from None
         if matrix.dtype.kind not in "biuf":
-            got = "complex ones" if matrix.dtype.kind == "c" else shown(result)
+            got = "complex ones" if matrix.dtype.kind == "c" else format_value(result)
             raise self.error(f"expected a matrix of real numbers; got {got}")
         if not np.isfinite(matrix).all():
             raise self.error("expected finite numbers; got NaN or infinity")

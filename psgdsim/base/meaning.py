@@ -11,13 +11,13 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import listed
+from psgdsim.base.errors import format_list
 
-FILE: Final = "meaning.json"
+METADATA_FILE: Final = "meaning.json"
 FORMAT: Final = 1
 
 
-class Scale(NamedTuple):
+class ColumnScale(NamedTuple):
     """The standardization of table columns: the model sees `(value - mean) / spread`."""
 
     names: tuple[str, ...]
@@ -25,7 +25,7 @@ class Scale(NamedTuple):
     spreads: tuple[float, ...]
 
 
-class Stage(NamedTuple):
+class TrainingStage(NamedTuple):
     """One run in a model's training history, for privacy accounting; `noise` is 0 if it was not private."""
 
     rounds: int
@@ -33,14 +33,14 @@ class Stage(NamedTuple):
     noise: float = 0.0
 
     @classmethod
-    def of_run(cls, summary: Mapping[str, Any]) -> Stage:
+    def from_summary(cls, summary: Mapping[str, Any]) -> TrainingStage:
         """Return the stage of a run, given its summary."""
         privacy = summary.get("privacy", {})
         return cls(summary.get("steps", 1), privacy.get("sampling_rate", 1.0), privacy.get("noise", 0.0))
 
 
 @dataclass(frozen=True)
-class Meaning:
+class ModelMetadata:
     """The content of `meaning.json`.
 
     Attributes:
@@ -54,27 +54,27 @@ class Meaning:
 
     classes: tuple[str, ...] = ()
     clients: tuple[tuple[str, ...], ...] = ()
-    inputs: Scale | None = None
-    target: Scale | None = None
+    inputs: ColumnScale | None = None
+    target: ColumnScale | None = None
     has_units: bool = False
-    stages: tuple[Stage, ...] = ()
+    stages: tuple[TrainingStage, ...] = ()
 
     @property
     def is_plain(self) -> bool:
         """Whether the metadata adds nothing to a run's summary."""
-        return replace(self, stages=()) == Meaning() and not any(stage.noise for stage in self.stages)
+        return replace(self, stages=()) == ModelMetadata() and not any(stage.noise for stage in self.stages)
 
     @property
     def client_names(self) -> list[str]:
         """The name of each rank's client; a rank with several groups lists their names."""
-        return [names[0] if len(names) == 1 else listed(names, 3) for names in self.clients]
+        return [names[0] if len(names) == 1 else format_list(names, 3) for names in self.clients]
 
     @property
     def ranks(self) -> dict[str, int]:
         """The rank of each group by its name."""
         return {name: rank for rank, names in enumerate(self.clients) for name in names}
 
-    def after(self, stage: Stage) -> Meaning:
+    def after(self, stage: TrainingStage) -> ModelMetadata:
         """Return the metadata with a run appended to the history, unless the run had no rounds."""
         return replace(self, stages=(*self.stages, stage)) if stage.rounds else self
 
@@ -85,7 +85,7 @@ class Meaning:
         return json.dumps({"format": FORMAT, **vars(self), **scales, "stages": stages}, ensure_ascii=False) + "\n"
 
 
-def from_json(text: str | bytes, place: object) -> Meaning:
+def from_json(text: str | bytes, place: object) -> ModelMetadata:
     """Parse the output of `ModelMetadata.as_json`.
 
     Raises:
@@ -95,64 +95,70 @@ def from_json(text: str | bytes, place: object) -> Meaning:
         data = json.loads(text)
         if data["format"] != FORMAT:
             raise ValueError(f"it has format {data['format']!r}")
-        return Meaning(
+        return ModelMetadata(
             classes=tuple(map(str, data["classes"])),
             clients=tuple(tuple(map(str, names)) for names in data["clients"]),
-            inputs=_scale(data["inputs"]),
-            target=_scale(data["target"]),
+            inputs=_parse_scale(data["inputs"]),
+            target=_parse_scale(data["target"]),
             has_units=bool(data["has_units"]),
-            stages=tuple(Stage(int(x["rounds"]), float(x["sampling_rate"]), float(x["noise"])) for x in data["stages"]),
+            stages=tuple(
+                TrainingStage(int(x["rounds"]), float(x["sampling_rate"]), float(x["noise"])) for x in data["stages"]
+            ),
         )
     except (LookupError, TypeError, ValueError) as error:
         reason = f"it lacks {error}" if isinstance(error, KeyError) else error
-        raise ValueError(f"{place}: expected format {FORMAT} of {FILE}; {reason}") from None
+        raise ValueError(f"{place}: expected format {FORMAT} of {METADATA_FILE}; {reason}") from None
 
 
-def _scale(data: Mapping[str, Any] | None) -> Scale | None:
+def _parse_scale(data: Mapping[str, Any] | None) -> ColumnScale | None:
     if data is None:
         return None
     columns = zip(map(str, data["names"]), map(float, data["means"]), map(float, data["spreads"]), strict=True)
-    return Scale(*zip(*columns, strict=True))
+    return ColumnScale(*zip(*columns, strict=True))
 
 
-def in_folder(folder: Path) -> Meaning | None:
+def read_metadata(folder: Path) -> ModelMetadata | None:
     """Read the metadata in the folder of a run or an export; None if there is no such file.
 
     Raises:
         ValueError: the file cannot be read; the message begins with its path.
     """
     try:
-        return from_json((folder / FILE).read_bytes(), folder / FILE)
+        return from_json((folder / METADATA_FILE).read_bytes(), folder / METADATA_FILE)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
-        raise ValueError(f"{folder / FILE}: cannot be read: {error.strerror}") from None
+        raise ValueError(f"{folder / METADATA_FILE}: cannot be read: {error.strerror}") from None
 
 
-def order_of(classes: Sequence[str], outputs: Sequence[str]) -> list[int]:
+def match_classes(classes: Sequence[str], outputs: Sequence[str]) -> list[int]:
     """Return each class's index among a model's outputs: the output of its name, or the next free one.
 
     Example:
-        >>> order_of(["bad", "good", "mixed"], ["GOOD", "BAD", "NEUTRAL"])
+        >>> match_classes(["bad", "good", "mixed"], ["GOOD", "BAD", "NEUTRAL"])
         [1, 0, 2]
     """
     if len(classes) != len(outputs):
         return list(range(len(classes)))
-    places: dict[int, int] = {}
-    for spelling in (str, _loosely):
-        free = {spelling(name): place for place, name in enumerate(outputs) if place not in places.values()}
+    indices: dict[int, int] = {}
+    for spelling in (str, _normalize_label):
+        free = {spelling(name): index for index, name in enumerate(outputs) if index not in indices.values()}
         for number, name in enumerate(classes):
-            if number not in places and spelling(name) in free:
-                places[number] = free.pop(spelling(name))
-    rest = iter(sorted({*range(len(outputs))} - {*places.values()}))
-    return [places[number] if number in places else next(rest) for number in range(len(classes))]
+            if number not in indices and spelling(name) in free:
+                indices[number] = free.pop(spelling(name))
+    rest = iter(sorted({*range(len(outputs))} - {*indices.values()}))
+    return [indices[number] if number in indices else next(rest) for number in range(len(classes))]
 
 
-def _loosely(name: str) -> str:
+def _normalize_label(name: str) -> str:
     return " ".join(name.casefold().replace("_", " ").replace("-", " ").split())
 
 
-def renamed(old: Sequence[str], new: Sequence[str]) -> list[str]:
+def renamed_classes(old: Sequence[str], new: Sequence[str]) -> list[str]:
     """Return `old → new` for each output whose name changes, except outputs that were only numbered."""
     pairs = zip(old, new, strict=True) if len(old) == len(new) else ()
-    return [f"{a} → {b}" for a, b in pairs if _loosely(a) != _loosely(b) and not a.removeprefix("LABEL_").isdigit()]
+    return [
+        f"{a} → {b}"
+        for a, b in pairs
+        if _normalize_label(a) != _normalize_label(b) and not a.removeprefix("LABEL_").isdigit()
+    ]

@@ -2,8 +2,8 @@
 
 Workers that run the same code on different data can share one program. `Node.rank` is then a `PerRank` that holds one
 number per worker. A program may compute with it, pass it to a kernel or use it to request a block's samples. An
-operation that needs a single value where the ranks differ raises `Parted`, and the run restarts with the event-driven
-engine. Programs cannot observe the difference.
+operation that needs a single value where the ranks differ raises `EngineNotApplicable`, and the run restarts with the
+event-driven engine. Programs cannot observe the difference.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 
-class Parted(BaseException):
+class EngineNotApplicable(BaseException):
     """Raised when a faster engine turns out not to apply; the run restarts with the event-driven engine.
 
     It does not derive from `Exception`, so that programs do not catch it.
@@ -46,75 +46,75 @@ class PerRank:
         """Apply a function to each rank's item; return a plain number if all results are equal."""
         return per_rank([function(item) for item in self.items])
 
-    def _with(self, other: Any, function: Callable[[Any, Any], Any]) -> Any:
+    def _binary_op(self, other: Any, function: Callable[[Any, Any], Any]) -> Any:
         others = other.items if type(other) is PerRank else [other] * len(self.items)
-        return per_rank([function(item, each) for item, each in zip(self.items, others, strict=True)])
+        return per_rank([function(item, operand) for item, operand in zip(self.items, others, strict=True)])
 
-    def _decide(self, other: Any, function: Callable[[Any, Any], Any]) -> bool:
-        """Return the result of a comparison on which all ranks agree; raise `Parted` if they disagree."""
-        answer = self._with(other, function)
+    def _compare(self, other: Any, function: Callable[[Any, Any], Any]) -> bool:
+        """Return the result of a comparison on which all ranks agree; raise `EngineNotApplicable` if they disagree."""
+        answer = self._binary_op(other, function)
         if type(answer) is not bool:
-            raise Parted(f"{self!r} compared with {other!r}")
+            raise EngineNotApplicable(f"{self!r} compared with {other!r}")
         return answer
 
     def __add__(self, other: Any) -> Any:
-        return self._with(other, operator.add)
+        return self._binary_op(other, operator.add)
 
     def __radd__(self, other: Any) -> Any:
-        return self._with(other, lambda item, each: each + item)
+        return self._binary_op(other, lambda item, operand: operand + item)
 
     def __sub__(self, other: Any) -> Any:
-        return self._with(other, operator.sub)
+        return self._binary_op(other, operator.sub)
 
     def __rsub__(self, other: Any) -> Any:
-        return self._with(other, lambda item, each: each - item)
+        return self._binary_op(other, lambda item, operand: operand - item)
 
     def __mul__(self, other: Any) -> Any:
-        return self._with(other, operator.mul)
+        return self._binary_op(other, operator.mul)
 
     __rmul__ = __mul__
 
     def __floordiv__(self, other: Any) -> Any:
-        return self._with(other, operator.floordiv)
+        return self._binary_op(other, operator.floordiv)
 
     def __mod__(self, other: Any) -> Any:
-        return self._with(other, operator.mod)
+        return self._binary_op(other, operator.mod)
 
     def __truediv__(self, other: Any) -> Any:
-        return self._with(other, operator.truediv)
+        return self._binary_op(other, operator.truediv)
 
     def __getitem__(self, place: Any) -> Any:
         return self.map(lambda item: item[place])
 
     def __eq__(self, other: object) -> bool:
-        return self._decide(other, operator.eq)
+        return self._compare(other, operator.eq)
 
     def __ne__(self, other: object) -> bool:
-        return self._decide(other, operator.ne)
+        return self._compare(other, operator.ne)
 
     def __lt__(self, other: Any) -> bool:
-        return self._decide(other, operator.lt)
+        return self._compare(other, operator.lt)
 
     def __le__(self, other: Any) -> bool:
-        return self._decide(other, operator.le)
+        return self._compare(other, operator.le)
 
     def __gt__(self, other: Any) -> bool:
-        return self._decide(other, operator.gt)
+        return self._compare(other, operator.gt)
 
     def __ge__(self, other: Any) -> bool:
-        return self._decide(other, operator.ge)
+        return self._compare(other, operator.ge)
 
     def __len__(self) -> int:
         lengths = {self.items.shape[1]} if hasattr(self.items, "shape") else set(map(len, self.items))
         if len(lengths) > 1:
-            raise Parted(f"lengths {sorted(lengths)}")
+            raise EngineNotApplicable(f"lengths {sorted(lengths)}")
         return int(lengths.pop())
 
-    def _part(self, *_: object) -> NoReturn:
-        raise Parted(f"{self!r} asked for one answer")
+    def _not_vectorizable(self, *_: object) -> NoReturn:
+        raise EngineNotApplicable(f"{self!r} asked for one answer")
 
-    __hash__ = _part
-    __bool__ = __int__ = __float__ = __index__ = __iter__ = __contains__ = __str__ = __format__ = _part
+    __hash__ = _not_vectorizable
+    __bool__ = __int__ = __float__ = __index__ = __iter__ = __contains__ = __str__ = __format__ = _not_vectorizable
 
 
 class Each:
@@ -133,10 +133,10 @@ class Each:
     def __len__(self) -> int:
         return self.num
 
-    def _part(self, *_: object) -> NoReturn:
-        raise Parted("a list of all ranks asked for one of its elements")
+    def _not_vectorizable(self, *_: object) -> NoReturn:
+        raise EngineNotApplicable("a list of all ranks asked for one of its elements")
 
-    __getitem__ = __iter__ = __contains__ = _part
+    __getitem__ = __iter__ = __contains__ = _not_vectorizable
 
 
 class ByRank:

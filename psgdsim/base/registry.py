@@ -4,7 +4,7 @@ A part is a plain factory function registered under a name. Its YAML spec is der
 types, defaults and bounds come from the signature, and help texts from the docstring's `Args:` section.
 
 Example:
-    >>> codecs = Family("codec", product=object)
+    >>> codecs = PartRegistry("codec", product=object)
     >>> @codecs.register("halve")
     ... def halve(times: int = 1) -> object:
     ...     '''Halve every value.
@@ -33,10 +33,10 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from psgdsim.base import edits
-from psgdsim.base.errors import PsgdsimError, nearest, place, shown
+from psgdsim.base.errors import PsgdsimError, error_location, format_value, name_hint
 from psgdsim.base.log import warn
-from psgdsim.base.names import Differs, FamilyNames, Preset, each_name, names_of, plain
-from psgdsim.base.sources import top_of
+from psgdsim.base.names import FamilyAliases, PartPreset, RejectedAlias, aliases_of, iter_aliases, normalize_name
+from psgdsim.base.sources import top_level_name
 
 Factory = TypeVar("Factory", bound=Callable[..., Any])
 
@@ -45,7 +45,7 @@ REQUIRED: Any = inspect.Parameter.empty
 
 
 @dataclass(frozen=True)
-class Parameter:
+class PartParameter:
     """One parameter of a part: its name, annotation, default (or `REQUIRED`) and one line of help."""
 
     name: str
@@ -55,7 +55,7 @@ class Parameter:
 
 
 @dataclass(frozen=True)
-class Part:
+class RegisteredPart:
     """A factory registered under a name in a family.
 
     Attributes:
@@ -63,7 +63,7 @@ class Part:
         origin: the spec of the module whose import has registered the part; None if no import has.
         is_of_main: whether a notebook cell or the running script has defined or registered it.
         hidden: the imported part whose name this part from a cell or script has taken.
-        supplied: as in `Family`.
+        supplied: as in `PartRegistry`.
     """
 
     family: str
@@ -73,7 +73,7 @@ class Part:
     finish: Callable[..., Any] | None = None
     origin: ModuleSpec | None = field(default=None, compare=False)
     is_of_main: bool = field(default=False, compare=False)
-    hidden: Part | None = field(default=None, compare=False, repr=False)
+    hidden: RegisteredPart | None = field(default=None, compare=False, repr=False)
     supplied: tuple[str, ...] = ()
 
     @property
@@ -84,7 +84,7 @@ class Part:
     @property
     def is_built_in(self) -> bool:
         """Whether psgdsim itself has registered it."""
-        return top_of(self.home) == "psgdsim"
+        return top_level_name(self.home) == "psgdsim"
 
     @property
     def module(self) -> str:
@@ -109,18 +109,18 @@ class Part:
         return "\n\n".join(filter(None, [text.strip(), *notes]))
 
     @cached_property
-    def parameters(self) -> tuple[Parameter, ...]:
+    def parameters(self) -> tuple[PartParameter, ...]:
         """The factory's parameters in order, followed by those common to all parts of the family."""
-        return (*self._parameters_of(self.factory), *self._common)
+        return (*self._parameters_of(self.factory), *self._common_parameters)
 
     @cached_property
-    def _common(self) -> tuple[Parameter, ...]:
+    def _common_parameters(self) -> tuple[PartParameter, ...]:
         """The parameters of `finish` after the first (the product), except those that the factory defines itself."""
         common = () if self.finish is None else self._parameters_of(self.finish)[1:]
-        own = {parameter.name for parameter in self._parameters_of(self.factory)}
-        return tuple(parameter for parameter in common if parameter.name not in own)
+        factory_names = {parameter.name for parameter in self._parameters_of(self.factory)}
+        return tuple(parameter for parameter in common if parameter.name not in factory_names)
 
-    def _parameters_of(self, function: Callable[..., Any]) -> tuple[Parameter, ...]:
+    def _parameters_of(self, function: Callable[..., Any]) -> tuple[PartParameter, ...]:
         helps = _argument_help(inspect.getdoc(function) or "")
         try:
             signature = inspect.signature(function, eval_str=True)
@@ -130,7 +130,9 @@ class Part:
                 "what it names outside `if TYPE_CHECKING`"
             ) from None
         return tuple(
-            Parameter(_key(parameter.name), parameter.annotation, parameter.default, helps.get(parameter.name, ""))
+            PartParameter(
+                _spec_key(parameter.name), parameter.annotation, parameter.default, helps.get(parameter.name, "")
+            )
             for parameter in signature.parameters.values()
             if parameter.name not in self.supplied
         )
@@ -142,20 +144,22 @@ class Part:
             ValueError: the factory rejected the combination of parameters.
             PsgdsimError: the factory failed in another way, or returned an object of the wrong type.
         """
-        common = {each.name: parameters.pop(each.name) for each in self._common if each.name in parameters}
-        named = {f"{key}_" if keyword.iskeyword(key) else key: each for key, each in parameters.items()}
+        common = {
+            param.name: parameters.pop(param.name) for param in self._common_parameters if param.name in parameters
+        }
+        kwargs = {f"{key}_" if keyword.iskeyword(key) else key: value for key, value in parameters.items()}
         if self.supplied:
-            return self.product(self.name, self.factory, named)
+            return self.product(self.name, self.factory, kwargs)
         try:
-            built = self.factory(**named)
+            built = self.factory(**kwargs)
         except (ValueError, PsgdsimError):
             raise
         except Exception as error:
             raise PsgdsimError(
-                f"{self._title} cannot be built: {type(error).__name__}: {error}{place(error)}"
+                f"{self._title} cannot be built: {type(error).__name__}: {error}{error_location(error)}"
             ) from error
         if not isinstance(built, self.product):
-            got = "nothing" if built is None else shown(built)
+            got = "nothing" if built is None else format_value(built)
             raise PsgdsimError(f"{self._title} returns {got}; expected a {self.product.__name__}")
         return built if self.finish is None else self.finish(built, **common)
 
@@ -164,7 +168,7 @@ class Part:
         return f"{self.family} {self.name!r} ({self.module}.{self.factory.__qualname__})"
 
 
-def _key(argument: str) -> str:
+def _spec_key(argument: str) -> str:
     """Return an argument's key in a spec. A Python keyword such as `for` is spelled `for_` in the signature."""
     bare = argument.removesuffix("_")
     return bare if keyword.iskeyword(bare) else argument
@@ -179,7 +183,7 @@ def _argument_help(docstring: str) -> dict[str, str]:
     return {name: " ".join(text.split()) for name, text in entries}
 
 
-def _origin(frame: FrameType | None) -> ModuleSpec | None:
+def _registering_module(frame: FrameType | None) -> ModuleSpec | None:
     """Return the spec of the module whose top-level code has led to a frame; None for a cell, a script or a thread."""
     while frame is not None and frame.f_code.co_name != "<module>":
         frame = frame.f_back
@@ -190,7 +194,7 @@ def _origin(frame: FrameType | None) -> ModuleSpec | None:
     return edits.spec_of(name) if is_imported and name != "__main__" else None
 
 
-def _check_replacement(old: Part, new: Part) -> None:
+def _check_replacement(old: RegisteredPart, new: RegisteredPart) -> None:
     """Raise `PsgdsimError` unless the part `new` may take the name of the part `old`."""
     first, second = (f"{part.module}.{part.factory.__qualname__}" for part in (old, new))
     is_reloaded = old.home == new.home and old.origin is not new.origin
@@ -201,7 +205,7 @@ def _check_replacement(old: Part, new: Part) -> None:
     warn("replaced-setting", f"{new.family} {new.name!r}: {second} replaces {first}")
 
 
-class Family:
+class PartRegistry:
     """The registry of one family of parts, such as all codecs, by name.
 
     Args:
@@ -219,17 +223,17 @@ class Family:
         name: str,
         product: type,
         finish: Callable[..., Any] | None = None,
-        names: FamilyNames | None = None,
+        names: FamilyAliases | None = None,
         supplied: tuple[str, ...] = (),
     ) -> None:
         self.supplied = supplied
-        self.names = names or FamilyNames()
+        self.names = names or FamilyAliases()
         self.name = name
         self.product = product
         self._finish = finish
-        self._parts: dict[str, Part] = {}
-        self._giving_way: set[str] = set()
-        self._lent = ContextVar[Part | None](name, default=None)
+        self._parts: dict[str, RegisteredPart] = {}
+        self._replaceable: set[str] = set()
+        self._temporary_part = ContextVar[RegisteredPart | None](name, default=None)
 
     def register(self, name: str, *, gives_way: bool = False) -> Callable[[Factory], Factory]:
         """Return a decorator that registers a factory under `name`.
@@ -248,79 +252,79 @@ class Family:
         def decorate(factory: Factory) -> Factory:
             caller = sys._getframe(1)  # noqa: SLF001 - documented, and `inspect.stack` reads all source files
             is_of_main = "__main__" in (factory.__module__, caller.f_globals.get("__name__"))
-            part = Part(
+            part = RegisteredPart(
                 self.name,
                 name,
                 factory,
                 self.product,
                 self._finish,
-                _origin(caller),
+                _registering_module(caller),
                 is_of_main,
                 supplied=self.supplied,
             )
-            if name in self._parts and name not in self._giving_way:
+            if name in self._parts and name not in self._replaceable:
                 old = self._parts[name]
                 _check_replacement(old, part)
                 if is_of_main:
                     part = replace(part, hidden=old.hidden if old.is_of_main else old)
-            edits.watch(top_of(part.home), uses=top_of(part.module))
+            edits.watch(top_level_name(part.home), uses=top_level_name(part.module))
             self._parts[name] = part
-            self._giving_way = self._giving_way | {name} if gives_way else self._giving_way - {name}
+            self._replaceable = self._replaceable | {name} if gives_way else self._replaceable - {name}
             return factory
 
         return decorate
 
-    def get(self, name: str) -> Part | None:
+    def get(self, name: str) -> RegisteredPart | None:
         """Return the registered part of a name, or None."""
         return self._parts.get(name)
 
-    def meaning_of(self, kind: str) -> Part | Preset | Differs | None:
+    def resolve_kind(self, kind: str) -> RegisteredPart | PartPreset | RejectedAlias | None:
         """Return the part, preset or rejected alias for any spelling of a kind, or None. Part names win."""
         if kind in self:
             return self[kind]
         parts = list(self._parts.values())
-        known: list[tuple[str, Part | Preset | Differs]] = [
+        known: list[tuple[str, RegisteredPart | PartPreset | RejectedAlias]] = [
             *((part.name, part) for part in parts),
-            *((name, part) for part in parts for name in names_of(part.factory).kinds.split()),
-            *each_name(self.names.kinds),
+            *((name, part) for part in parts for name in aliases_of(part.factory).kinds.split()),
+            *iter_aliases(self.names.kinds),
         ]
-        alike = [(name, meaning) for name, meaning in known if plain(name) == plain(kind)]
+        matches = [(name, target) for name, target in known if normalize_name(name) == normalize_name(kind)]
         words = kind.lower().replace("-", "_")  # only their dashes tell DP-SGD from D-PSGD
-        return next((meaning for name, meaning in alike if name == words), alike[0][1] if alike else None)
+        return next((target for name, target in matches if name == words), matches[0][1] if matches else None)
 
     def kinds_with_defaults(self) -> list[str]:
         """Return the kinds of the parts that have no required parameter."""
         return [part.name for part in self if all(parameter.default is not REQUIRED for parameter in part.parameters)]
 
-    def restore(self, part: Part) -> None:
+    def restore(self, part: RegisteredPart) -> None:
         """Register a shadowed part under its name again."""
         _check_replacement(self._parts[part.name], part)
         self._parts[part.name] = part
 
-    def forget(self, name: str) -> None:
+    def unregister(self, name: str) -> None:
         """Remove a part."""
         del self._parts[name]
 
     @contextmanager
-    def lend(self, name: str, factory: Callable[..., Any]) -> Iterator[None]:
+    def register_temporarily(self, name: str, factory: Callable[..., Any]) -> Iterator[None]:
         """Register a factory for a `with` block, in this context only; iteration does not list it."""
-        token = self._lent.set(Part(self.name, name, factory, self.product, self._finish))
+        token = self._temporary_part.set(RegisteredPart(self.name, name, factory, self.product, self._finish))
         try:
             yield
         finally:
-            self._lent.reset(token)
+            self._temporary_part.reset(token)
 
-    def __getitem__(self, name: str) -> Part:
+    def __getitem__(self, name: str) -> RegisteredPart:
         """Return the part called `name`; an unknown name raises a `PsgdsimError` that suggests the closest one."""
-        if (lent := self._lent.get()) is not None and lent.name == name:
-            return lent
+        if (temporary := self._temporary_part.get()) is not None and temporary.name == name:
+            return temporary
         try:
             return self._parts[name]
         except KeyError:
-            raise PsgdsimError(f"no {self.name} is called {name!r}; {nearest(name, self._parts)}") from None
+            raise PsgdsimError(f"no {self.name} is called {name!r}; {name_hint(name, self._parts)}") from None
 
     def __contains__(self, name: object) -> bool:
-        return name in self._parts or ((lent := self._lent.get()) is not None and lent.name == name)
+        return name in self._parts or ((temporary := self._temporary_part.get()) is not None and temporary.name == name)
 
-    def __iter__(self) -> Iterator[Part]:
+    def __iter__(self) -> Iterator[RegisteredPart]:
         return iter(sorted(self._parts.values(), key=lambda part: part.name))

@@ -7,25 +7,25 @@ from collections.abc import Callable
 from typing import Any
 
 
-def num_required(function: Callable[..., Any]) -> int:
+def num_required_args(function: Callable[..., Any]) -> int:
     """Return the number of positional arguments that a function needs.
 
     Example:
-        >>> num_required(lambda net, rate=0.1: None)
+        >>> num_required_args(lambda net, rate=0.1: None)
         1
     """
     try:
         parameters = inspect.signature(function).parameters.values()
     except ValueError:  # some built-in functions have no signature
         return 0
-    return sum(each.default is each.empty and each.kind <= each.POSITIONAL_OR_KEYWORD for each in parameters)
+    return sum(param.default is param.empty and param.kind <= param.POSITIONAL_OR_KEYWORD for param in parameters)
 
 
-def takes(function: Any, num: int) -> bool:
+def accepts_num_args(function: Any, num: int) -> bool:
     """Return whether an object can be called with this many positional arguments.
 
     Example:
-        >>> takes(lambda net, rate=0.1: None, 2), takes("adam", 1)
+        >>> accepts_num_args(lambda net, rate=0.1: None, 2), accepts_num_args("adam", 1)
         (True, False)
     """
     try:

@@ -14,10 +14,10 @@ from importlib.machinery import NamespaceLoader, SourceFileLoader
 from pathlib import Path
 from typing import Final
 
-_IMPORTED: Final = re.compile(rb"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+\S+|import[ \t](?:.*\\\r?\n)*.*)")
+_IMPORT_LINE: Final = re.compile(rb"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+\S+|import[ \t](?:.*\\\r?\n)*.*)")
 
 
-def top_of(module: str) -> str:
+def top_level_name(module: str) -> str:
     """Return the top-level module or package that a module belongs to."""
     return module.partition(".")[0]
 
@@ -26,17 +26,17 @@ def is_built_in(function: object) -> bool:
     """Return whether psgdsim itself defines a function, the function of a `partial`, or a callable object's class."""
     while isinstance(function, partial):
         function = function.func
-    return top_of(getattr(function, "__module__", None) or "") == "psgdsim"
+    return top_level_name(getattr(function, "__module__", None) or "") == "psgdsim"
 
 
-def place_of(top: str) -> Path | None:
+def module_path(top: str) -> Path | None:
     """Return the file of a top-level module, or the folder of a package."""
     with suppress(ImportError, ValueError):
-        found = importlib.util.find_spec(top)
-        if found is not None and found.submodule_search_locations:
-            return Path(next(iter(found.submodule_search_locations)))
-        if found is not None and found.origin is not None:
-            return Path(found.origin)
+        spec = importlib.util.find_spec(top)
+        if spec is not None and spec.submodule_search_locations:
+            return Path(next(iter(spec.submodule_search_locations)))
+        if spec is not None and spec.origin is not None:
+            return Path(spec.origin)
     return None
 
 
@@ -50,7 +50,7 @@ def is_users(top: str) -> bool:
         return False
     if spec is None or not (spec.loader is None or type(spec.loader) in (SourceFileLoader, NamespaceLoader)):
         return False
-    place = place_of(top)
+    place = module_path(top)
     return place is not None and not _is_installed(place)
 
 
@@ -70,57 +70,57 @@ def is_library(module: str) -> bool:
 
 def source_files(top: str) -> dict[str, Path]:
     """Return the source files of a top-level module and of the siblings that it imports, by their relative paths."""
-    place = place_of(top)
-    return {} if place is None else files_around(place)
+    path = module_path(top)
+    return {} if path is None else source_files_at(path)
 
 
-def files_around(place: Path) -> dict[str, Path]:
+def source_files_at(path: Path) -> dict[str, Path]:
     """Return the same as `source_files`, given the module's file or the package's folder."""
-    home = place.parent
-    siblings = _siblings(home)
-    todo, found = [place], dict[str, Path]()
-    seen = {place}
+    folder = path.parent
+    siblings = _sibling_names(folder)
+    todo, files = [path], dict[str, Path]()
+    seen = {path}
     while todo:
-        place = todo.pop()
-        for file in filter(Path.is_file, place.rglob("*.py") if place.is_dir() else [place]):
-            found[file.relative_to(home).as_posix()] = file
-            imported = {home / name for name in _imported_among(siblings, file)}
+        path = todo.pop()
+        for file in filter(Path.is_file, path.rglob("*.py") if path.is_dir() else [path]):
+            files[file.relative_to(folder).as_posix()] = file
+            imported = {folder / name for name in _imported_siblings(siblings, file)}
             todo += imported - seen
             seen |= imported
-    return found
+    return files
 
 
-def _siblings(home: Path) -> set[str]:
+def _sibling_names(folder: Path) -> set[str]:
     """Return the names of the files and folders that count as siblings; installed libraries have none."""
     with suppress(OSError):
-        if not home.name.endswith("-packages"):
-            return {each.name for each in home.iterdir()} - _file_names(["psgdsim"])
+        if not folder.name.endswith("-packages"):
+            return {path.name for path in folder.iterdir()} - _file_names(["psgdsim"])
     return set()
 
 
-def _imported_among(siblings: set[str], file: Path) -> set[str]:
+def _imported_siblings(siblings: set[str], file: Path) -> set[str]:
     if not siblings:
         return set()
     with suppress(OSError, SyntaxError, ValueError):
         source = file.read_bytes()
-        if siblings & _maybe_imported(source):  # parsing a large package takes seconds
-            return siblings & _file_names(_imports(source))
+        if siblings & _import_candidates(source):  # parsing a large package takes seconds
+            return siblings & _file_names(_absolute_imports(source))
     return set()
 
 
 def _file_names(modules: Iterable[str]) -> set[str]:
-    return {top_of(module) + suffix for module in modules for suffix in ("", ".py")}
+    return {top_level_name(module) + suffix for module in modules for suffix in ("", ".py")}
 
 
 @lru_cache(maxsize=1024)
-def _maybe_imported(source: bytes) -> set[str]:
+def _import_candidates(source: bytes) -> set[str]:
     """Return the file names of all words in lines that look like imports."""
-    lines = b" ".join(_IMPORTED.findall(source)).decode(errors="replace")
+    lines = b" ".join(_IMPORT_LINE.findall(source)).decode(errors="replace")
     return _file_names(re.findall(r"\w[\w.]*", lines))
 
 
 @lru_cache(maxsize=1024)
-def _imports(source: bytes) -> list[str]:
+def _absolute_imports(source: bytes) -> list[str]:
     """Return the modules that some source code imports by their absolute names."""
     nodes = list(ast.walk(ast.parse(source)))
     names = [alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names]

@@ -13,10 +13,10 @@ _NOT_IN_NUMPY: Final = ("bfloat", "float8")
 """The dtypes that come from ml_dtypes, which PyTorch does not convert."""
 
 
-def is_of(value: object, module: str, *kinds: str) -> bool:
+def is_instance_lazy(value: object, module: str, *class_names: str) -> bool:
     """Return whether a value is an instance of the named classes of a module, without importing it."""
-    found = sys.modules.get(module)
-    return found is not None and isinstance(value, tuple(getattr(found, kind) for kind in kinds))
+    imported = sys.modules.get(module)
+    return imported is not None and isinstance(value, tuple(getattr(imported, name) for name in class_names))
 
 
 def is_tensor(value: object) -> bool:

@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 from typing import Final, Literal, NamedTuple, TextIO
 
-WIDTH: Final = 80
+DEFAULT_WIDTH: Final = 80
 """The width of tables in pipes and files [characters]."""
 
-Style = Literal["head", "command", "good", "warning", "error"]
+TextStyle = Literal["head", "command", "good", "warning", "error"]
 
 # Yellow and cyan are hard to read on a light background, and blue on a dark one.
-_CODES: Final[dict[Style, str]] = {"head": "1", "command": "1", "good": "32", "warning": "35", "error": "1;31"}
+_ANSI_CODES: Final[dict[TextStyle, str]] = {"head": "1", "command": "1", "good": "32", "warning": "35", "error": "1;31"}
 
 
-class Page(NamedTuple):
+class TextLayout(NamedTuple):
     """How text is laid out. The defaults are those of a pipe or a file.
 
     Attributes:
@@ -23,26 +23,26 @@ class Page(NamedTuple):
         has_colour: whether styles are shown.
     """
 
-    width: int = WIDTH
+    width: int = DEFAULT_WIDTH
     is_terminal: bool = False
     has_colour: bool = False
 
-    def painted(self, text: str, style: Style | None) -> str:
+    def apply_style(self, text: str, style: TextStyle | None) -> str:
         """Return a text with the escape codes of a style, if the layout has colour."""
-        return f"\x1b[{_CODES[style]}m{text}\x1b[0m" if self.has_colour and style and text else text
+        return f"\x1b[{_ANSI_CODES[style]}m{text}\x1b[0m" if self.has_colour and style and text else text
 
 
-FILE: Final = Page()
+FILE_LAYOUT: Final = TextLayout()
 
 
-def page_of(stream: TextIO | None) -> Page:
+def layout_for(stream: TextIO | None) -> TextLayout:
     """Return the layout for a stream. Colour needs a terminal, and follows https://no-color.org."""
     stream = getattr(stream, "rich_proxied_file", stream)  # rich replaces the stream while it shows progress
     try:
         if stream is None or not stream.isatty():
-            return FILE
+            return FILE_LAYOUT
         width = os.get_terminal_size(stream.fileno()).columns
     except (AttributeError, OSError, ValueError):  # a closed stream, or an object that can only write
-        return FILE
+        return FILE_LAYOUT
     has_colour = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
-    return Page(width or WIDTH, is_terminal=True, has_colour=has_colour)
+    return TextLayout(width or DEFAULT_WIDTH, is_terminal=True, has_colour=has_colour)

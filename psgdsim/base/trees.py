@@ -25,7 +25,7 @@ def named_leaves(tree: Any) -> list[tuple[str, Any]]:
         One pair per leaf; the name of a bare leaf is `value`.
     """
     pairs, _ = jax.tree_util.tree_flatten_with_path(tree)
-    return [("/".join(_part(entry) for entry in path) or "value", leaf) for path, leaf in pairs]
+    return [("/".join(_path_entry_name(entry) for entry in path) or "value", leaf) for path, leaf in pairs]
 
 
 def with_leaves(tree: Any, named: Mapping[str, Any]) -> Any:
@@ -39,7 +39,7 @@ def map_named(function: Callable[..., Any], tree: Any, *others: Any) -> Any:
     return jax.tree.map(lambda *leaves: function(next(names), *leaves), tree, *others)
 
 
-def _part(entry: Any) -> str:
+def _path_entry_name(entry: Any) -> str:
     for attribute in ("key", "name", "idx"):
         if hasattr(entry, attribute):
             return str(getattr(entry, attribute))
@@ -51,14 +51,14 @@ def shapes(tree: Any) -> dict[str, str]:
     return {name: f"{leaf.dtype}{list(leaf.shape)}" for name, leaf in named_leaves(tree)}
 
 
-def types(tree: Any) -> tuple[Any, tuple[tuple[tuple[int, ...], Any], ...]]:
+def type_signature(tree: Any) -> tuple[Any, tuple[tuple[tuple[int, ...], Any], ...]]:
     """Return the structure of a pytree, and the shape and dtype of each leaf; a plain number counts as jax's."""
     leaves, structure = jax.tree.flatten(tree)
     avals = [leaf if hasattr(leaf, "dtype") else jax.typeof(leaf) for leaf in leaves]
     return structure, tuple((aval.shape, aval.dtype) for aval in avals)
 
 
-def vectors(tree: Any, join: Callable[[list[Any]], Any] | None = None) -> list[Any]:
+def to_vectors(tree: Any, join: Callable[[list[Any]], Any] | None = None) -> list[Any]:
     """Flatten a pytree into vectors `(d,)`, one per dtype.
 
     Args:
@@ -67,20 +67,20 @@ def vectors(tree: Any, join: Callable[[list[Any]], Any] | None = None) -> list[A
     """
     join = join or jax.numpy.concatenate
     leaves = jax.tree.leaves(tree)
-    kinds = dict.fromkeys(leaf.dtype for leaf in leaves)
-    return [join([leaf.reshape(-1) for leaf in leaves if leaf.dtype == kind]) for kind in kinds]
+    dtypes = dict.fromkeys(leaf.dtype for leaf in leaves)
+    return [join([leaf.reshape(-1) for leaf in leaves if leaf.dtype == dtype]) for dtype in dtypes]
 
 
 def from_vectors(vectors: Sequence[Any], like: Any) -> Any:
     """Rebuild a pytree shaped as `like` from vectors, or from sums of them: the inverse of `vectors`."""
     leaves, structure = jax.tree.flatten(like)
-    places = dict.fromkeys((leaf.dtype for leaf in leaves), 0)
-    by_kind = dict(zip(places, vectors, strict=True))
+    offsets = dict.fromkeys((leaf.dtype for leaf in leaves), 0)
+    by_dtype = dict(zip(offsets, vectors, strict=True))
     arrays = []
     for leaf in leaves:
-        start = places[leaf.dtype]
-        places[leaf.dtype] = stop = start + leaf.size
-        arrays.append(by_kind[leaf.dtype][start:stop].reshape(leaf.shape))
+        start = offsets[leaf.dtype]
+        offsets[leaf.dtype] = stop = start + leaf.size
+        arrays.append(by_dtype[leaf.dtype][start:stop].reshape(leaf.shape))
     return jax.tree.unflatten(structure, arrays)
 
 
@@ -97,12 +97,12 @@ def weighted_sum(weights: Any, addends: Sequence[Any]) -> Any:
     total = None
     for start in range(0, len(addends), MAX_ADDENDS):
         end = start + MAX_ADDENDS
-        total = _add(total, weights[start:end], addends[start:end], is_last=end >= len(addends))
+        total = _add_weighted(total, weights[start:end], addends[start:end], is_last=end >= len(addends))
     return total
 
 
 @functools.partial(lazy_jit, static=("is_last",))
-def _add(total: Any, weights: Any, addends: Sequence[Any], *, is_last: bool) -> Any:
+def _add_weighted(total: Any, weights: Any, addends: Sequence[Any], *, is_last: bool) -> Any:
     """Add weighted trees to a running total (initially None); the last call casts it to `sum_dtype`."""
     for i, addend in enumerate(addends):
         weighted = jax.tree.map(lambda leaf, i=i: weights[i] * leaf, addend)
@@ -112,7 +112,7 @@ def _add(total: Any, weights: Any, addends: Sequence[Any], *, is_last: bool) -> 
     return jax.tree.map(lambda t, leaf: t.astype(sum_dtype(leaf.dtype)), total, addends[0])
 
 
-def numbers(value: Any) -> Any:
+def to_host(value: Any) -> Any:
     """Return a pytree with its arrays as numpy arrays."""
     if value is None or isinstance(value, bool | int | float | str):
         return value
@@ -120,12 +120,12 @@ def numbers(value: Any) -> Any:
     return jax.tree.map(lambda leaf: np.asarray(leaf) if hasattr(leaf, "dtype") else leaf, value)
 
 
-def for_numpy(array: Any) -> Any:
+def to_storable(array: Any) -> Any:
     """Return an array that numpy files can store; a dtype that numpy lacks becomes raw bits in a field of its name.
 
     Example:
         >>> import jax.numpy as jnp
-        >>> for_numpy(jnp.ones(1, "bfloat16")), from_numpy(for_numpy(jnp.ones(1, "bfloat16"))).dtype
+        >>> to_storable(jnp.ones(1, "bfloat16")), from_storable(to_storable(jnp.ones(1, "bfloat16"))).dtype
         (array([(16256,)], dtype=[('bfloat16', '<u2')]), dtype(bfloat16))
     """
     array = np.asarray(array)
@@ -135,8 +135,8 @@ def for_numpy(array: Any) -> Any:
     return np.ascontiguousarray(array).view(np.dtype([(array.dtype.name, bits)]))
 
 
-def from_numpy(array: Any) -> Any:
-    """Restore the original array; the inverse of `for_numpy`."""
+def from_storable(array: Any) -> Any:
+    """Restore the original array; the inverse of `to_storable`."""
     import ml_dtypes
 
     [name] = array.dtype.names or [None]
@@ -153,11 +153,11 @@ def digest(tree: Any) -> str:
     for name, leaf in named_leaves(tree):
         array = np.asarray(leaf)
         little = np.ascontiguousarray(array.astype(array.dtype.newbyteorder("<"), copy=False))
-        sha.update(heading(name, array.dtype, array.shape))
+        sha.update(digest_header(name, array.dtype, array.shape))
         sha.update(little.reshape(-1).view(np.uint8).data)
     return sha.hexdigest()
 
 
-def heading(name: str, dtype: Any, shape: tuple[int, ...]) -> bytes:
+def digest_header(name: str, dtype: Any, shape: tuple[int, ...]) -> bytes:
     """Return the bytes that `digest` hashes before the data of a leaf."""
     return f"{name} {dtype} {shape}\n".encode()

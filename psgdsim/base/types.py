@@ -25,7 +25,7 @@ Payload: TypeAlias = Any
 """The content of a message: a pytree of arrays, numbers and short strings."""
 
 
-class Reader(NamedTuple):
+class TorchSampleReader(NamedTuple):
     """The functions that read a PyTorch data set in training, with fresh random transforms each time.
 
     Attributes:
@@ -40,7 +40,7 @@ class Reader(NamedTuple):
     keeps_axes: bool = False
 
 
-class Descent(NamedTuple):
+class SgdSettings(NamedTuple):
     """The settings of SGD, as in the optimizers `sgd` and `momentum`; 0 turns each off."""
 
     momentum: float = 0.0
@@ -48,7 +48,7 @@ class Descent(NamedTuple):
     weight_decay: float = 0.0
 
 
-Personal: TypeAlias = "dict[int, dict[str, Any]]"
+PersonalParams: TypeAlias = "dict[int, dict[str, Any]]"
 """The parameters that workers keep for themselves: by rank, and then by name."""
 
 WORKER_STATE: Final = ".state"

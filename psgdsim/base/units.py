@@ -17,7 +17,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import BeforeValidator, PlainSerializer, WithJsonSchema
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 
 ROUNDING: Final = 1e-9
 """The relative rounding error allowed for a sum of a few million durations: in floats, ten times 0.1 is not 1."""
@@ -26,7 +26,7 @@ _QUANTITY: Final = re.compile(r"([+-]?(?:\d+(?:[.,]\d*)?|[.,]\d+)(?:[eE][+-]?\d+
 _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
 """A number whose comma could be either a decimal mark or a thousands separator."""
 
-_SHORT: Final = 6
+_MAX_NUMBER_LENGTH: Final = 6
 """The preferred maximum length of a formatted number, so that 1 GB is not written as 953.67431640625 MiB."""
 
 
@@ -68,48 +68,50 @@ class Dimension:
         if size is None:
             raise self._error(text, self._advice(number, unit))
         if _THOUSANDS.fullmatch(number):
-            raise self._error(text, _write(f"{number.replace(',', mark)} {unit}" for mark in ("", ".")))
+            raise self._error(text, _format_proposals(f"{number.replace(',', mark)} {unit}" for mark in ("", ".")))
         try:
             value = float(Decimal(number.replace(",", ".")) * size)
         except (DecimalException, OverflowError):
             raise self._error(text) from None
         if not 0 <= value < float("inf"):
-            raise ValueError(f"expected a {self.name} of at least 0, such as '{self.example}'; got {shown(text)}")
+            raise ValueError(
+                f"expected a {self.name} of at least 0, such as '{self.example}'; got {format_value(text)}"
+            )
         return value
 
     def _error(self, text: object, advice: str = "") -> ValueError:
-        got = f"{shown(text)}: {advice}" if advice else shown(text)
+        got = f"{format_value(text)}: {advice}" if advice else format_value(text)
         return ValueError(f"expected a {self.name} such as '{self.example}'; got {got}")
 
     def _advice(self, number: str, unit: str | None) -> str:
         if unit is None:
             return f"the unit is missing; one of {', '.join(self.units)}"
         if unit in self.readings:
-            return _write(f"{number} {reading}" for reading in self.readings[unit])
+            return _format_proposals(f"{number} {reading}" for reading in self.readings[unit])
         same = [known for known in self.units if known.lower() == unit.lower()]
         if same:
-            return _write([f"{number} {same[0]}"])
+            return _format_proposals([f"{number} {same[0]}"])
         return f"no such unit; one of {', '.join(self.units)}"
 
     def format(self, value: float) -> str:
         """Format a value in the most readable unit, such that `parse` returns it exactly."""
         exact = Decimal(repr(float(value)))
         texts = [
-            (_plain(exact / scale), unit)
+            (_format_decimal(exact / scale), unit)
             for unit, scale in self.units.items()
-            if exact >= scale and float(Decimal(_plain(exact / scale)) * scale) == value
+            if exact >= scale and float(Decimal(_format_decimal(exact / scale)) * scale) == value
         ]
-        for number, unit in [text for text in texts if len(text[0]) <= _SHORT] or texts:
+        for number, unit in [text for text in texts if len(text[0]) <= _MAX_NUMBER_LENGTH] or texts:
             return f"{number} {unit}"
         base = next(unit for unit, scale in self.units.items() if scale == 1)
-        return f"{_plain(exact)} {base}"
+        return f"{_format_decimal(exact)} {base}"
 
 
-def _write(proposals: Iterable[str]) -> str:
+def _format_proposals(proposals: Iterable[str]) -> str:
     return "write " + " or ".join(f"'{proposal}'" for proposal in proposals)
 
 
-def _plain(number: Decimal) -> str:
+def _format_decimal(number: Decimal) -> str:
     text = format(number.normalize(), "f")
     return text if len(text) <= 24 else str(number.normalize())
 
@@ -124,13 +126,13 @@ _SI: Final = {
 _BINARY: Final = {"Ti": Decimal(1024) ** 4, "Gi": Decimal(1024) ** 3, "Mi": Decimal(1024) ** 2, "Ki": Decimal(1024)}
 
 
-def _spelled(prefixes: Mapping[str, Decimal], *endings: str, size: int = 1) -> dict[str, Decimal]:
+def _unit_spellings(prefixes: Mapping[str, Decimal], *endings: str, size: int = 1) -> dict[str, Decimal]:
     """Return the sizes of every prefix with every ending; `K` stands for `k`, too."""
     spelled = {**prefixes, **({"K": prefixes["k"]} if "k" in prefixes else {})}
     return {prefix + ending: size * scale for (prefix, scale), ending in product(spelled.items(), endings)}
 
 
-def _words(symbols: Mapping[str, Decimal]) -> dict[str, Decimal]:
+def _lowercase_keys(symbols: Mapping[str, Decimal]) -> dict[str, Decimal]:
     return {name.lower(): size for name, size in symbols.items()}
 
 
@@ -158,7 +160,7 @@ TIME = Dimension(
     {"m": ("min", "ms")},
 )
 
-_LARGE: Final = {prefix: size for prefix, size in _SI.items() if prefix}
+_SI_MULTIPLES: Final = {prefix: size for prefix, size in _SI.items() if prefix}
 _BITS: Final = ("bit", "bits", "bit/s", "bits/s", "bit/sec", "bits/sec")
 _BYTES: Final = ("byte/s", "bytes/s", "byte/sec", "bytes/sec")
 
@@ -166,16 +168,18 @@ BANDWIDTH = Dimension(
     "bandwidth",
     {f"{prefix}bit/s": size for prefix, size in _SI.items()},
     "10 Gbit/s",
-    _words({**_spelled({**_SI, **_BINARY}, *_BITS), **_spelled({**_SI, **_BINARY}, *_BYTES, size=8)}),
+    _lowercase_keys(
+        {**_unit_spellings({**_SI, **_BINARY}, *_BITS), **_unit_spellings({**_SI, **_BINARY}, *_BYTES, size=8)}
+    ),
     {
-        **_spelled({**_SI, **_BINARY}, "b/s", "bps"),
-        **_spelled({**_SI, **_BINARY}, "B/s", "Bps", size=8),
-        **_spelled(_LARGE, "", "b", "bE"),
+        **_unit_spellings({**_SI, **_BINARY}, "b/s", "bps"),
+        **_unit_spellings({**_SI, **_BINARY}, "B/s", "Bps", size=8),
+        **_unit_spellings(_SI_MULTIPLES, "", "b", "bE"),
         **{f"{prefix.lower()}bps": size for prefix, size in _SI.items()},
     },
     {
         unit: (f"{prefix}bit/s", f"{prefix}B/s")
-        for prefix in _LARGE
+        for prefix in _SI_MULTIPLES
         for unit in (f"{prefix}B", f"{prefix.upper()}BPS", f"{prefix.lower()}b/s", f"{prefix.lower()}b")
         if unit not in ("kb", "kb/s")
     },
@@ -183,9 +187,9 @@ BANDWIDTH = Dimension(
 
 SIZE = Dimension(
     "size",
-    {**_spelled(_BINARY, "B"), **{f"{prefix}B": size for prefix, size in _SI.items()}},
+    {**_unit_spellings(_BINARY, "B"), **{f"{prefix}B": size for prefix, size in _SI.items()}},
     "25 MiB",
-    _words({**_spelled({**_SI, **_BINARY}, "byte", "bytes"), **_spelled(_BINARY, "B")}),
+    _lowercase_keys({**_unit_spellings({**_SI, **_BINARY}, "byte", "bytes"), **_unit_spellings(_BINARY, "B")}),
     readings={
         **dict.fromkeys(("KB", "K", "k"), ("kB", "KiB")),
         **{prefix: (f"{prefix}B", f"{prefix}iB") for prefix in ("M", "G", "T")},
@@ -198,7 +202,7 @@ FLOP_RATE = Dimension(
     "rate",
     {f"{prefix}FLOP/s": size for prefix, size in _FLOP_PREFIXES.items()},
     "10 TFLOP/s",
-    _words(_spelled(_FLOP_PREFIXES, "FLOP", "FLOPS", "FLOP/s", "FLOPS/s")),
+    _lowercase_keys(_unit_spellings(_FLOP_PREFIXES, "FLOP", "FLOPS", "FLOP/s", "FLOPS/s")),
 )
 
 
@@ -206,17 +210,20 @@ THROUGHPUT = Dimension(
     "throughput",
     {f"{prefix}B/s": size for prefix, size in _SI.items()},
     "2 GB/s",
-    _words(
-        {**_spelled({**_SI, **_BINARY}, *_BYTES), **{name: size / 8 for name, size in _spelled(_SI, *_BITS).items()}}
+    _lowercase_keys(
+        {
+            **_unit_spellings({**_SI, **_BINARY}, *_BYTES),
+            **{name: size / 8 for name, size in _unit_spellings(_SI, *_BITS).items()},
+        }
     ),
     {
-        **_spelled({**_SI, **_BINARY}, "B", "Bps", "B/s"),
-        **{name: size / 8 for name, size in _spelled(_SI, "b/s", "bps").items()},
+        **_unit_spellings({**_SI, **_BINARY}, "B", "Bps", "B/s"),
+        **{name: size / 8 for name, size in _unit_spellings(_SI, "b/s", "bps").items()},
     },
 )
 
 
-def _quantity(dimension: Dimension) -> Any:
+def _quantity_type(dimension: Dimension) -> Any:
     """Return a pydantic type: a float in base units that reads and writes text with a unit."""
     schema = {"type": "string", "format": dimension.name, "examples": [dimension.example]}
     return Annotated[
@@ -227,19 +234,19 @@ def _quantity(dimension: Dimension) -> Any:
     ]
 
 
-Duration = _quantity(TIME)
+Duration = _quantity_type(TIME)
 """Seconds; written `50 us` in YAML."""
 
-Bandwidth = _quantity(BANDWIDTH)
+Bandwidth = _quantity_type(BANDWIDTH)
 """Bits per second; written `10 Gbit/s` in YAML."""
 
-Size = _quantity(SIZE)
+Size = _quantity_type(SIZE)
 """Bytes; written `25 MiB` in YAML."""
 
-FlopRate = _quantity(FLOP_RATE)
+FlopRate = _quantity_type(FLOP_RATE)
 """Floating-point operations per second; written `10 TFLOP/s` in YAML."""
 
-Throughput = _quantity(THROUGHPUT)
+Throughput = _quantity_type(THROUGHPUT)
 """Bytes that a machine processes per second; written `2 GB/s` in YAML."""
 
 _SHOWN_TIME_UNITS: Final = {"days": 86400.0, "h": 3600.0, "min": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6}

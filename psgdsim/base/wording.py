@@ -7,18 +7,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-_VARIABLE: Final = "PSGDSIM_COMMAND_LINE"
+_CLI_ENV_VAR: Final = "PSGDSIM_COMMAND_LINE"
 """Set while a command runs. It is in the environment because the command's threads and processes give advice too."""
 
 
-def for_caller(command: str, python: str) -> str:
+def cli_or_python(command: str, python: str) -> str:
     """Return the first text if psgdsim was called as a command, and else the second.
 
     Example:
-        >>> f"choose another {for_caller('--out', 'out=')}"
+        >>> f"choose another {cli_or_python('--out', 'out=')}"
         'choose another out='
     """
-    return command if _VARIABLE in os.environ else python
+    return command if _CLI_ENV_VAR in os.environ else python
 
 
 def setting_advice(key: str, value: str) -> str:
@@ -28,26 +28,26 @@ def setting_advice(key: str, value: str) -> str:
         >>> setting_advice("trace", "full")
         'overrides="trace=full"'
     """
-    return for_caller(f"--set {key}={value}", f'overrides="{key}={value}"')
+    return cli_or_python(f"--set {key}={value}", f'overrides="{key}={value}"')
 
 
-def for_real_mode() -> str:
+def real_mode_advice() -> str:
     """Return how the caller asks for real mode."""
-    return for_caller("--mode real", 'mode="real"')
+    return cli_or_python("--mode real", 'mode="real"')
 
 
-def for_simulation() -> str:
+def sim_mode_advice() -> str:
     """Return how the caller asks for a simulation."""
-    return for_caller("--mode sim", 'mode="sim"')
+    return cli_or_python("--mode sim", 'mode="sim"')
 
 
 @contextmanager
-def on_the_command_line() -> Iterator[None]:
+def cli_wording() -> Iterator[None]:
     """Let advice name flags for the duration of a block."""
-    is_nested = _VARIABLE in os.environ
-    os.environ[_VARIABLE] = "1"
+    is_nested = _CLI_ENV_VAR in os.environ
+    os.environ[_CLI_ENV_VAR] = "1"
     try:
         yield
     finally:
         if not is_nested:
-            os.environ.pop(_VARIABLE, None)
+            os.environ.pop(_CLI_ENV_VAR, None)

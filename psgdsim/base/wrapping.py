@@ -16,13 +16,15 @@ _PROGRAM: Final = r"(?:& )?\"[^\"]+\"|'[^']+'|\S+"
 _INSTALL: Final = rf"(?:(?:{_PROGRAM}) -m |uv )?pipx? (?:(?:un)?in|runpip|--python)"
 _CALL: Final = rf"psgdsim [a-z]+ (?=\S*[/._\d'-]|\S+$|\S+ --)|psgdsim\.\w+\(|{_INSTALL}"
 
-COMMAND: Final = re.compile(rf"`(?:psgdsim|python|pip|make) [^`]+`|(?:(?<=: )|(?<=:\n  ))(?:{_CALL}).*")
+COMMAND_PATTERN: Final = re.compile(rf"`(?:psgdsim|python|pip|make) [^`]+`|(?:(?<=: )|(?<=:\n  ))(?:{_CALL}).*")
 """A command in backticks, or one that follows a colon and ends the line."""
 
-_NEVER_BROKEN: Final = re.compile("|".join([COMMAND.pattern, _PATH_WITH_SPACES, _OVERRIDE, _QUANTITY]))
-_ASIDE: Final = r"\([^()]{1,24}\)"
+_UNBREAKABLE: Final = re.compile("|".join([COMMAND_PATTERN.pattern, _PATH_WITH_SPACES, _OVERRIDE, _QUANTITY]))
+_SHORT_PARENTHESIS: Final = r"\([^()]{1,24}\)"
 _SETTING: Final = r"(?<=, )[a-z_]+(?: [a-z]+){0,2} \d\S*|(?:(?<=, )|(?<={))[a-z_]+: [^\s{]+"
-_RATHER_WHOLE: Final = re.compile("|".join([r"`[^`]+`", rf"(?:\w+: )?{_BRACES}", r'"[^"]+"', _ASIDE, _SETTING]))
+_UNBROKEN_IF_FITS: Final = re.compile(
+    "|".join([r"`[^`]+`", rf"(?:\w+: )?{_BRACES}", r'"[^"]+"', _SHORT_PARENTHESIS, _SETTING])
+)
 
 
 def wrap(text: str, width: int, indent: str = "") -> list[str]:
@@ -36,7 +38,7 @@ def wrap(text: str, width: int, indent: str = "") -> list[str]:
     """
     if len(text) <= width:
         return [text]
-    first, *others = _pieces(text, width - len(indent))
+    first, *others = _split_at_breaks(text, width - len(indent))
     lines = [first]
     for piece in others:
         if len(lines[-1]) + 1 + len(piece) <= width:
@@ -46,24 +48,24 @@ def wrap(text: str, width: int, indent: str = "") -> list[str]:
     return [line.rstrip() for line in lines]
 
 
-def narrowest(text: str) -> int:
+def min_width(text: str) -> int:
     """Return the length of the longest piece of a text that cannot be broken.
 
     Example:
-        >>> narrowest("at 10 Gbit/s")
+        >>> min_width("at 10 Gbit/s")
         9
     """
-    return max(map(len, _pieces(text, 0)))
+    return max(map(len, _split_at_breaks(text, 0)))
 
 
-def _pieces(text: str, width: int) -> Iterator[str]:
+def _split_at_breaks(text: str, width: int) -> Iterator[str]:
     """Split a text at the spaces where a line may end."""
-    spans = [match.span() for match in _NEVER_BROKEN.finditer(text)]
-    spans += [match.span() for match in _RATHER_WHOLE.finditer(text) if len(match[0]) < width]
-    kept = {index for span in spans for index in range(*span)}
+    spans = [match.span() for match in _UNBREAKABLE.finditer(text)]
+    spans += [match.span() for match in _UNBROKEN_IF_FITS.finditer(text) if len(match[0]) < width]
+    protected = {index for span in spans for index in range(*span)}
     start = 0
     for space in re.finditer(" ", text):
-        if space.start() not in kept:
+        if space.start() not in protected:
             yield text[start : space.start()]
             start = space.end()
     yield text[start:]

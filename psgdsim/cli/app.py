@@ -13,7 +13,7 @@ import typer
 from psgdsim.base.diagnostics import check_silenced_codes
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.system import shell
-from psgdsim.base.wording import on_the_command_line
+from psgdsim.base.wording import cli_wording
 from psgdsim.cli import (
     calibrate,
     certs,
@@ -40,7 +40,7 @@ from psgdsim.cli import (
     verify,
     watch,
 )
-from psgdsim.cli.panels import BEGIN, MACHINES, MANY, TOOLS, PanelGroup
+from psgdsim.cli.panels import COMPARE_PANEL, MACHINES_PANEL, RUN_PANEL, TOOLS_PANEL, PanelGroup
 
 app = typer.Typer(
     name="psgdsim",
@@ -51,10 +51,10 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
-CANNOT_WRITE = 74
+EXIT_CANNOT_WRITE = 74
 """The exit code for output that cannot be written (EX_IOERR of sysexits.h)."""
 
-Connect = Annotated[str, typer.Option("--connect", metavar="HOST:PORT", help="Where the coordinator listens.")]
+ConnectOption = Annotated[str, typer.Option("--connect", metavar="HOST:PORT", help="Where the coordinator listens.")]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -66,11 +66,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # Until a run installs its own handler there is nothing to save, so Ctrl-C ends the process immediately. A
     # KeyboardInterrupt could be swallowed by a library's callback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    output.complete_streams()
-    given = list(shell.expanded(sys.argv[1:]) if arguments is None else arguments)
-    is_debugging = "--debug" in given
+    output.prepare_streams()
+    argv = list(shell.expand_wildcards(sys.argv[1:]) if arguments is None else arguments)
+    is_debugging = "--debug" in argv
     try:
-        app(args=[argument for argument in given if argument != "--debug"], prog_name="psgdsim")
+        app(args=[argument for argument in argv if argument != "--debug"], prog_name="psgdsim")
     except PsgdsimError as error:
         if is_debugging:
             raise
@@ -78,10 +78,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.exit(error.exit_code)
     except OSError as error:
         if error.filename is None:  # standard output, on a full disk or a closed pipe
-            output.give_up_stdout(error)
+            output.abandon_stdout(error)
         else:
             output.print_error(PsgdsimError(f"{error.filename}: {error.strerror}"))
-        sys.exit(CANNOT_WRITE)
+        sys.exit(EXIT_CANNOT_WRITE)
 
 
 def _print_version(is_wanted: bool) -> None:  # noqa: FBT001 - typer calls it so
@@ -101,12 +101,12 @@ def options(
     debug: Annotated[bool, typer.Option("--debug", help="Show the traceback of an error.")] = False,  # noqa: ARG001
 ) -> None:
     """Read the options that all commands share."""
-    context.with_resource(on_the_command_line())
+    context.with_resource(cli_wording())
     check_silenced_codes()
 
 
 def worker(
-    connect: Connect,
+    connect: ConnectOption,
     *,
     stay: Annotated[
         bool,
@@ -123,13 +123,13 @@ def worker(
     if stay:
         from psgdsim.real.worker import daemon
 
-        raise typer.Exit(daemon.stay(*address))
+        raise typer.Exit(daemon.run_daemon(*address))
     from psgdsim.real.worker import main as real_worker
 
     raise typer.Exit(real_worker.main(*address, is_started_by_hand=rank is not None))
 
 
-def relay(connect: Connect) -> None:
+def relay(connect: ConnectOption) -> None:
     """Copy multicasts for a real run."""
     from psgdsim.real.worker import relay as real_relay
 
@@ -165,35 +165,35 @@ def split_address(text: str) -> tuple[str, int]:
 
 
 for _panel, _name, _command in (
-    (BEGIN, "init", scenarios.init),
-    (BEGIN, "list", scenarios.list_parts),
-    (BEGIN, "check", scenarios.check),
-    (BEGIN, "run", run.run),
-    (BEGIN, "status", watch.status),
-    (BEGIN, "stop", watch.stop),
-    (BEGIN, "resume", resume.resume),
-    (BEGIN, "explain", explain.explain),
-    (MANY, "estimate", estimate.estimate),
-    (MANY, "plan", plan.plan),
-    (MANY, "sweep", sweep.sweep),
-    (MANY, "compare", compare.compare),
-    (MANY, "plot", plot.plot),
-    (MANY, "report", report.report),
-    (MANY, "dashboard", dashboard.dashboard),
-    (MANY, "export", export.export),
-    (TOOLS, "replay", replay.replay),
-    (TOOLS, "verify", verify.verify),
-    (TOOLS, "fidelity", fidelity.fidelity),
-    (TOOLS, "calibrate", calibrate.calibrate),
-    (TOOLS, "schema", scenarios.schema),
-    (MACHINES, "doctor", doctor.doctor),
-    (MACHINES, "submit", submit.submit),
-    (MACHINES, "certs", certs.certs),
-    (MACHINES, "server", classic.server),
-    (MACHINES, "client", client),
-    (MACHINES, "worker", worker),
+    (RUN_PANEL, "init", scenarios.init),
+    (RUN_PANEL, "list", scenarios.list_parts),
+    (RUN_PANEL, "check", scenarios.check),
+    (RUN_PANEL, "run", run.run),
+    (RUN_PANEL, "status", watch.status),
+    (RUN_PANEL, "stop", watch.stop),
+    (RUN_PANEL, "resume", resume.resume),
+    (RUN_PANEL, "explain", explain.explain),
+    (COMPARE_PANEL, "estimate", estimate.estimate),
+    (COMPARE_PANEL, "plan", plan.plan),
+    (COMPARE_PANEL, "sweep", sweep.sweep),
+    (COMPARE_PANEL, "compare", compare.compare),
+    (COMPARE_PANEL, "plot", plot.plot),
+    (COMPARE_PANEL, "report", report.report),
+    (COMPARE_PANEL, "dashboard", dashboard.dashboard),
+    (COMPARE_PANEL, "export", export.export),
+    (TOOLS_PANEL, "replay", replay.replay),
+    (TOOLS_PANEL, "verify", verify.verify),
+    (TOOLS_PANEL, "fidelity", fidelity.fidelity),
+    (TOOLS_PANEL, "calibrate", calibrate.calibrate),
+    (TOOLS_PANEL, "schema", scenarios.schema),
+    (MACHINES_PANEL, "doctor", doctor.doctor),
+    (MACHINES_PANEL, "submit", submit.submit),
+    (MACHINES_PANEL, "certs", certs.certs),
+    (MACHINES_PANEL, "server", classic.server),
+    (MACHINES_PANEL, "client", client),
+    (MACHINES_PANEL, "worker", worker),
 ):
     app.command(name=_name, rich_help_panel=_panel)(_command)
 app.command(hidden=True)(relay)
-app.add_typer(show.app, name="show", rich_help_panel=BEGIN)
-app.add_typer(codecs.app, name="codecs", rich_help_panel=TOOLS)
+app.add_typer(show.app, name="show", rich_help_panel=RUN_PANEL)
+app.add_typer(codecs.app, name="codecs", rich_help_panel=TOOLS_PANEL)

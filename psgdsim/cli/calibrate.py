@@ -10,11 +10,11 @@ import typer
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.wrapping import wrap
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import File, Overrides
+from psgdsim.cli.scenarios import FileArgument, OverridesOption
 
 
 def calibrate(
-    file: File,
+    file: FileArgument,
     *,
     out: Annotated[
         Path | None, typer.Option("--out", "-o", metavar="FILE", help="Write what is printed to a file.")
@@ -24,7 +24,7 @@ def calibrate(
         Path | None,
         typer.Option("--from", metavar="FILE", help="Fit the scenario to your job's step times or throughputs."),
     ] = None,
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
 ) -> None:
     """Fit the simulator to your machines or step times.
 
@@ -35,19 +35,19 @@ def calibrate(
 
     if out is not None and (out.is_dir() or not out.parent.is_dir()):
         raise PsgdsimError(f"--out: expected a file in a folder that exists; got {out}")
-    if out is not None and out.resolve() in {each.resolve() for each in (file, hosts, steps) if each is not None}:
+    if out is not None and out.resolve() in {path.resolve() for path in (file, hosts, steps) if path is not None}:
         raise PsgdsimError(f"--out: expected a file of its own, such as machine.yaml; got {out}, which is an input")
     if steps is not None and hosts is not None:
         raise PsgdsimError("calibrate: expected either --from, which measures nothing, or --hosts; got both")
-    found = (
+    result = (
         calibration.calibrate(file, overrides=overrides or [], hosts=hosts, announce=output.print_message)
         if steps is None
         else fit_steps(file, steps, overrides=overrides or [])
     )
-    _print_yaml(str(found))
+    _print_yaml(str(result))
     if out is not None:
         try:
-            write_text(out, str(found))
+            write_text(out, str(result))
         except OSError as error:
             raise PsgdsimError(f"cannot write to {out}: {error.strerror}") from None
         output.show(f"wrote {out}; to use it, end a scenario with the line `include: {out}`", err=True)

@@ -14,8 +14,8 @@ import typer
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.system import shell
 from psgdsim.cli import output
-from psgdsim.cli.run import Out, run_and_print
-from psgdsim.cli.scenarios import AsJson, Mode, Overrides
+from psgdsim.cli.run import OutOption, run_and_print
+from psgdsim.cli.scenarios import AsJson, ModeOption, OverridesOption
 from psgdsim.cli.sweep import print_sweep
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ NodeCount = Annotated[
 BatchSize = Annotated[
     int, typer.Option("--batch-size", "--batch_size", min=1, help="Samples per step over all clients together.")
 ]
-Redundancy = Annotated[int, typer.Option("--redundancy", min=1, help="How many clients compute each block.")]
+RedundancyOption = Annotated[int, typer.Option("--redundancy", min=1, help="How many clients compute each block.")]
 CodecName = Annotated[
     str,
     typer.Option("--codec", help="plain, ccdc (coded all-gather), ndc, ps, or a codec that `psgdsim list` shows."),
@@ -44,8 +44,8 @@ ServerCodec = Annotated[
     ),
 ]
 LearnRate = Annotated[float, typer.Option("--learn-rate", "--learn_rate", help="The learning rate of SGD.")]
-Epochs = Annotated[int, typer.Option("--epochs", min=1, help="Passes over the training data.")]
-Port = Annotated[
+EpochsOption = Annotated[int, typer.Option("--epochs", min=1, help="Passes over the training data.")]
+PortOption = Annotated[
     int, typer.Option("--working-ports", "--working_ports", min=1, max=65535, help="The port to listen on.")
 ]
 BlockAssignment = Annotated[
@@ -56,8 +56,8 @@ BlockAssignment = Annotated[
         help="Which clients hold a block: iid (subsets), dpa (duplicate), cyclic.",
     ),
 ]
-Data = Annotated[str, typer.Option("--data", help="The data set: digits, mnist, fashion_mnist, ...")]
-Address = Annotated[str, typer.Option("--ip", help="The address to listen on.")]
+DataOption = Annotated[str, typer.Option("--data", help="The data set: digits, mnist, fashion_mnist, ...")]
+AddressOption = Annotated[str, typer.Option("--ip", help="The address to listen on.")]
 
 _HOST: Final = "127.0.0.1"
 _PORT: Final = 55555
@@ -75,19 +75,19 @@ def server(
     *,
     node_count: NodeCount,
     batch_size: BatchSize,
-    redundancy: Redundancy = 1,
+    redundancy: RedundancyOption = 1,
     codec: CodecName = "plain",
     psgd: PsgdName = None,
     server_codec: ServerCodec = None,
     learn_rate: LearnRate = 0.05,
-    epochs: Epochs = 1,
-    working_ports: Port = _PORT,
+    epochs: EpochsOption = 1,
+    working_ports: PortOption = _PORT,
     block_assignment: BlockAssignment = "iid",
-    data: Data = "digits",
-    ip: Address = _HOST,
-    mode: Mode = "real",
-    overrides: Overrides = None,
-    out: Out = None,
+    data: DataOption = "digits",
+    ip: AddressOption = _HOST,
+    mode: ModeOption = "real",
+    overrides: OverridesOption = None,
+    out: OutOption = None,
     as_json: AsJson = False,
 ) -> None:
     """Wait for clients and train with them, or simulate that.
@@ -116,10 +116,10 @@ def server(
         scenario |= {"topology": _REAL_NETWORK, "real": real}
     else:
         scenario |= _SIMULATED_CLUSTER
-        _, text = _first_valid(scenario, counts, changes)
+        _, text = _first_valid_scenario(scenario, counts, changes)
         _print_assumptions(text, has_address=(ip, working_ports) != (_HOST, _PORT))
     if len(counts) > 1:
-        _sweep(scenario, counts, mode, changes, out, is_json=as_json)
+        _run_sweep(scenario, counts, mode, changes, out, is_json=as_json)
     else:
         run_and_print(scenario, mode, out=out, overrides=changes, seed=None, is_json=as_json)
 
@@ -137,7 +137,7 @@ def _node_counts(text: str) -> list[int]:
     return [int(value) for value in values]
 
 
-def _first_valid(scenario: dict[str, Any], counts: list[int], changes: list[str]) -> tuple[Scenario, str]:
+def _first_valid_scenario(scenario: dict[str, Any], counts: list[int], changes: list[str]) -> tuple[Scenario, str]:
     """Return the scenario and its YAML for the first number of clients that fits, or raise the last one's error."""
     from psgdsim.scenario.load import read_as_written
 
@@ -160,14 +160,14 @@ def _print_assumptions(text: str, *, has_address: bool) -> None:
         output.print_message("--ip and --working-ports are only used with --mode real")
 
 
-def _sweep(
-    scenario: dict[str, Any], counts: list[int], mode: Mode, changes: list[str], out: Out, *, is_json: bool
+def _run_sweep(
+    scenario: dict[str, Any], counts: list[int], mode: ModeOption, changes: list[str], out: OutOption, *, is_json: bool
 ) -> None:
     from psgdsim.runs.sweeps import sweep
 
     if is_json:
         raise ScenarioError("--json: expected one --node-count; the results of several are in sweep.csv")
-    if mode == "real" and _first_valid(scenario, counts, changes)[0].real.processes == "manual":
+    if mode == "real" and _first_valid_scenario(scenario, counts, changes)[0].real.processes == "manual":
         raise ScenarioError(
             "--node-count: a client joins only one run; for several, add --mode sim, "
             "or --set real.processes=local to start the clients on this machine"

@@ -8,19 +8,19 @@ import typer
 
 from psgdsim.base.log import print_note
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import AsJson, Folders, Metric
+from psgdsim.cli.scenarios import AsJson, FoldersArgument, MetricOption
 
 if TYPE_CHECKING:
     from psgdsim.report.compare.table import RankedTable
 
 
 def compare(
-    folders: Folders,
+    folders: FoldersArgument,
     *,
     target: Annotated[
         float | None, typer.Option(help="Compare the time to this test accuracy, or value of --metric.")
     ] = None,
-    metric: Metric = None,
+    metric: MetricOption = None,
     target_loss: Annotated[float | None, typer.Option(help="Compare the time to this test loss.")] = None,
     best_of: Annotated[
         str | None,
@@ -44,29 +44,31 @@ def compare(
     Runs that differ only in their seed form one row, with a 95 % confidence interval, or the range of two seeds.
     """
     from psgdsim.report.compare.formats import as_table
-    from psgdsim.report.compare.groups import read
+    from psgdsim.report.compare.groups import read_runs
     from psgdsim.report.compare.table import compare_runs
-    from psgdsim.runs.results.summary import finite
+    from psgdsim.runs.results.summary import replace_nonfinite
 
     output.check_target(target, metric, "--metric")
     if as_json and form != "text":
         raise typer.BadParameter(f"expected either --json or a format; got both, with {form}", param_hint="'--format'")
-    found = compare_runs(read(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by)
-    for warning in found.remarks:
+    table = compare_runs(
+        read_runs(folders), target=target, best_of=best_of, target_loss=target_loss, metric=metric, by=by
+    )
+    for warning in table.remarks:
         print_note(warning)
     if as_json:
-        output.print_json(finite(_plain(found)))
+        output.print_json(replace_nonfinite(_table_json(table)))
         return
-    typer.echo(as_table(found, form, is_wide=wide, page=output.page()))
+    typer.echo(as_table(table, form, is_wide=wide, page=output.page()))
 
 
-def _plain(found: RankedTable) -> list[dict[str, object]]:
+def _table_json(table: RankedTable) -> list[dict[str, object]]:
     return [
         {
             "settings": dict(row.settings),
             "runs": row.num,
-            "measures": {name: each._asdict() for name, each in row.measures.items()},
+            "measures": {name: measure._asdict() for name, measure in row.measures.items()},
             "chance": row.chance,
         }
-        for row in found.rows
+        for row in table.rows
     ]

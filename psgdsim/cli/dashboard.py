@@ -26,8 +26,8 @@ def dashboard(
     """
     if not folder.is_dir():
         raise PsgdsimError(f"{folder}: no such folder; expected one that runs are written to")
-    from psgdsim.report.html.server import Server
+    from psgdsim.report.html.server import DashboardServer
 
-    with Server(folder, host, port) as server:
+    with DashboardServer(folder, host, port) as server:
         typer.echo(server.address)
         server.serve_forever()

@@ -34,7 +34,9 @@ def join(file: Path, mode: str, changes: list[str], out: Path | None, stack: con
     preflight.check(resolved, "sim", out)  # fail early, before other processes wait for this one
     prepare(resolved, is_real=False)
     own_gpu = [group.local_rank] if 1 < group.local_size <= len(gpus()) else None
-    stack.enter_context(processes.joined(format_address(group.host, group.port), group.rank, group.size, own_gpu))
+    stack.enter_context(
+        processes.process_group(format_address(group.host, group.port), group.rank, group.size, own_gpu)
+    )
     if group.rank > 0:
         experiment = build(resolved, clock=time.perf_counter, is_timed=True)
         with contextlib.suppress(ScenarioError):  # the first process reports the error

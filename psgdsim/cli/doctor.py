@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.system.platforms import require_unix
-from psgdsim.base.text_tables import Styled
+from psgdsim.base.text_tables import StyledText
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
+from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, OverridesOption
 
 if TYPE_CHECKING:
     from psgdsim.real.doctor.examine import HostReport
     from psgdsim.real.doctor.facts import Facts
-    from psgdsim.real.doctor.findings import Finding
+    from psgdsim.real.doctor.findings import ClusterProblem
 
 MAX_PAIRS: Final = 30
 """The maximum number of machine pairs to print; `--json` has all."""
@@ -40,7 +40,7 @@ def doctor(
         bool,
         typer.Option("--gpu", help="Train small models on this machine's GPUs instead, and compare them with the CPU."),
     ] = False,
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
     as_json: AsJson = False,
 ) -> None:
     """Find out what is wrong with machines before a run.
@@ -60,8 +60,8 @@ def _check_machines(file: Path | None, hosts: Path | None, overrides: Sequence[s
     from psgdsim import scenario
     from psgdsim.real.doctor.backend_ports import backend_use
     from psgdsim.real.doctor.examine import examine
-    from psgdsim.real.doctor.facts import look_around
-    from psgdsim.real.doctor.findings import findings
+    from psgdsim.real.doctor.facts import collect_facts
+    from psgdsim.real.doctor.findings import diagnose
     from psgdsim.real.launchers.ray_cluster import find_hosts
     from psgdsim.scenario.cluster.hosts import Host
 
@@ -74,13 +74,13 @@ def _check_machines(file: Path | None, hosts: Path | None, overrides: Sequence[s
         machines = list(listed.hosts)
         use = backend_use(resolved, listed)
         output.show(f"looking at {len(machines)} machines, for about ten seconds", err=True)
-    patients = examine(machines, place, "" if resolved is None else scenario.dump(resolved), use)
-    found = findings(patients, look_around(), place[1], use)
+    reports = examine(machines, place, "" if resolved is None else scenario.dump(resolved), use)
+    problems = diagnose(reports, collect_facts(), place[1], use)
     if as_json:
-        output.print_json(_document(patients, found))
+        output.print_json(_reports_json(reports, problems))
     else:
-        _print(patients, found)
-    _fail_if_any(sum(finding.is_serious for finding in found))
+        _print_reports(reports, problems)
+    _fail_if_any(sum(finding.is_serious for finding in problems))
 
 
 def _check_gpus(*, as_json: bool) -> None:
@@ -95,12 +95,12 @@ def _check_gpus(*, as_json: bool) -> None:
         )
     output.show(f"training small models on {num_gpus} GPU{'s' if num_gpus > 1 else ''}, for about a minute", err=True)
     verdicts = []
-    table = output.GrowingTable((), (NAME_WIDTH, 7, max(20, output.page().width - NAME_WIDTH - 11)))
+    table = output.StreamingTable((), (NAME_WIDTH, 7, max(20, output.page().width - NAME_WIDTH - 11)))
     for verdict in chain([checks.check_packages()], checks.check_trials(checks.trials_on("cuda", "nccl"), num_gpus)):
         verdicts.append(verdict)
         if not as_json:
             fix = f"; fix: {verdict.advice}" if verdict.advice else ""
-            status = Styled(verdict.status, "error" if verdict.is_problem else None)
+            status = StyledText(verdict.status, "error" if verdict.is_problem else None)
             table.add(verdict.name, status, verdict.detail + fix)
     if as_json:
         output.print_json({"checks": [verdict._asdict() for verdict in verdicts]})
@@ -112,55 +112,55 @@ def _fail_if_any(num: int) -> None:
         raise PsgdsimError(f"{num} problem{'s' if num > 1 else ''} found")
 
 
-def _document(patients: Sequence[HostReport], found: Sequence[Finding]) -> dict[str, Any]:
+def _reports_json(reports: Sequence[HostReport], problems: Sequence[ClusterProblem]) -> dict[str, Any]:
     import msgspec
 
-    known = [{"name": patient.host.name, **vars(patient), "host": patient.host.address} for patient in patients]
-    document = {"machines": known, "findings": [finding._asdict() for finding in found]}
+    known = [{"name": report.host.name, **vars(report), "host": report.host.address} for report in reports]
+    document = {"machines": known, "findings": [finding._asdict() for finding in problems]}
     plain: dict[str, Any] = msgspec.to_builtins(document, str_keys=True)
     return plain
 
 
-def _print(patients: Sequence[HostReport], found: Sequence[Finding]) -> None:
+def _print_reports(reports: Sequence[HostReport], problems: Sequence[ClusterProblem]) -> None:
     head = ("machine", "psgdsim", "Python", "jax", "cores", "GPUs", "clock", "data files")
-    output.show(Table(head, [_row(patient) for patient in patients]))
-    if pairs := list(_pairs(patients)):
-        output.show("", Table(("from", "to", "round trip", "bandwidth"), pairs[:MAX_PAIRS], num_keys=2))
+    output.show(TextTable(head, [_host_row(report) for report in reports]))
+    if pairs := list(_pair_rows(reports)):
+        output.show("", TextTable(("from", "to", "round trip", "bandwidth"), pairs[:MAX_PAIRS], num_keys=2))
     if len(pairs) > MAX_PAIRS:
         output.show(f"... {len(pairs) - MAX_PAIRS} more; --json shows all")
-    for finding in found:
-        problem = Styled(f"{finding.where}: {finding.what}", "error" if finding.is_serious else None)
+    for finding in problems:
+        problem = StyledText(f"{finding.where}: {finding.what}", "error" if finding.is_serious else None)
         output.show("", problem, f"fix: {finding.advice}")
-    if not found:
-        output.show("", Styled("nothing is wrong", "good"))
+    if not problems:
+        output.show("", StyledText("nothing is wrong", "good"))
 
 
-def _row(patient: HostReport) -> tuple[str, ...]:
-    facts: Facts | None = patient.facts
-    if patient.trouble or facts is None:
-        return patient.host.name, "?", "", "", "", "", "", ""
+def _host_row(report: HostReport) -> tuple[str, ...]:
+    facts: Facts | None = report.facts
+    if report.trouble or facts is None:
+        return report.host.name, "?", "", "", "", "", "", ""
     versions = (facts.versions.get(name, "none") for name in ("psgdsim", "Python", "jax"))
-    clock = "" if patient.is_here else f"{patient.clock_offset:+.3f} s"
-    return patient.host.name, *versions, str(facts.num_cores), str(facts.num_gpus), clock, ", ".join(facts.datasets)
+    clock = "" if report.is_here else f"{report.clock_offset:+.3f} s"
+    return report.host.name, *versions, str(facts.num_cores), str(facts.num_gpus), clock, ", ".join(facts.datasets)
 
 
-def _pairs(patients: Sequence[HostReport]) -> Iterator[tuple[str, ...]]:
+def _pair_rows(reports: Sequence[HostReport]) -> Iterator[tuple[str, ...]]:
     """Yield the measurements for each pair of machines, in the direction that was measured."""
-    for patient in patients:
-        if patient.home is not None and not patient.is_here:
-            yield patient.host.name, "here", *_of_way(patient.home, None)
-    for one, other in combinations(range(len(patients)), 2):
-        for src, dst in ((one, other), (other, one)):
-            way, rate = patients[src].ways.get(dst), patients[src].rates.get(dst)
-            if way is not None and (rate is not None or way.trouble):
-                yield patients[src].host.name, patients[dst].host.name, *_of_way(way, rate)
+    for report in reports:
+        if report.home is not None and not report.is_here:
+            yield report.host.name, "here", *_connection_cells(report.home, None)
+    for first, second in combinations(range(len(reports)), 2):
+        for src, dst in ((first, second), (second, first)):
+            probe, rate = reports[src].ways.get(dst), reports[src].rates.get(dst)
+            if probe is not None and (rate is not None or probe.trouble):
+                yield reports[src].host.name, reports[dst].host.name, *_connection_cells(probe, rate)
 
 
-def _of_way(way: Any, rate: float | None) -> tuple[str, str]:
-    if way.trouble:
-        return way.trouble, ""
-    return f"{1000 * way.seconds:.2f} ms", "" if rate is None else _bandwidth(rate)
+def _connection_cells(probe: Any, rate: float | None) -> tuple[str, str]:
+    if probe.trouble:
+        return probe.trouble, ""
+    return f"{1000 * probe.seconds:.2f} ms", "" if rate is None else _format_bandwidth(rate)
 
 
-def _bandwidth(rate: float) -> str:
+def _format_bandwidth(rate: float) -> str:
     return f"{rate / 1e9:.3g} Gbit/s" if rate >= 1e9 else f"{rate / 1e6:.3g} Mbit/s"

@@ -8,9 +8,9 @@ from typing import Annotated, Any
 
 import typer
 
-from psgdsim.base.terminal import page_of
+from psgdsim.base.terminal import layout_for
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import Overrides
+from psgdsim.cli.scenarios import OverridesOption
 
 
 def _option(metavar: str, text: str, *names: str) -> Any:
@@ -42,7 +42,7 @@ def estimate(
     steps: Annotated[Path | None, _option("FILE", "Calibrate with a table of workers,step_s.", "--from")] = None,
     measured_with: Annotated[str | None, _option("NAME", "The method of that table, such as fsdp.")] = None,
     over: Annotated[str | None, _option("[KEY=]VALUES", "Plot utilisation over 1Gbit/s..1Tbit/s, say.")] = None,
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
     out: Annotated[Path | None, _option("DIR", "The folder for each row's scenario.")] = None,
     is_json: Annotated[bool, typer.Option("--json", help="Print the rows as JSON, and the rest on stderr.")] = False,
 ) -> None:
@@ -53,7 +53,7 @@ def estimate(
     from psgdsim.planning import estimate as make_estimate
     from psgdsim.scenario.sweep import read_assignments
 
-    found = make_estimate(
+    result = make_estimate(
         model,
         sites=sites,
         gpus=gpus,
@@ -79,7 +79,7 @@ def estimate(
         out=out,
     )
     if is_json:
-        output.print_json(found.to_list())
-        typer.echo(found.remarks(page_of(sys.stderr)), err=True)
+        output.print_json(result.to_list())
+        typer.echo(result.remarks(layout_for(sys.stderr)), err=True)
     else:
-        output.show_result(found)
+        output.show_result(result)

@@ -38,30 +38,30 @@ def explain(
     from psgdsim.report import explain as explanations
 
     if what_if:
-        found = explanations.what_if(run, what_if)
+        prediction = explanations.what_if(run, what_if)
         if as_json:
-            output.print_json(found._asdict() | {"explanation": _plain(found.explanation)})
+            output.print_json(prediction._asdict() | {"explanation": _explanation_json(prediction.explanation)})
             return
         output.show(f"with {', '.join(what_if)}, simulated:")
-        typer.echo(found.text(output.page()))
+        typer.echo(prediction.text(output.page()))
         return
-    from psgdsim.report.explain.timeline import mark
+    from psgdsim.report.explain.timeline import mark_critical_path
 
     with messages_to(print_note, logging.WARNING):
         explanation = explanations.explain(run)
     with suppress(OSError):  # the run folder may be read-only
-        mark(run, explanation.marks)
+        mark_critical_path(run, explanation.marks)
     if as_json:
-        output.print_json(_plain(explanation))
+        output.print_json(_explanation_json(explanation))
         return
     output.show_result(explanation)
 
 
-def _plain(explanation: Explanation | None) -> dict[str, Any] | None:
+def _explanation_json(explanation: Explanation | None) -> dict[str, Any] | None:
     if explanation is None:
         return None
-    found = asdict(explanation)
+    fields = asdict(explanation)
     for key in ("marks", "folder", "subject", "is_full", "waits"):
-        del found[key]
-    found |= {"waits": [wait._asdict() for wait in explanation.waits]} if explanation.waits else {}
-    return {**found, "bounds": [bound._asdict() for bound in explanation.bounds]}
+        del fields[key]
+    fields |= {"waits": [wait._asdict() for wait in explanation.waits]} if explanation.waits else {}
+    return {**fields, "bounds": [bound._asdict() for bound in explanation.bounds]}

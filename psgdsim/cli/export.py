@@ -9,14 +9,14 @@ import typer
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import Folders
+from psgdsim.cli.scenarios import FoldersArgument
 
 TRACKERS: Final = "tensorboard|mlflow|wandb"
 FORMATS: Final = "safetensors|hugging_face|peft"
 
 
 def export(
-    folders: Folders,
+    folders: FoldersArgument,
     *,
     to: Annotated[
         list[str],

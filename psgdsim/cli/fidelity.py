@@ -11,20 +11,24 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.cli.output import GrowingTable, page, print_json, print_message, show
-from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, Overrides
+from psgdsim.cli.output import StreamingTable, page, print_json, print_message, show
+from psgdsim.cli.scenarios import SCENARIO_HELP, AsJson, OverridesOption
 
 if TYPE_CHECKING:
     from psgdsim.report.fidelity import Outcome
     from psgdsim.report.fidelity.pairs import Comparison, Emulation, Quantity
     from psgdsim.report.fidelity.suite import Cell
 
-_HOW = {"none": "on the machines as they are", "user": "emulated in user space", "kernel": "on the kernel's links"}
+_EMULATION_PHRASES = {
+    "none": "on the machines as they are",
+    "user": "emulated in user space",
+    "kernel": "on the kernel's links",
+}
 
-_SUITE = {"strategy, workers, network": 18, "simulated": 9, "real": 9}
-_SUITE |= dict.fromkeys(("error", "spread", "time", "loss", "bytes"), 6)
+_SUITE_COLUMNS = {"strategy, workers, network": 18, "simulated": 9, "real": 9}
+_SUITE_COLUMNS |= dict.fromkeys(("error", "spread", "time", "loss", "bytes"), 6)
 """The columns of the suite's table, and their widths."""
 
 
@@ -43,7 +47,7 @@ def fidelity(
         typer.Option(help="How real runs obey the scenario (default: user); none for a calibrated scenario."),
     ] = None,
     hosts: Annotated[Path | None, typer.Option(metavar="FILE", help="Run on the machines in this file.")] = None,
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
     out: Annotated[Path | None, typer.Option(metavar="DIR", help="Keep the runs in this folder.")] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -61,15 +65,15 @@ def fidelity(
     if odd := [name for name, value in unused.items() if value]:
         raise PsgdsimError(f"{odd[0]}: goes with a scenario; got it with {chosen[0]}")
     if published:
-        _published(as_json=as_json)
+        _compare_published(as_json=as_json)
     elif file is None:
-        _suite(emulate, repeat or 1, out, as_json=as_json)
+        _run_suite(emulate, repeat or 1, out, as_json=as_json)
     elif hosts is not None and emulate in (None, "none") and _is_sweep(file, overrides or []):
-        _curves(file, hosts, overrides or [], repeat, out, as_json=as_json)
+        _compare_sweep(file, hosts, overrides or [], repeat, out, as_json=as_json)
     else:
         from psgdsim.report.fidelity.pairs import compare
 
-        found = compare(
+        comparison = compare(
             file,
             repeat=repeat or 3,
             emulate=emulate,
@@ -79,9 +83,9 @@ def fidelity(
             announce=print_message,
         )
         if as_json:
-            print_json(_plain_comparison(found))
+            print_json(_comparison_json(comparison))
         else:
-            _print_comparison(found)
+            _print_comparison(comparison)
 
 
 # --- a sweep on machines --------------------------------------------------------------------------------------
@@ -95,139 +99,150 @@ def _is_sweep(file: Path, overrides: Sequence[str]) -> bool:
     return is_sweep(file, axes_of(read_assignments(overrides), ()))
 
 
-def _curves(
+def _compare_sweep(
     file: Path, hosts: Path, overrides: Sequence[str], seeds: int | None, out: Path | None, *, as_json: bool
 ) -> None:
     from psgdsim.report.fidelity.curves import compare_curves
     from psgdsim.scenario.sweep import read_assignments
 
-    found = compare_curves(file, read_assignments(overrides), hosts=hosts, seeds=seeds, out=out, announce=print_message)
+    curves = compare_curves(
+        file, read_assignments(overrides), hosts=hosts, seeds=seeds, out=out, announce=print_message
+    )
     if as_json:
-        print_json(found.document())
+        print_json(curves.document())
     else:
-        typer.echo(found.text(page()))
-    if found.failures:
-        raise PsgdsimError(f"{found.folder}: some runs have failed; the same command repeats only those")
+        typer.echo(curves.text(page()))
+    if curves.failures:
+        raise PsgdsimError(f"{curves.folder}: some runs have failed; the same command repeats only those")
 
 
 # --- one scenario ---------------------------------------------------------------------------------------------
 
 
-def _percent(part: float, sign: str = "") -> str:
+def _format_percent(part: float, sign: str = "") -> str:
     return f"{part:{sign}.1%}" if math.isfinite(part) else "-"
 
 
-def _number(value: float, unit: str) -> str:
+def _format_number(value: float, unit: str) -> str:
     if not math.isfinite(value):
         return "-"
     return f"{value:{',.0f' if value >= 1000 else '.4g'}} {unit}".rstrip()
 
 
-def _cells(quantity: Quantity) -> tuple[str, str, str, str]:
+def _quantity_cells(quantity: Quantity) -> tuple[str, str, str, str]:
     """Return the simulated and the real value, the error, and the spread of the real runs."""
-    predicted, measured = (_number(value, quantity.unit) for value in (quantity.predicted, quantity.measured))
-    return predicted, measured, _percent(quantity.error, "+"), _percent(quantity.spread)
+    predicted, measured = (_format_number(value, quantity.unit) for value in (quantity.predicted, quantity.measured))
+    return predicted, measured, _format_percent(quantity.error, "+"), _format_percent(quantity.spread)
 
 
-def _numbers(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
-    return Table(head, rows, right=range(1, len(head)))
+def _numeric_table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> TextTable:
+    return TextTable(head, rows, right=range(1, len(head)))
 
 
-def _bytes(found: Comparison) -> str:
-    nbytes = found.quantities["bytes"]
+def _bytes_verdict(comparison: Comparison) -> str:
+    nbytes = comparison.quantities["bytes"]
     return "equal" if set(nbytes.measurements) == {nbytes.predicted} else "differ"
 
 
-def _print_comparison(found: Comparison) -> None:
-    num = len(found.quantities["time"].measurements)
-    verdicts = {"bytes": _bytes(found)}
-    rows = [(name, *_cells(quantity), verdicts.get(name, "")) for name, quantity in found.quantities.items()]
-    show(f"a simulation beside {num} real run{'s' if num > 1 else ''}, {_HOW[found.emulation]}", "")
-    show(_numbers(("", "simulated", "real", "error", "spread", ""), rows))
-    if _bytes(found) != "equal" and not found.is_lock_step:
+def _print_comparison(comparison: Comparison) -> None:
+    num = len(comparison.quantities["time"].measurements)
+    verdicts = {"bytes": _bytes_verdict(comparison)}
+    rows = [
+        (name, *_quantity_cells(quantity), verdicts.get(name, "")) for name, quantity in comparison.quantities.items()
+    ]
+    show(f"a simulation beside {num} real run{'s' if num > 1 else ''}, {_EMULATION_PHRASES[comparison.emulation]}", "")
+    show(_numeric_table(("", "simulated", "real", "error", "spread", ""), rows))
+    if _bytes_verdict(comparison) != "equal" and not comparison.is_lock_step:
         show("ranks run freely here: how many messages there are depends on who comes first")
-    distances = [(name, _percent(each.simulated), _percent(each.repeated)) for name, each in found.distances.items()]
-    show("", _numbers(("distance", "to simulation", "among real"), distances))
-    ranks = [(str(rank), *map(_pair, seconds.values())) for rank, seconds in enumerate(found.ranks)]
-    show("", "seconds, simulated / real", _numbers(("rank", *found.ranks[0]), ranks))
+    distances = [
+        (name, _format_percent(distance.simulated), _format_percent(distance.repeated))
+        for name, distance in comparison.distances.items()
+    ]
+    show("", _numeric_table(("distance", "to simulation", "among real"), distances))
+    ranks = [(str(rank), *map(_format_pair, seconds.values())) for rank, seconds in enumerate(comparison.ranks)]
+    show("", "seconds, simulated / real", _numeric_table(("rank", *comparison.ranks[0]), ranks))
 
 
-def _pair(seconds: Quantity) -> str:
+def _format_pair(seconds: Quantity) -> str:
     return f"{seconds.predicted:.3f} / {seconds.measured:.3f}"
 
 
-def _plain_quantity(quantity: Quantity) -> Any:
-    from psgdsim.runs.results.summary import finite
+def _quantity_json(quantity: Quantity) -> Any:
+    from psgdsim.runs.results.summary import replace_nonfinite
 
-    return finite(quantity._asdict() | {name: getattr(quantity, name) for name in ("measured", "error", "spread")})
+    return replace_nonfinite(
+        quantity._asdict() | {name: getattr(quantity, name) for name in ("measured", "error", "spread")}
+    )
 
 
-def _plain_comparison(found: Comparison) -> dict[str, Any]:
-    from psgdsim.runs.results.summary import finite
+def _comparison_json(comparison: Comparison) -> dict[str, Any]:
+    from psgdsim.runs.results.summary import replace_nonfinite
 
     return {
-        "emulation": found.emulation,
-        "quantities": {name: _plain_quantity(each) for name, each in found.quantities.items()},
-        "distances": {name: finite(each._asdict()) for name, each in found.distances.items()},
-        "ranks": [{name: _plain_quantity(each) for name, each in rank.items()} for rank in found.ranks],
-        "remarks": found.remarks,
+        "emulation": comparison.emulation,
+        "quantities": {name: _quantity_json(quantity) for name, quantity in comparison.quantities.items()},
+        "distances": {name: replace_nonfinite(distance._asdict()) for name, distance in comparison.distances.items()},
+        "ranks": [{name: _quantity_json(quantity) for name, quantity in rank.items()} for rank in comparison.ranks],
+        "remarks": comparison.remarks,
     }
 
 
 # --- the suite ------------------------------------------------------------------------------------------------
 
 
-def _suite(emulate: Emulation | None, repeat: int, out: Path | None, *, as_json: bool) -> None:
+def _run_suite(emulate: Emulation | None, repeat: int, out: Path | None, *, as_json: bool) -> None:
     from psgdsim.report.fidelity import suite
     from psgdsim.report.fidelity.calibration import this_machine, today
 
-    say, how = partial(show, err=as_json), emulate or "user"
+    say, emulation = partial(show, err=as_json), emulate or "user"
     say(f"{today()}, {this_machine()}; the median step, the error of the whole time, the area between loss curves")
-    table = GrowingTable(list(_SUITE), list(_SUITE.values()), right=range(1, len(_SUITE)), err=as_json)
+    table = StreamingTable(
+        list(_SUITE_COLUMNS), list(_SUITE_COLUMNS.values()), right=range(1, len(_SUITE_COLUMNS)), err=as_json
+    )
     errors: dict[str, list[float]] = {}
     rows = []
-    for cell, found in suite.compare_cells(suite.cells(emulate), how, repeat, out):
-        table.add(*_row(cell, found))
-        errors.setdefault(cell.group, []).append(abs(found.quantities["step, median"].error))
-        rows.append({"name": cell.name, **cell._asdict(), **_plain_comparison(found)})
+    for cell, comparison in suite.compare_cells(suite.cells(emulate), emulation, repeat, out):
+        table.add(*_suite_row(cell, comparison))
+        errors.setdefault(cell.group, []).append(abs(comparison.quantities["step, median"].error))
+        rows.append({"name": cell.name, **cell._asdict(), **_comparison_json(comparison)})
     say("")
-    medians = {group: statistics.median(each) for group, each in errors.items()}
-    for group, each in errors.items():
-        say(f"{group}: median error {medians[group]:.1%}, largest {max(each):.1%}, of {len(each)}")
+    medians = {group: statistics.median(values) for group, values in errors.items()}
+    for group, values in errors.items():
+        say(f"{group}: median error {medians[group]:.1%}, largest {max(values):.1%}, of {len(values)}")
     plain: dict[str, Any] = {"cells": rows, "median_errors": medians}
-    if how != "none":
-        checked = suite.check_what_if(how)
-        predicted, measured, error, _ = _cells(checked)
+    if emulation != "none":
+        checked = suite.check_what_if(emulation)
+        predicted, measured, error, _ = _quantity_cells(checked)
         say(f"what if ring-4-star had {suite.WHAT_IF}: predicted {predicted}, real {measured}, error {error}")
-        plain["what_if"] = _plain_quantity(checked)
+        plain["what_if"] = _quantity_json(checked)
     if as_json:
         print_json(plain)
 
 
-def _row(cell: Cell, found: Comparison) -> tuple[str, ...]:
-    step, time = found.quantities["step, median"], _percent(found.quantities["time"].error, "+")
-    loss = _percent(found.distances["loss against seconds"].simulated)
-    return cell.name, *_cells(step), time, loss, _bytes(found)
+def _suite_row(cell: Cell, comparison: Comparison) -> tuple[str, ...]:
+    step, time = comparison.quantities["step, median"], _format_percent(comparison.quantities["time"].error, "+")
+    loss = _format_percent(comparison.distances["loss against seconds"].simulated)
+    return cell.name, *_quantity_cells(step), time, loss, _bytes_verdict(comparison)
 
 
 # --- what others have measured --------------------------------------------------------------------------------
 
 
-def _published(*, as_json: bool) -> None:
+def _compare_published(*, as_json: bool) -> None:
     from psgdsim.report import fidelity as rows
 
     outcomes = rows.simulate(rows.published())
     if as_json:
-        print_json([_plain(each) for each in outcomes])
+        print_json([_outcome_json(outcome) for outcome in outcomes])
         return
     sources: dict[str, list[Outcome]] = {}
-    for each in outcomes:
-        sources.setdefault(each.measurement.source, []).append(each)
+    for outcome in outcomes:
+        sources.setdefault(outcome.measurement.source, []).append(outcome)
     head = ("measured", "simulated", "error", "perfect", "what")
-    show(Table(head, [_published_row(each) for each in outcomes], right=range(4)))
+    show(TextTable(head, [_published_row(outcome) for outcome in outcomes], right=range(4)))
     show("", "Absolute errors by source. `perfect` assumes perfect scaling, where communication is free.")
     head = ("rows", "median", "largest", "perfect, median", "measured by")
-    show(Table(head, [(*_summary(found), source) for source, found in sources.items()], right=range(4)))
+    show(TextTable(head, [(*_error_summary(group), source) for source, group in sources.items()], right=range(4)))
 
 
 def _published_row(outcome: Outcome) -> tuple[str, ...]:
@@ -236,14 +251,14 @@ def _published_row(outcome: Outcome) -> tuple[str, ...]:
     return *times, f"{outcome.error:+.1%}", perfect, outcome.measurement.what
 
 
-def _summary(outcomes: list[Outcome]) -> tuple[str, ...]:
-    ours = [abs(each.error) for each in outcomes]
-    perfect = [abs(each.perfect_error) for each in outcomes if each.perfect_error is not None]
-    baseline = _percent(statistics.median(perfect or [math.nan]))
-    return str(len(ours)), f"{statistics.median(ours):.1%}", f"{max(ours):.1%}", baseline
+def _error_summary(outcomes: list[Outcome]) -> tuple[str, ...]:
+    errors = [abs(outcome.error) for outcome in outcomes]
+    perfect = [abs(outcome.perfect_error) for outcome in outcomes if outcome.perfect_error is not None]
+    baseline = _format_percent(statistics.median(perfect or [math.nan]))
+    return str(len(errors)), f"{statistics.median(errors):.1%}", f"{max(errors):.1%}", baseline
 
 
-def _plain(outcome: Outcome) -> dict[str, Any]:
+def _outcome_json(outcome: Outcome) -> dict[str, Any]:
     measurement = outcome.measurement
     return {
         "what": measurement.what,

@@ -15,14 +15,14 @@ from psgdsim.cli import output
 from psgdsim.compat.folders import is_killed_without_status
 
 
-def hosts_of_job() -> Path | None:
+def ray_job_hosts() -> Path | None:
     """Return the `--hosts` value for the Ray cluster if this command runs as a Ray job."""
     from psgdsim.real.launchers import ray_cluster
 
     return Path(ray_cluster.NAME) if ray_cluster.is_job(os.environ) else None
 
 
-def is_to_resume(out: Path | None, file: Path | None = None, changes: Sequence[str] = ()) -> bool:
+def should_resume(out: Path | None, file: Path | None = None, changes: Sequence[str] = ()) -> bool:
     """Return whether a restarted job should resume the run in its folder.
 
     An earlier attempt without a checkpoint is moved aside, so that the run can begin again.
@@ -39,7 +39,7 @@ def is_to_resume(out: Path | None, file: Path | None = None, changes: Sequence[s
     group = find_group(os.environ)
     if group is not None and group.rank > 0:
         return False
-    if not (_is_requeued() or _is_of_this_job(out, file, changes)) or not _is_unfinished(out):
+    if not (_is_requeued() or _is_written_by_this_job(out, file, changes)) or not _is_unfinished(out):
         return False
     if _has_checkpoint(out):
         return True
@@ -55,7 +55,7 @@ def is_to_resume(out: Path | None, file: Path | None = None, changes: Sequence[s
     return False
 
 
-def _is_set(name: str) -> bool:
+def _is_env_set(name: str) -> bool:
     return os.environ.get(name, "") not in ("", "0")
 
 
@@ -63,29 +63,29 @@ def _is_requeued() -> bool:
     """Return whether a scheduler says that it has started the job before, whichever job has written the folder."""
     from psgdsim.real.launchers.launch import RESTART_VARIABLE
 
-    has_only_count = _is_set("TORCHELASTIC_RESTART_COUNT") and "TORCHELASTIC_RUN_ID" not in os.environ
-    return has_only_count or _is_set("SLURM_RESTART_COUNT") or _is_set(RESTART_VARIABLE)
+    has_only_count = _is_env_set("TORCHELASTIC_RESTART_COUNT") and "TORCHELASTIC_RUN_ID" not in os.environ
+    return has_only_count or _is_env_set("SLURM_RESTART_COUNT") or _is_env_set(RESTART_VARIABLE)
 
 
-def _is_of_this_job(folder: Path, file: Path | None, changes: Sequence[str]) -> bool:
+def _is_written_by_this_job(folder: Path, file: Path | None, changes: Sequence[str]) -> bool:
     """Return whether this task's torchrun job has written a folder."""
     from psgdsim import scenario
     from psgdsim.real.launchers import torchrun
     from psgdsim.runs.results import backup
     from psgdsim.runs.results.identity import read_identity, settings_of
 
-    began = read_identity(folder) or read_identity(folder / backup.BEFORE)
-    if began is None:
+    identity = read_identity(folder) or read_identity(folder / backup.BACKUP_FOLDER)
+    if identity is None:
         return False
     job = torchrun.job_of(os.environ)
-    if torchrun.is_same_agent(began.job, job):
+    if torchrun.is_same_agent(identity.job, job):
         return True
-    if not torchrun.may_be_same_job(began.job, job, has_restarted=_is_set("TORCHELASTIC_RESTART_COUNT")):
+    if not torchrun.may_be_same_job(identity.job, job, has_restarted=_is_env_set("TORCHELASTIC_RESTART_COUNT")):
         return False
     if file is None:
         return True
-    apart = {"real": None}  # the port changes with each rendezvous
-    return {**began.settings, **apart} == {**settings_of(scenario.load(file, changes)), **apart}
+    ignored = {"real": None}  # the port changes with each rendezvous
+    return {**identity.settings, **ignored} == {**settings_of(scenario.load(file, changes)), **ignored}
 
 
 def _is_unfinished(folder: Path) -> bool:
@@ -103,7 +103,7 @@ def _has_checkpoint(folder: Path) -> bool:
 
     if run_checkpoints.saved_steps(folder):
         return True
-    return (folder / run_checkpoints.FOLDER).is_dir() and last_steps.gather(folder, None)[0] is not None
+    return (folder / run_checkpoints.FOLDER).is_dir() and last_steps.merge_into_checkpoint(folder, None)[0] is not None
 
 
 def refuse_launched_script(file: Path, launcher: str) -> None:
@@ -127,19 +127,19 @@ def join_group(file: Path, changes: list[str], restarts: int, stack: contextlib.
         The overrides that configure real mode for this group.
     """
     from psgdsim.real.launchers.external import find_group
-    from psgdsim.real.worker.launched import first_rank, take_part
+    from psgdsim.real.worker.launched import run_task_rank, running_first_rank
 
     group = find_group(os.environ)
     if group is None:
         return []
     refuse_launched_script(file, group.launcher)
     if group.rank > 0:
-        code = take_part(group)
+        code = run_task_rank(group)
         raise typer.Exit(code)
     if restarts:
         raise ScenarioError(f"--restarts: {group.launcher} has started the ranks, and has to start them again")
     from psgdsim import scenario
 
     settings = group.settings(scenario.load(file, changes).num_ranks)
-    stack.enter_context(first_rank(group))
+    stack.enter_context(running_first_rank(group))
     return settings

@@ -12,28 +12,28 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import typer
 
-from psgdsim.base.display import Block, Displayed, Table, as_text
-from psgdsim.base.errors import notes_of
+from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable, as_text
+from psgdsim.base.errors import error_notes
 from psgdsim.base.log import print_message as print_message  # noqa: PLC0414 - the commands take it from here
 from psgdsim.base.system import shell
-from psgdsim.base.system.streams import occupy_standard_streams, print_utf8
-from psgdsim.base.terminal import Page, page_of
-from psgdsim.base.text_tables import Styled
+from psgdsim.base.system.streams import occupy_standard_streams, use_utf8_output
+from psgdsim.base.terminal import TextLayout, layout_for
+from psgdsim.base.text_tables import StyledText
 from psgdsim.core.run_checkpoints import saved_steps
 
 if TYPE_CHECKING:
     from psgdsim.runs.results import StoredRun
 
 
-def complete_streams() -> None:
+def prepare_streams() -> None:
     """Redirect a closed standard output or standard error to the null device, and set their encoding."""
     occupy_standard_streams()
-    print_utf8()
-    sys.stdout = sys.stdout or _open_nowhere()
-    sys.stderr = sys.stderr or _open_nowhere()
+    use_utf8_output()
+    sys.stdout = sys.stdout or _open_devnull()
+    sys.stderr = sys.stderr or _open_devnull()
 
 
-def _open_nowhere() -> TextIO:
+def _open_devnull() -> TextIO:
     return open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123 - no path, and open to the end
 
 
@@ -42,29 +42,29 @@ def print_json(value: Any) -> None:
     typer.echo(json.dumps(value, indent=2, ensure_ascii=False))
 
 
-def page() -> Page:
+def page() -> TextLayout:
     """Return the layout of standard output."""
-    return page_of(sys.stdout)
+    return layout_for(sys.stdout)
 
 
-def show(*blocks: Block, err: bool = False) -> None:
+def show(*blocks: DisplayBlock, err: bool = False) -> None:
     """Print lines and tables so that they fit standard output, or standard error with `err`."""
-    layout = page_of(sys.stderr if err else sys.stdout)
+    layout = layout_for(sys.stderr if err else sys.stdout)
     typer.echo(as_text(blocks, layout), err=err, color=layout.has_colour)
 
 
-def show_result(result: Displayed) -> None:
+def show_result(result: DisplayableResult) -> None:
     """Print a result as Python does, but with colour."""
     typer.echo(result.text(page()))
 
 
-class GrowingTable:
+class StreamingTable:
     """A table that prints its header at once, and each row as soon as the row is added."""
 
     def __init__(
         self, head: Sequence[str], widths: Sequence[int], right: Sequence[int] = (), *, err: bool = False
     ) -> None:
-        self._layout = Table((), (), right=right, widths=widths)
+        self._layout = TextTable((), (), right=right, widths=widths)
         self._err = err
         if head:
             show(self._layout._replace(head=head), err=err)
@@ -100,7 +100,7 @@ def check_target(target: float | None, metric: str | None, flag: str) -> None:
         raise typer.BadParameter(f"{expected}; got {target:g}", param_hint="'--target'")
 
 
-def give_up_stdout(error: OSError) -> None:
+def abandon_stdout(error: OSError) -> None:
     """Report that standard output cannot be written, and discard the buffered output."""
     if not isinstance(error, BrokenPipeError):
         typer.echo(f"cannot write: {error.strerror}", err=True)
@@ -111,4 +111,4 @@ def give_up_stdout(error: OSError) -> None:
 
 def print_error(error: Exception) -> None:
     """Print an error's message and its notes to standard error."""
-    show(Styled(str(error), "error"), *notes_of(error), err=True)
+    show(StyledText(str(error), "error"), *error_notes(error), err=True)

@@ -7,13 +7,13 @@ from typing import Any, Final
 import typer
 from typer.core import TyperGroup
 
-from psgdsim.base.errors import closest
-from psgdsim.base.names import plain
+from psgdsim.base.errors import closest_name
+from psgdsim.base.names import normalize_name
 
-BEGIN: Final = "Run a scenario"
-MANY: Final = "Run many and compare"
-TOOLS: Final = "Tools"
-MACHINES: Final = "Real runs on several machines"
+RUN_PANEL: Final = "Run a scenario"
+COMPARE_PANEL: Final = "Run many and compare"
+TOOLS_PANEL: Final = "Tools"
+MACHINES_PANEL: Final = "Real runs on several machines"
 
 _HINTS: Final = {
     ("estimate", name): "give the GPUs in each site with --gpus, and the data centres with --sites"
@@ -31,16 +31,18 @@ class PanelGroup(TyperGroup):
             return super().invoke(ctx)
         except Exception as error:
             if hasattr(error, "possibilities") and hasattr(error, "option_name"):  # typer does not export its class
-                _advise(error, ctx.invoked_subcommand)
+                _refine_suggestions(error, ctx.invoked_subcommand)
             raise
 
     def format_commands(self, ctx: typer.Context, formatter: Any) -> None:  # type: ignore[override]
         """Write the commands, a section for each heading."""
         shown = [(name, self.commands[name]) for name in self.list_commands(ctx) if not self.commands[name].hidden]
         width = max(len(name) for name, _ in shown)
-        panels: dict[str, list[tuple[str, str]]] = {panel: [] for panel in (BEGIN, MANY, TOOLS, MACHINES)}
+        panels: dict[str, list[tuple[str, str]]] = {
+            panel: [] for panel in (RUN_PANEL, COMPARE_PANEL, TOOLS_PANEL, MACHINES_PANEL)
+        }
         for name, command in shown:
-            panel = getattr(command, "rich_help_panel", None) or TOOLS
+            panel = getattr(command, "rich_help_panel", None) or TOOLS_PANEL
             row = (name.ljust(width), command.get_short_help_str(formatter.width - 6 - width))
             panels.setdefault(panel, []).append(row)
         for panel, rows in panels.items():
@@ -48,10 +50,10 @@ class PanelGroup(TyperGroup):
                 formatter.write_dl(rows)
 
 
-def _advise(error: Any, command: str) -> None:
-    given = error.option_name
+def _refine_suggestions(error: Any, command: str) -> None:
+    typed = error.option_name
     error.possibilities = [
-        each for each in error.possibilities or () if closest(given, [each]) or closest(each, [given])
+        option for option in error.possibilities or () if closest_name(typed, [option]) or closest_name(option, [typed])
     ]
-    if hint := _HINTS.get((command, plain(given))):
+    if hint := _HINTS.get((command, normalize_name(typed))):
         error.message, error.possibilities = "\n".join([error.message, hint]), []

@@ -8,12 +8,12 @@ from typing import Annotated, Literal
 import typer
 
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import File, Overrides
-from psgdsim.cli.sweep import Executor, Jobs, RecomputeOld
+from psgdsim.cli.scenarios import FileArgument, OverridesOption
+from psgdsim.cli.sweep import ExecutorOption, JobsOption, RecomputeOld
 
 
 def plan(
-    file: File,
+    file: FileArgument,
     *,
     target_loss: Annotated[float | None, typer.Option(help="The test loss to reach.")] = None,
     target: Annotated[float | None, typer.Option(help="The test accuracy, or value of --metric, to reach.")] = None,
@@ -33,12 +33,12 @@ def plan(
         list[str] | None,
         typer.Option(metavar="KEY=VALUE", help="With timed_as, a second small model for the bands."),
     ] = None,
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="The plan's folder; finished runs in it are reused.")
     ] = None,
-    jobs: Jobs = None,
-    executor: Executor = "local",
+    jobs: JobsOption = None,
+    executor: ExecutorOption = "local",
     recompute_old: RecomputeOld = False,
 ) -> None:
     """Find the method that reaches a target first.
@@ -49,7 +49,7 @@ def plan(
     from psgdsim.planning import plan as make_plan
     from psgdsim.scenario.sweep import read_assignments
 
-    found = make_plan(
+    result = make_plan(
         file,
         read_assignments(over or [], "--over"),
         target_loss=target_loss,
@@ -66,6 +66,6 @@ def plan(
         recompute_old=recompute_old,
         announce=output.print_message,
     )
-    output.show_result(found)
-    if not any(found.points):
+    output.show_result(result)
+    if not any(result.points):
         raise PsgdsimError("no method reaches the target: choose an easier one, or allow more steps")

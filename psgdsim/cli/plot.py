@@ -8,11 +8,11 @@ from typing import Annotated
 import typer
 
 from psgdsim.base.log import print_note
-from psgdsim.cli.scenarios import Folders
+from psgdsim.cli.scenarios import FoldersArgument
 
 
 def plot(
-    folders: Folders,
+    folders: FoldersArgument,
     *,
     kind: Annotated[
         str | None,
@@ -60,8 +60,8 @@ def plot(
     from psgdsim.base.log import messages_to
     from psgdsim.base.units import TIME
     from psgdsim.cli.output import check_target
-    from psgdsim.report.compare.groups import read_named
-    from psgdsim.report.compare.plans import plan_among
+    from psgdsim.report.compare.groups import read_named_runs
+    from psgdsim.report.compare.plans import single_plan_listing
     from psgdsim.report.plots.dispatch import default_kind
     from psgdsim.report.plots.dispatch import plot as draw
     from psgdsim.report.plots.files import save_plot
@@ -77,9 +77,9 @@ def plot(
             until=end, size=size, csv=csv, all_models=all_models,
         )  # fmt: skip
     if out is None and kind is None:
-        runs = read_named(folders).runs
+        runs = read_named_runs(folders).runs
         kind = default_kind(runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
-        kind = "target" if plan_among(folders) and not any((x, y, best_of)) else kind
+        kind = "target" if single_plan_listing(folders) and not any((x, y, best_of)) else kind
         kind = y if y and kind == "accuracy" else kind
     file = out or Path(f"{kind}.svg")
     save_plot(axes, file)

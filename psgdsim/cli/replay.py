@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
@@ -29,53 +29,59 @@ def replay(
     """
     from psgdsim.runs import replay as replays
 
-    found = replays.replay(folder, until=until)
+    result = replays.replay(folder, until=until)
     if as_json:
-        output.print_json(_plain(found))
+        output.print_json(_replay_json(result))
         return
-    _print_facts(found)
-    if not found.is_complete:
-        _print_processes(found)
+    _print_facts(result)
+    if not result.is_complete:
+        _print_processes(result)
 
 
-def _print_facts(found: Replay) -> None:
-    lost = [f"rank {each.rank} after its step {each.step}" for each in found.processes if each.status == "record ends"]
+def _print_facts(result: Replay) -> None:
+    lost = [
+        f"rank {process.rank} after its step {process.step}"
+        for process in result.processes
+        if process.status == "record ends"
+    ]
     rows = {
-        "step": f"{found.step}, at {found.time:.3f} s",
-        "kernels": ", ".join(f"{num} {name}" for name, num in found.kernels.items()),
-        "hashes": f"{found.num_hashed} results, all equal" if found.num_hashed else "not recorded",
-        "messages": f"{found.num_messages}, all with equal checksums",
-        "lost": ", ".join(lost) if found.is_complete else "",
-        "train loss": ", ".join(f"{row['train_loss']:.6g}" for row in found.metrics if row["train_loss"] is not None),
-        "parameters": f"sha256 {found.params_sha256[:16]}",
+        "step": f"{result.step}, at {result.time:.3f} s",
+        "kernels": ", ".join(f"{num} {name}" for name, num in result.kernels.items()),
+        "hashes": f"{result.num_hashed} results, all equal" if result.num_hashed else "not recorded",
+        "messages": f"{result.num_messages}, all with equal checksums",
+        "lost": ", ".join(lost) if result.is_complete else "",
+        "train loss": ", ".join(f"{row['train_loss']:.6g}" for row in result.metrics if row["train_loss"] is not None),
+        "parameters": f"sha256 {result.params_sha256[:16]}",
     }
-    if found.is_complete:
+    if result.is_complete:
         rows["parameters"] += ", those of the run, bit for bit"
-    output.show(Table((), [(name, value) for name, value in rows.items() if value]))
+    output.show(TextTable((), [(name, value) for name, value in rows.items() if value]))
 
 
-def _print_processes(found: Replay) -> None:
+def _print_processes(result: Replay) -> None:
     output.show()
-    for each in found.processes:
-        again = f" (incarnation {each.incarnation})" if each.incarnation > 1 else ""
-        waits = [f"{wait.call} at {wait.place}" if wait.place else wait.call for wait in each.waits]
-        what = "; ".join(waits) if waits and each.status == "running" else each.status
-        output.show(f"rank {each.rank}{again}, after its step {each.step}: {what}")
-    for rank, messages in found.unread.items():
+    for process in result.processes:
+        again = f" (incarnation {process.incarnation})" if process.incarnation > 1 else ""
+        waits = [f"{wait.call} at {wait.place}" if wait.place else wait.call for wait in process.waits]
+        state = "; ".join(waits) if waits and process.status == "running" else process.status
+        output.show(f"rank {process.rank}{again}, after its step {process.step}: {state}")
+    for rank, messages in result.unread.items():
         if messages:
             output.show(f"not received by rank {rank}: " + ", ".join(f"{m.tag!r} of rank {m.src}" for m in messages))
 
 
-def _plain(found: Replay) -> Any:
-    from psgdsim.runs.results.summary import finite
+def _replay_json(result: Replay) -> Any:
+    from psgdsim.runs.results.summary import replace_nonfinite
 
-    facts = {name: value for name, value in vars(found).items() if name != "models"}
+    facts = {name: value for name, value in vars(result).items() if name != "models"}
     facts["unread"] = [
-        {"src": each.src, "dst": dst, "tag": each.tag} for dst, messages in found.unread.items() for each in messages
+        {"src": message.src, "dst": dst, "tag": message.tag}
+        for dst, messages in result.unread.items()
+        for message in messages
     ]
     facts["processes"] = [
-        {name: getattr(each, name) for name in ("rank", "incarnation", "status", "step")}
-        | {"waits": [{"call": wait.call, "place": wait.place} for wait in each.waits]}
-        for each in found.processes
+        {name: getattr(process, name) for name in ("rank", "incarnation", "status", "step")}
+        | {"waits": [{"call": wait.call, "place": wait.place} for wait in process.waits]}
+        for process in result.processes
     ]
-    return finite(facts)
+    return replace_nonfinite(facts)

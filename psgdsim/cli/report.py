@@ -8,15 +8,15 @@ from typing import Annotated
 import typer
 
 from psgdsim.base.log import print_note
-from psgdsim.cli.scenarios import Folders, Metric
+from psgdsim.cli.scenarios import FoldersArgument, MetricOption
 
 
 def report(
-    folders: Folders,
+    folders: FoldersArgument,
     *,
     out: Annotated[Path, typer.Option("--out", "-o", metavar="FILE", help="The HTML file.")] = Path("report.html"),
     target: Annotated[float | None, typer.Option(help="A test accuracy or value of --metric, as in compare.")] = None,
-    metric: Metric = None,
+    metric: MetricOption = None,
     best_of: Annotated[
         str | None, typer.Option(metavar="KEY", help="As in compare (default: a swept learning rate).")
     ] = None,

@@ -56,5 +56,5 @@ def _scenario_file(folder: Path) -> Path:
     """Return the scenario of a run, also if a resume was killed while it had set that file aside."""
     from psgdsim.runs.results import backup
 
-    file, kept = folder / backup.SCENARIO, folder / backup.BEFORE / backup.SCENARIO
-    return kept if kept.exists() and not file.exists() else file
+    file, backup_file = folder / backup.SCENARIO, folder / backup.BACKUP_FOLDER / backup.SCENARIO
+    return backup_file if backup_file.exists() and not file.exists() else file

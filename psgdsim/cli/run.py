@@ -11,47 +11,49 @@ import typer
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import distributed, export, output, resume
-from psgdsim.cli.launched import hosts_of_job, is_to_resume, join_group
-from psgdsim.cli.scenarios import AsJson, File, Mode, Overrides
+from psgdsim.cli.launched import join_group, ray_job_hosts, should_resume
+from psgdsim.cli.scenarios import AsJson, FileArgument, ModeOption, OverridesOption
 
-Emulate = Annotated[
+EmulateOption = Annotated[
     Literal["user", "kernel"] | None,
     typer.Option(help="Run in real mode, with the scenario's links, compute times and faults; kernel needs root."),
 ]
-Out = Annotated[Path | None, typer.Option(metavar="DIR", help="The run folder (default: a new one in runs/).")]
-Seed = Annotated[int | None, typer.Option(min=0, help="Override the scenario's seed.")]
-Track = Annotated[
+OutOption = Annotated[Path | None, typer.Option(metavar="DIR", help="The run folder (default: a new one in runs/).")]
+SeedOption = Annotated[int | None, typer.Option(min=0, help="Override the scenario's seed.")]
+TrackOption = Annotated[
     list[str] | None, typer.Option(metavar=export.TRACKERS, help="Log the run to an experiment tracker; repeatable.")
 ]
-Distributed = Annotated[
+DistributedOption = Annotated[
     bool, typer.Option("--distributed", help="Spread a simulation over the processes of srun, mpirun or torchrun.")
 ]
-Hosts = Annotated[
+HostsOption = Annotated[
     Path | None,
     typer.Option(metavar="FILE", help="Start the ranks of real mode by ssh on the machines in this file, or on `ray`."),
 ]
-Restarts = Annotated[
+RestartsOption = Annotated[
     int,
     typer.Option(
         min=0, help="Real mode: start lost workers again, and continue from the last checkpoint, this many times each."
     ),
 ]
-Record = Annotated[bool, typer.Option("--record", help="Real mode: keep the order of events, for `psgdsim replay`.")]
+RecordOption = Annotated[
+    bool, typer.Option("--record", help="Real mode: keep the order of events, for `psgdsim replay`.")
+]
 
 
 def run(
-    file: File,
+    file: FileArgument,
     *,
-    mode: Mode = "sim",
-    emulate: Emulate = None,
-    out: Out = None,
-    overrides: Overrides = None,
-    seed: Seed = None,
-    track: Track = None,
-    is_distributed: Distributed = False,
-    hosts: Hosts = None,
-    restarts: Restarts = 0,
-    record: Record = False,
+    mode: ModeOption = "sim",
+    emulate: EmulateOption = None,
+    out: OutOption = None,
+    overrides: OverridesOption = None,
+    seed: SeedOption = None,
+    track: TrackOption = None,
+    is_distributed: DistributedOption = False,
+    hosts: HostsOption = None,
+    restarts: RestartsOption = 0,
+    record: RecordOption = False,
     as_json: AsJson = False,
 ) -> None:
     """Run a scenario and write its run folder.
@@ -66,9 +68,9 @@ def run(
     if record and mode != "real":
         raise ScenarioError("--record: a simulation is the same each time, and needs no record: add --mode real")
     if mode == "real":
-        hosts = hosts or (hosts_of_job() if emulate is None else None)
+        hosts = hosts or (ray_job_hosts() if emulate is None else None)
     seeds = [] if seed is None else [f"seed={seed}"]
-    if not is_distributed and is_to_resume(out, file, changes + seeds):
+    if not is_distributed and should_resume(out, file, changes + seeds):
         assert out is not None
         resume.resume(out, hosts=hosts, as_json=as_json)
         return
@@ -85,11 +87,11 @@ def run(
 
 def _prepare_ranks(file: Path, changes: list[str], restarts: int, stack: contextlib.ExitStack) -> list[str]:
     """Join a launcher's ranks and return the overrides for them; without one, get ready to start the ranks."""
-    from psgdsim.real.launchers.launch import some_template
+    from psgdsim.real.launchers.launch import ensure_fork_server
 
     settings = join_group(file, changes, restarts, stack)
     if not settings:  # preload the ranks' modules while this process reads the data
-        stack.enter_context(some_template())
+        stack.enter_context(ensure_fork_server())
     return settings
 
 

@@ -21,19 +21,21 @@ SCENARIO_HELP = "A scenario file (YAML), or the name of a scenario that `psgdsim
 MAX_CHECKED: Final = 200
 """`check` validates at most this many settings of a sweep, to stay quick."""
 
-File = Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)]
-Folders = Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")]
-Metric = Annotated[
+FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help=SCENARIO_HELP)]
+FoldersArgument = Annotated[list[Path], typer.Argument(metavar="FOLDER...", help="Run folders and folders of sweeps.")]
+MetricOption = Annotated[
     str | None, typer.Option(metavar="NAME", help="A column of evals.csv or steps.csv, instead of the test accuracy.")
 ]
-Mode = Annotated[Literal["sim", "real"], typer.Option(help="`sim`, simulated; `real`, as processes connected by TCP.")]
-Overrides = Annotated[
+ModeOption = Annotated[
+    Literal["sim", "real"], typer.Option(help="`sim`, simulated; `real`, as processes connected by TCP.")
+]
+OverridesOption = Annotated[
     list[str] | None,
     typer.Option(
         "--set", metavar="KEY=VALUE", help="Change a setting, such as optimizer.learning_rate=0.1; repeatable."
     ),
 ]
-Plugins = Annotated[
+PluginsOption = Annotated[
     list[str] | None,
     typer.Option("--plugin", metavar="MODULE", help="A module with your own parts; repeatable."),
 ]
@@ -57,7 +59,7 @@ def init(
 
 def check(
     files: Annotated[list[Path], typer.Argument(metavar="FILE...", help=SCENARIO_HELP)],
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
     faults: Annotated[
         int,
         typer.Option(
@@ -76,16 +78,16 @@ def check(
     errors, checked = [], {}
     for file in files:
         try:
-            checked[file] = _check(file, overrides or [])
+            checked[file] = _check_scenario(file, overrides or [])
         except PsgdsimError as error:
             errors.append(str(error))
     if errors:
         raise ScenarioError("\n".join(errors))
     for file, scenario in checked.items() if faults else ():
-        _search_faults(file, scenario, faults)
+        _run_fault_search(file, scenario, faults)
 
 
-def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
+def _run_fault_search(file: Path, scenario: Scenario, num_scripts: int) -> None:
     from psgdsim.runs.results.identity import settings_of
     from psgdsim.testing.faults import search_faults
 
@@ -98,40 +100,40 @@ def _search_faults(file: Path, scenario: Scenario, num_scripts: int) -> None:
         output.show(f"the others end with an error such as: {error}")
 
 
-def _check(file: Path, overrides: Sequence[str]) -> Scenario:
+def _check_scenario(file: Path, overrides: Sequence[str]) -> Scenario:
     from psgdsim.runs.preflight import workload_of
     from psgdsim.scenario import read
     from psgdsim.scenario.experiment import read_files
-    from psgdsim.scenario.reading.objects import WithObjects
+    from psgdsim.scenario.reading.objects import SourceWithObjects
 
-    source = WithObjects(file, {})
+    source = SourceWithObjects(file, {})
     scenario = read(source, overrides)
-    for note in with_code("spelling", source.readings):
+    for note in with_code("spelling", source.interpretations):
         output.print_message(note)
     read_files(scenario)
-    of_sweep = "" if scenario.sweep is None else _check_sweep(file, overrides)
+    sweep_note = "" if scenario.sweep is None else _check_sweep(file, overrides)
     description, lines = workload_of(scenario, "sim").dry_run()
     for line in lines:
         output.print_message(line)
-    output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {description}{of_sweep}")
+    output.show(f"{file}: ok: {scenario.name}, {scenario.num_ranks} ranks, {description}{sweep_note}")
     return scenario
 
 
 def _check_sweep(file: Path, overrides: Sequence[str]) -> str:
     """Print the sweep's notes and invalid settings, and return the suffix for the `ok` line."""
-    from psgdsim.runs.sweeps.outcome import refusals
+    from psgdsim.runs.sweeps.outcome import refusal_lines
     from psgdsim.runs.sweeps.plan import validate
     from psgdsim.runs.sweeps.replacements import replacement_notes
-    from psgdsim.scenario.reading.objects import WithObjects
+    from psgdsim.scenario.reading.objects import SourceWithObjects
     from psgdsim.scenario.sweep import read_assignments
 
-    source, axes = WithObjects(file, {}), {key: [value] for key, value in read_assignments(overrides).items()}
+    source, axes = SourceWithObjects(file, {}), {key: [value] for key, value in read_assignments(overrides).items()}
     try:
         valid, refused, num = validate(source, axes, MAX_CHECKED)
     except ScenarioError as error:  # `run` ignores the sweep, so the scenario itself is still valid
         output.print_message(str(error))
         return "; but its sweep cannot run"
-    reasons = refusals((each.settings for each in valid), refused, "invalid:", "`psgdsim sweep` lists all")
+    reasons = refusal_lines((run.settings for run in valid), refused, "invalid:", "`psgdsim sweep` lists all")
     for line in (*replacement_notes(source, valid), *reasons):
         output.print_message(line)
     checked = f"the first {MAX_CHECKED} of its {num:,}" if num > MAX_CHECKED else f"its {num}"
@@ -140,11 +142,11 @@ def _check_sweep(file: Path, overrides: Sequence[str]) -> str:
     return f"; of the sweep, only {checked} settings were checked" if num > MAX_CHECKED else ""
 
 
-def schema(plugins: Plugins = None) -> None:
+def schema(plugins: PluginsOption = None) -> None:
     """Print the JSON schema of scenarios, for editors."""
     from psgdsim.scenario import json_schema
 
-    _import(plugins)
+    _import_plugins(plugins)
     output.print_json(json_schema())
 
 
@@ -156,7 +158,7 @@ def list_parts(
             help="A list such as scenarios, keys or codecs; or an entry, such as top_k, fedprox or evaluate.",
         ),
     ] = None,
-    plugins: Plugins = None,
+    plugins: PluginsOption = None,
     as_json: AsJson = False,
 ) -> None:
     """List what a scenario can name, or explain one entry.
@@ -168,7 +170,7 @@ def list_parts(
     from psgdsim.cli import listing
     from psgdsim.scenario.catalogue import catalogue
 
-    _import(plugins)
+    _import_plugins(plugins)
     if as_json:
         output.print_json([asdict(row) for row in catalogue(names or [])])
         return
@@ -176,7 +178,7 @@ def list_parts(
     output.show(*[block for page in pages for block in ("", *page)][1:])
 
 
-def _import(modules: Sequence[str] | None) -> None:
+def _import_plugins(modules: Sequence[str] | None) -> None:
     from psgdsim.scenario.parts.families import import_plugin
 
     for module in modules or []:

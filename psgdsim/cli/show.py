@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import AsJson, File
+from psgdsim.cli.scenarios import AsJson, FileArgument
 
 if TYPE_CHECKING:
     from psgdsim.report.plots.topology import RouteRow
@@ -32,7 +32,7 @@ def show() -> None:
 
 @app.command()
 def topology(
-    file: File,
+    file: FileArgument,
     *,
     out: Annotated[
         Path | None, typer.Option(metavar="FILE", help="The plot, .png, .svg or .pdf (default: NAME-topology.png).")
@@ -47,13 +47,13 @@ def topology(
     """Draw the network of a scenario, and print its routes."""
     from psgdsim.report.plots.files import save_plot
     from psgdsim.report.plots.topology import plot_topology, routes
-    from psgdsim.scenario.experiment import network
+    from psgdsim.scenario.experiment import placed_topology
 
-    scenario = _read(file, overrides or [])
+    scenario = _read_scenario(file, overrides or [])
     ranks = scenario.num_ranks
     if src is not None and not 0 <= src < ranks:
         raise ScenarioError(f"--from: expected a rank, 0 to {ranks - 1}; got {src}")
-    built = network(scenario).build(ranks)
+    built = placed_topology(scenario).build(ranks)
     pairs = permutations(range(ranks), 2) if src is None else ((src, dst) for dst in range(ranks) if dst != src)
     total = ranks * (ranks - 1) if src is None else ranks - 1
     shown = routes(built, (pair for pair, _ in zip(pairs, range(MAX_ROUTES if src is None else total), strict=False)))
@@ -61,36 +61,36 @@ def topology(
     title = f"{scenario.topology.kind.replace('_', ' ')} network with {ranks} ranks"
     save_plot(plot_topology(built, ranks, title=title), plot_file)
     if as_json:
-        output.print_json(_document(scenario.topology.kind, built, shown, plot_file))
+        output.print_json(_topology_json(scenario.topology.kind, built, shown, plot_file))
         return
     sizes = f"{len(built.by_host.hosts)} hosts, {len(built.links)} links"
     output.show(f"{scenario.topology.kind}: {ranks} ranks; {sizes}, multicast {built.multicast}")
-    output.show(Table(("ranks", "route", "bandwidth, latency"), [_cells(row) for row in shown]))
+    output.show(TextTable(("ranks", "route", "bandwidth, latency"), [_route_cells(row) for row in shown]))
     if total > len(shown):
         output.show(f"... {total - len(shown)} more; see those from one rank with --from RANK")
     output.show(f"plot: {plot_file}")
 
 
-def _cells(row: RouteRow) -> tuple[str, str, str]:
-    from psgdsim.report.plots.topology import properties
+def _route_cells(row: RouteRow) -> tuple[str, str, str]:
+    from psgdsim.report.plots.topology import format_link
 
-    return f"{row.src} -> {row.dst}", " > ".join(row.path), properties(row.bandwidth, row.latency)
+    return f"{row.src} -> {row.dst}", " > ".join(row.path), format_link(row.bandwidth, row.latency)
 
 
-def _read(file: Path, overrides: list[str]) -> Scenario:
+def _read_scenario(file: Path, overrides: list[str]) -> Scenario:
     """Read a scenario; the network does not depend on a model or data that only Python could give."""
     from psgdsim.data import digits
     from psgdsim.models import mlp
     from psgdsim.scenario import read
-    from psgdsim.scenario.reading.objects import MissingObjects, WithObjects, given_objects
+    from psgdsim.scenario.reading.objects import MissingObjects, SourceWithObjects, wrap_objects
 
     try:
         return read(file, overrides)
     except MissingObjects:
-        return read(WithObjects(file, given_objects(mlp(), digits())), overrides)
+        return read(SourceWithObjects(file, wrap_objects(mlp(), digits())), overrides)
 
 
-def _document(kind: str, topology: Topology, rows: list[RouteRow], plot_file: Path) -> dict[str, Any]:
+def _topology_json(kind: str, topology: Topology, rows: list[RouteRow], plot_file: Path) -> dict[str, Any]:
     """Return the network and the routes as plain data; an unlimited bandwidth becomes null."""
 
     def plain(row: Any) -> dict[str, Any]:

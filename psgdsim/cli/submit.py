@@ -9,16 +9,16 @@ import typer
 
 from psgdsim.base.system import shell
 from psgdsim.base.system.platforms import require_unix
-from psgdsim.cli.scenarios import File, Overrides
+from psgdsim.cli.scenarios import FileArgument, OverridesOption
 
 
 def submit(
-    file: File,
+    file: FileArgument,
     *,
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="The run folder (default: runs/NAME-real-TIME).")
     ] = None,
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
     nodes: Annotated[int | None, typer.Option(min=1, help="Number of machines.")] = None,
     time: Annotated[str | None, typer.Option(metavar="H:MM:SS", help="The job's time limit.")] = None,
     partition: Annotated[str | None, typer.Option(metavar="NAME", help="The partition of the cluster.")] = None,

@@ -8,13 +8,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import File, Mode
+from psgdsim.cli.scenarios import FileArgument, ModeOption
 
 if TYPE_CHECKING:
     from psgdsim.runs.sweeps import StoredSweep
 
-Jobs = Annotated[int | None, typer.Option(min=1, help="Number of runs at the same time (default: one per core).")]
-Executor = Annotated[str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")]
+JobsOption = Annotated[int | None, typer.Option(min=1, help="Number of runs at the same time (default: one per core).")]
+ExecutorOption = Annotated[
+    str, typer.Option(metavar="local|slurm|dask", help="Where to run: on this machine or a cluster.")
+]
 RecomputeOld = Annotated[
     bool,
     typer.Option("--recompute-old", help="Recompute the runs from before a corrected result; they move to outdated/."),
@@ -22,19 +24,19 @@ RecomputeOld = Annotated[
 
 
 def sweep(
-    file: File,
+    file: FileArgument,
     *,
     overrides: Annotated[
         list[str] | None,
         typer.Option("--set", metavar="KEY=VALUE,...", help="Values to combine, such as world_size=1,2,4 or 2..9."),
     ] = None,
     seeds: Annotated[int | None, typer.Option(min=1, help="Number of seeds per combination.")] = None,
-    mode: Mode = "sim",
+    mode: ModeOption = "sim",
     out: Annotated[
         Path | None, typer.Option(metavar="DIR", help="The sweep's folder; finished runs in it are reused.")
     ] = None,
-    jobs: Jobs = None,
-    executor: Executor = "local",
+    jobs: JobsOption = None,
+    executor: ExecutorOption = "local",
     hosts: Annotated[
         Path | None,
         typer.Option(metavar="FILE", help="Real mode: run on the machines in this file, as many runs at once as fit."),
@@ -75,7 +77,7 @@ def print_sweep(result: StoredSweep) -> None:
     from psgdsim.runs.sweeps.table import table_file
 
     if names := outcome.refused_names(result.settings.values(), result.refused):
-        output.print_message(f"{outcome.left_out(names)} (the first lines say why)")
+        output.print_message(f"{outcome.left_out_line(names)} (the first lines say why)")
     typer.echo(table_file(result.folder))
     failed = int((result.table["status"] == "failed").sum())
     if failed:

@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.text_tables import Verbatim
+from psgdsim.base.text_tables import VerbatimText
 from psgdsim.cli import output
 from psgdsim.cli.scenarios import AsJson
 
@@ -21,7 +21,7 @@ STOP_SECONDS: Final = 60.0
 
 POLL_SECONDS: Final = 0.1
 
-Run = Annotated[Path, typer.Argument(metavar="RUN", help="The folder of a run or a sweep.")]
+RunArgument = Annotated[Path, typer.Argument(metavar="RUN", help="The folder of a run or a sweep.")]
 
 
 def status(
@@ -36,26 +36,28 @@ def status(
     from psgdsim.report.summary import styled_status, summary_blocks
     from psgdsim.runs.results import load_run
 
-    found = folders.find(folder)
-    if folder in found.values() and not folders.is_sweep(folder):
+    runs = folders.find_folders(folder)
+    if folder in runs.values() and not folders.is_sweep(folder):
         summary = load_run(folder).summary
         if as_json:
             output.print_json(summary)
             return
-        output.show(*summary_blocks(summary, folder, below=_running_rows(summary, folders.state(folder).left)))
+        output.show(*summary_blocks(summary, folder, below=_running_rows(summary, folders.read_progress(folder).left)))
         return
-    if not found:
+    if not runs:
         raise PsgdsimError(f"{folder}: no run here, nor in the folders below it")
-    states = {name: folders.state(place) for name, place in found.items()}
+    states = {name: folders.read_progress(place) for name, place in runs.items()}
     if as_json:
         output.print_json({name: state._asdict() for name, state in states.items()})
         return
     ordered = sorted(states.items(), key=lambda item: (item[1].status != "running", -item[1].changed))
-    rows = [(Verbatim(name), styled_status(state.status), "  ".join(_details(state))) for name, state in ordered]
-    output.show(Table((), rows))
+    rows = [
+        (VerbatimText(name), styled_status(state.status), "  ".join(_status_details(state))) for name, state in ordered
+    ]
+    output.show(TextTable((), rows))
 
 
-def _details(state: Any) -> Iterator[str]:
+def _status_details(state: Any) -> Iterator[str]:
     """Yield the details that follow the status in a list of runs."""
     from psgdsim.base.units import time_left_text
 
@@ -84,17 +86,17 @@ def _running_rows(summary: Mapping[str, Any], left: float | None) -> Iterator[tu
         yield f"rank {rank}", f"{trouble}: {summary['machines'][int(rank)]}"
 
 
-def stop(run: Run) -> None:
+def stop(run: RunArgument) -> None:
     """End a run as Ctrl-C does, with all results so far."""
     from psgdsim.report.html import index as folders
     from psgdsim.runs.results import load_run
-    from psgdsim.runs.sweeps.run import LOCK
+    from psgdsim.runs.sweeps.run import LOCK_FILE
 
     if folders.is_sweep(run):
-        if folders.state(run).status == "running":
-            _ask_to_end(run, json.loads((run / LOCK).read_text(encoding="utf-8") or "null"))
-            _await_end(run, lambda: folders.state(run).status)
-        output.show(f"{run}: ended: {folders.state(run).detail or 'all runs'}")
+        if folders.read_progress(run).status == "running":
+            _ask_to_end(run, json.loads((run / LOCK_FILE).read_text(encoding="utf-8") or "null"))
+            _await_end(run, lambda: folders.read_progress(run).status)
+        output.show(f"{run}: ended: {folders.read_progress(run).detail or 'all runs'}")
         return
     summary = load_run(run).summary
     if summary["status"] == "running":
@@ -106,12 +108,12 @@ def stop(run: Run) -> None:
 
 
 def _ask_to_end(run: Path, process: Mapping[str, Any] | None) -> None:
-    from psgdsim.base.system.pid import ask_to_end
+    from psgdsim.base.system.pid import request_termination
 
     if process is None or "id" not in process:
         raise PsgdsimError(f"{run}: part of a larger program, which only its own user can end")
     try:
-        ask_to_end(process)
+        request_termination(process)
     except PsgdsimError as error:
         raise PsgdsimError(f"{run}: {error}") from None
 

@@ -14,7 +14,7 @@ from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.noise import uniforms
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 
-START: Final = 0.7
+INITIAL_SCALE: Final = 0.7
 """The initial scale."""
 
 
@@ -60,11 +60,11 @@ def sgq(bits: Annotated[int, Field(ge=2, le=8)] = 4, rounds: Annotated[int, Fiel
     return _alternating(bits, rounds)
 
 
-def magnitudes(bits: int) -> tuple[float, ...]:
+def sgq_levels(bits: int) -> tuple[float, ...]:
     """Return the non-negative levels of SGQ in ascending order.
 
     Example:
-        >>> [round(level, 3) for level in magnitudes(3)]
+        >>> [round(level, 3) for level in sgq_levels(3)]
         [0.0, 1.0, 1.732, 3.732]
     """
     num = 2 ** (bits - 1) - 1
@@ -72,16 +72,16 @@ def magnitudes(bits: int) -> tuple[float, ...]:
 
 
 def _alternating(bits: int, rounds: int) -> Codec:
-    sign_bit, levels = 2 ** (bits - 1), magnitudes(bits)
+    sign_bit, levels = 2 ** (bits - 1), sgq_levels(bits)
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
         vector = update.reshape(-1).astype(jnp.float32)
-        scale: Any = jnp.float32(START)
-        places, values = _round(vector / scale, levels, key)
-        for turn in range(1, rounds + 1):
+        scale: Any = jnp.float32(INITIAL_SCALE)
+        indices, values = _round_to_levels(vector / scale, levels, key)
+        for iteration in range(1, rounds + 1):
             scale = jnp.sum(values * jnp.abs(vector)) / (jnp.sum(values * values) + 1)
-            places, values = _round(vector / (scale + 1e-9), levels, jax.random.fold_in(key, turn))
-        codes = jnp.where((vector < 0) & (places > 0), places + sign_bit, places)
+            indices, values = _round_to_levels(vector / (scale + 1e-9), levels, jax.random.fold_in(key, iteration))
+        codes = jnp.where((vector < 0) & (indices > 0), indices + sign_bit, indices)
         return {"scale": scale, "codes": pack_codes(codes, bits)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
@@ -93,15 +93,15 @@ def _alternating(bits: int, rounds: int) -> Codec:
 
 
 @partial(lazy_jit, static=("levels",))
-def _round(values: jax.Array, levels: tuple[float, ...], key: jax.Array) -> tuple[jax.Array, jax.Array]:
+def _round_to_levels(values: jax.Array, levels: tuple[float, ...], key: jax.Array) -> tuple[jax.Array, jax.Array]:
     """Round magnitudes stochastically to a neighbouring level; return the level indices and the level values."""
     clipped = jnp.minimum(jnp.abs(values), jnp.float32(levels[-1]))
-    place = jnp.zeros(values.shape, jnp.uint32)
+    index = jnp.zeros(values.shape, jnp.uint32)
     below, above = jnp.zeros_like(clipped), jnp.full_like(clipped, levels[1])
     for i, level in enumerate(levels[1:-1], start=1):  # much faster than a search
         is_above = clipped >= level
-        place = jnp.where(is_above, i, place)
+        index = jnp.where(is_above, i, index)
         below = jnp.where(is_above, jnp.float32(level), below)
         above = jnp.where(is_above, jnp.float32(levels[i + 1]), above)
     goes_up = uniforms(key, values.shape) * (above - below) < clipped - below
-    return place + goes_up, jnp.where(goes_up, above, below)
+    return index + goes_up, jnp.where(goes_up, above, below)

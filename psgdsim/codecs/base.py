@@ -30,10 +30,10 @@ from typing import Any, NamedTuple, TypeVar
 
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import flatten_util, jax, np
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.empty import passing_empty
-from psgdsim.codecs.other_names import NAMES
+from psgdsim.codecs.other_names import CODEC_ALIASES
 
 State = Any
 
@@ -91,12 +91,12 @@ def has_momentum(field: str) -> Callable[[T], T]:
 def without_momentum(state: State) -> State:
     """Return a state with None in all fields that `has_momentum` names, also those of inner codecs."""
 
-    def cleared(node: Any) -> Any:
+    def clear_momentum(node: Any) -> Any:
         if not hasattr(node, "_momentum"):
             return node
         return node._make(map(without_momentum, node))._replace(**{node._momentum: None})  # noqa: SLF001
 
-    return jax.tree.map(cleared, state, is_leaf=lambda node: hasattr(node, "_momentum"))
+    return jax.tree.map(clear_momentum, state, is_leaf=lambda node: hasattr(node, "_momentum"))
 
 
 @dataclass(frozen=True)
@@ -195,7 +195,7 @@ class Codec:
         return replace(self, facts=replace(self.facts, **facts))
 
 
-codecs = Family("codec", product=Codec, names=NAMES)
+codecs = PartRegistry("codec", product=Codec, names=CODEC_ALIASES)
 register_codec = codecs.register
 
 
@@ -300,11 +300,11 @@ def _leafwise_reduction(reduction: Reduction) -> Reduction:
 
     def finish(update: PyTree, state: State, totals: tuple[Payload, ...], world_size: Any) -> tuple[PyTree, State]:
         leaves, structure = jax.tree.flatten(update)
-        ends = [
+        results = [
             reduction.finish(leaf, state[i], tuple(total[i] for total in totals), world_size)
             for i, leaf in enumerate(leaves)
         ]
-        return jax.tree.unflatten(structure, [leaf for leaf, _ in ends]), [after for _, after in ends]
+        return jax.tree.unflatten(structure, [leaf for leaf, _ in results]), [after for _, after in results]
 
     return replace(reduction, rounds=tuple(each_leaf(start) for start in reduction.rounds), finish=finish)
 

@@ -9,8 +9,8 @@ from typing import Any, Final, Literal, NamedTuple
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
-from psgdsim.codecs.levels import nonzero
-from psgdsim.codecs.noise import random_bits, round_at_random
+from psgdsim.codecs.levels import safe_divisor
+from psgdsim.codecs.noise import random_bits, stochastic_round
 
 
 class _Float(NamedTuple):
@@ -33,8 +33,8 @@ FORMATS: Final = {
     "float8_e4m3fn": _Float(3, -6, 448.0),
     "float8_e5m2": _Float(2, -14, 57344.0),
 }
-_MANTISSA: Final = 23
-_LEAST: Final = -126
+_FLOAT32_MANTISSA_BITS: Final = 23
+_FLOAT32_MIN_EXPONENT: Final = -126
 """The mantissa bits and the smallest normal exponent of float32."""
 
 
@@ -68,14 +68,14 @@ def cast(
     form = FORMATS[dtype]
 
     def shorten(values: jax.Array, key: jax.Array) -> jax.Array:
-        rounded = _round(values, form, key) if stochastic else values
+        rounded = _round_to_format(values, form, key) if stochastic else values
         return rounded.astype(dtype)
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
         values = update.astype(jnp.float32)
         # Multiply explicitly: compilers turn division by a constant into a product, which rounds differently.
         scale = jnp.max(jnp.abs(values)) * jnp.float32(1 / form.most)
-        scaled = jnp.clip(values / nonzero(scale), -form.most, form.most)
+        scaled = jnp.clip(values / safe_divisor(scale), -form.most, form.most)
         return {"scale": scale, "values": shorten(scaled, key)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
@@ -83,23 +83,23 @@ def cast(
         return values.astype(like.dtype)
 
     if math.isinf(form.most):
-        of_array = stateless(shorten, lambda payload, like: payload.astype(like.dtype), is_summable=not stochastic)
+        array_codec = stateless(shorten, lambda payload, like: payload.astype(like.dtype), is_summable=not stochastic)
     else:
-        of_array = stateless(encode, decode)
-    return leafwise(of_array).declaring(suits_state=True)
+        array_codec = stateless(encode, decode)
+    return leafwise(array_codec).declaring(suits_state=True)
 
 
 @partial(lazy_jit, static=("form",))
-def _round(values: jax.Array, form: _Float, key: jax.Array) -> jax.Array:
+def _round_to_format(values: jax.Array, form: _Float, key: jax.Array) -> jax.Array:
     """Round each value stochastically, without bias, to a neighbouring number of a format; infinities are kept."""
     values = values.astype(jnp.float32)
     magnitudes = jnp.abs(values)
-    dropped = jnp.uint32(2 ** (_MANTISSA - form.mantissa) - 1)
+    dropped = jnp.uint32(2 ** (_FLOAT32_MANTISSA_BITS - form.mantissa) - 1)
     noise = random_bits(key, values.size).reshape(values.shape) & dropped
     bits = jax.lax.bitcast_convert_type(magnitudes, jnp.uint32) + noise & ~dropped
     rounded = jax.lax.bitcast_convert_type(bits, jnp.float32)
-    if form.least > _LEAST:
+    if form.least > _FLOAT32_MIN_EXPONENT:
         step = 2.0 ** (form.least - form.mantissa)
-        tiny = round_at_random(magnitudes / step, jax.random.fold_in(key, 1)) * step
+        tiny = stochastic_round(magnitudes / step, jax.random.fold_in(key, 1)) * step
         rounded = jnp.where(magnitudes < 2.0**form.least, tiny, rounded)
     return jnp.where(jnp.isfinite(values), jnp.where(values < 0, -rounded, rounded), values)

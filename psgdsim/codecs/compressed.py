@@ -17,10 +17,10 @@ from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
 from psgdsim.codecs.shapes import payload_shapes
 
-_GROWTH: Final = 4
-"""A packed payload is at most `_GROWTH` times its unpacked size, plus `_ROOM`."""
+_MAX_GROWTH: Final = 4
+"""A packed payload is at most `_MAX_GROWTH` times its unpacked size, plus `_SLACK_BYTES`."""
 
-_ROOM: Final = 4096
+_SLACK_BYTES: Final = 4096
 """The constant term of that bound [byte]."""
 
 
@@ -58,9 +58,9 @@ def compressed(codec: Codec, level: Annotated[int, Field(ge=1, le=22)] = 3) -> C
         return {"frame": np.frombuffer(frame, np.uint8), "shapes": shapes}
 
     def unpack(payload: Payload, like: PyTree) -> Any:
-        shapes, frame = _checked(payload)
+        shapes, frame = _parse_payload(payload)
         sizes = [math.prod(leaf.shape[1:]) * leaf.dtype.itemsize for leaf in jax.tree.leaves(shapes)]
-        bound = _ROOM + _GROWTH * sum(map(_nbytes, jax.tree.leaves(payload_shapes(codec, like))))
+        bound = _SLACK_BYTES + _MAX_GROWTH * sum(map(_nbytes, jax.tree.leaves(payload_shapes(codec, like))))
         data = _decompress(frame, sum(sizes), bound)
         starts = np.cumsum([0, *sizes])
         leaves = [
@@ -80,7 +80,7 @@ def _nbytes(leaf: Array) -> int:
     return nbytes
 
 
-def _checked(payload: Payload) -> tuple[Any, Any]:
+def _parse_payload(payload: Payload) -> tuple[Any, Any]:
     """Validate a packed payload, and return its shapes and its Zstandard frame."""
     if not isinstance(payload, dict) or set(payload) != {"frame", "shapes"}:
         raise CodecError(f"payload: expected a dict of frame and shapes; got {payload!r:.80}")
@@ -101,9 +101,9 @@ def _decompress(frame: Any, size: int, bound: int) -> bytes:
         raise CodecError(f"shapes: damaged: they describe {size} bytes; expected at most {bound}")
     data = frame.tobytes()
     try:
-        told = zstandard.frame_content_size(data)
-        if told != size:
-            raise CodecError(f"frame: damaged: it holds {told} bytes; expected {size}")
+        declared = zstandard.frame_content_size(data)
+        if declared != size:
+            raise CodecError(f"frame: damaged: it holds {declared} bytes; expected {size}")
         content: bytes = zstandard.ZstdDecompressor().decompress(data, max_output_size=size, allow_extra_data=False)
     except zstandard.ZstdError as error:
         raise CodecError(f"frame: truncated or damaged: {error}") from None

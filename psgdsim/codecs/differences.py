@@ -10,11 +10,11 @@ from psgdsim.base.names import also_called
 from psgdsim.base.settings import Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, register_codec
-from psgdsim.codecs.other_names import WITH_OWN_FEEDBACK
+from psgdsim.codecs.other_names import REJECTED_FEEDBACK_KEYS
 
 
 @register_codec("ef21")
-@also_called(keys=WITH_OWN_FEEDBACK)
+@also_called(keys=REJECTED_FEEDBACK_KEYS)
 def ef21(codec: Codec) -> Codec:
     """Send the difference between an update and the receiver's copy of the last one: EF21.
 
@@ -70,11 +70,11 @@ def _differences(codec: Codec, alpha: float) -> Codec:
         return jax.tree.map(lambda h, m: h + (m if alpha == 1 else alpha * m), shift, received)
 
     def encode(update: PyTree, state: tuple[Any, Any, Any], key: jax.Array) -> tuple[Any, tuple[Any, Any, Any]]:
-        shift, encoder, echo = state
+        shift, encoder, local_decoder = state
         difference = jax.tree.map(lambda x, h: x - h, update, shift)
         payload, encoder = codec.encode(difference, encoder, key)
-        received, echo = codec.decode(payload, echo, update)
-        return payload, (learn(shift, received), encoder, echo)
+        received, local_decoder = codec.decode(payload, local_decoder, update)
+        return payload, (learn(shift, received), encoder, local_decoder)
 
     def decode(payload: Payload, state: tuple[Any, Any, Any], like: PyTree) -> tuple[Any, tuple[Any, Any, Any]]:
         shift, encoder, decoder = state

@@ -14,7 +14,7 @@ from psgdsim.codecs.levels import level_bits, num_blocks
 from psgdsim.codecs.packing import pack_on_host, unpack_on_host
 
 if TYPE_CHECKING:
-    from psgdsim.codecs.bits import Integers
+    from psgdsim.codecs.bits import IntArray
 
 
 @dataclass(frozen=True)
@@ -37,13 +37,13 @@ class EliasLevels:
         """Pack a QSGD payload into `{"norms": ..., "bits": ...}`."""
         bits = level_bits(self.levels)
         codes = unpack_on_host(np.asarray(payload["codes"]), bits, like.size)
-        places = np.flatnonzero(codes)
-        signed = codes[places]
-        buckets = places // self._columns(like.size)
-        before = np.maximum(np.append(-1, places[:-1]), buckets * self._columns(like.size) - 1)
+        indices = np.flatnonzero(codes)
+        signed = codes[indices]
+        buckets = indices // self._bucket_length(like.size)
+        before = np.maximum(np.append(-1, indices[:-1]), buckets * self._bucket_length(like.size) - 1)
         writer = BitWriter()
         write_omega(writer, 1 + np.bincount(buckets, minlength=num_blocks(like.size, self.bucket_size)))
-        write_omega(writer, places - before)
+        write_omega(writer, indices - before)
         writer.write_bits(signed >> (bits - 1))
         write_omega(writer, signed & (2 ** (bits - 1) - 1))
         return {"norms": np.asarray(payload["norms"]), "bits": writer.finish()}
@@ -61,33 +61,33 @@ class EliasLevels:
             raise CodecError(f"norms: truncated or damaged: expected {num_norms} of float32; got {norms!r:.60}")
         bits = level_bits(self.levels)
         reader = BitReader(packed["bits"], "bits of levels")
-        places = self._read_places(reader, like.size)
-        signs = reader.read_bits(len(places))
-        magnitudes = read_omega(reader, len(places))
+        indices = self._read_indices(reader, like.size)
+        signs = reader.read_bits(len(indices))
+        magnitudes = read_omega(reader, len(indices))
         reader.finish()
         if len(magnitudes) and magnitudes.max() > self.levels:
-            raise reader.fail(f"expected levels of at most {self.levels}; got {magnitudes.max()}")
+            raise reader.damage_error(f"expected levels of at most {self.levels}; got {magnitudes.max()}")
         codes = np.zeros(like.size, np.uint8 if bits <= 8 else np.uint16)
-        codes[places] = magnitudes + (signs.astype(np.int64) << (bits - 1))
+        codes[indices] = magnitudes + (signs.astype(np.int64) << (bits - 1))
         return {"norms": norms, "codes": pack_on_host(codes, bits)}
 
-    def _read_places(self, reader: BitReader, size: int) -> Integers:
+    def _read_indices(self, reader: BitReader, size: int) -> IntArray:
         """Read the indices of the non-zero levels."""
-        columns = self._columns(size)
+        columns = self._bucket_length(size)
         counts = read_omega(reader, num_blocks(size, self.bucket_size)) - 1
         lengths = np.minimum(columns, size - columns * np.arange(len(counts)))
         if (counts > lengths).any():
-            raise reader.fail(f"expected at most {columns} levels above 0 in a bucket; got {counts.max()}")
+            raise reader.damage_error(f"expected at most {columns} levels above 0 in a bucket; got {counts.max()}")
         gaps = read_omega(reader, int(counts.sum()))
         if len(gaps) and gaps.max() > columns:
-            raise reader.fail(f"expected distances of at most {columns}; got {gaps.max()}")
+            raise reader.damage_error(f"expected distances of at most {columns}; got {gaps.max()}")
         sums = np.append(0, np.cumsum(gaps))
         ends = np.cumsum(counts)
         if (sums[ends] - sums[ends - counts] > lengths).any():
-            raise reader.fail("a level lies beyond its bucket")
+            raise reader.damage_error("a level lies beyond its bucket")
         shifts = columns * np.arange(len(counts)) - 1 - sums[ends - counts]
-        places: Integers = sums[1:] + np.repeat(shifts, counts)
-        return places
+        indices: IntArray = sums[1:] + np.repeat(shifts, counts)
+        return indices
 
-    def _columns(self, size: int) -> int:
+    def _bucket_length(self, size: int) -> int:
         return size if self.bucket_size is None else min(self.bucket_size, size)

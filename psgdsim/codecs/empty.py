@@ -28,7 +28,7 @@ def passing_empty(codec: Codec) -> Codec:
         return ((), state) if _is_empty(update) else codec.encode(update, state, key)
 
     def decode(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
-        return (_blank(like), state) if _is_empty(like) else codec.decode(payload, state, like)
+        return (_zeros_like(like), state) if _is_empty(like) else codec.decode(payload, state, like)
 
     return replace(
         codec,
@@ -50,10 +50,12 @@ def _passing(function: Callable[[Any, Any], Any] | None) -> Callable[[Any, Any],
 
 def _reduction(reduction: Reduction) -> Reduction:
     def of_any_size(start: Callable[..., Any]) -> Callable[..., Any]:
-        return lambda update, *others: () if _is_empty(update) else start(update, *others)
+        return lambda update, *args: () if _is_empty(update) else start(update, *args)
 
     def finish(update: PyTree, state: Any, totals: Any, world_size: Any) -> tuple[Any, Any]:
-        return (_blank(update), state) if _is_empty(update) else reduction.finish(update, state, totals, world_size)
+        return (
+            (_zeros_like(update), state) if _is_empty(update) else reduction.finish(update, state, totals, world_size)
+        )
 
     return replace(reduction, rounds=tuple(map(of_any_size, reduction.rounds)), finish=finish)
 
@@ -62,5 +64,5 @@ def _is_empty(array: Any) -> bool:
     return bool(math.prod(array.shape) == 0)
 
 
-def _blank(like: PyTree) -> Any:
+def _zeros_like(like: PyTree) -> Any:
     return jnp.zeros(like.shape, like.dtype)

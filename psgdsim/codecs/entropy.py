@@ -18,36 +18,36 @@ from psgdsim.base.lazy import np
 from psgdsim.codecs.bits import MAX_BITS, BitReader, BitWriter, chunks
 
 if TYPE_CHECKING:
-    from psgdsim.codecs.bits import Integers
+    from psgdsim.codecs.bits import IntArray
 
 
 TABLE_SIZE: Final = 2**12
 """The codes of numbers below this limit come from a lookup table."""
 
 
-def bit_lengths(values: Any) -> Integers:
+def bit_lengths(values: Any) -> IntArray:
     """Return the bit length of each integer, for integers from 0 to 2**48 - 1.
 
     Example:
         >>> bit_lengths([0, 1, 2, 255, 256]).tolist()
         [0, 1, 2, 8, 9]
     """
-    lengths: Integers = np.frexp(np.asarray(values, np.float64))[1].astype(np.int64)
+    lengths: IntArray = np.frexp(np.asarray(values, np.float64))[1].astype(np.int64)
     return lengths
 
 
-def _checked(numbers: Any) -> Integers:
-    values: Integers = np.asarray(numbers, np.int64)
+def _check_range(numbers: Any) -> IntArray:
+    values: IntArray = np.asarray(numbers, np.int64)
     if values.size and (values.min() < 1 or values.max() >> MAX_BITS):
         raise ValueError(f"expected integers of 1 to 2**{MAX_BITS} - 1; got {values.min()} to {values.max()}")
     return values
 
 
-def _read_tails(reader: BitReader, widths: Integers) -> Integers:
+def _read_tails(reader: BitReader, widths: IntArray) -> IntArray:
     """Read integers whose leading one is implicit; `widths` gives the number of remaining digits."""
     if len(widths) and widths.max() >= MAX_BITS:
-        raise reader.fail(f"expected numbers of at most {MAX_BITS} digits; got {widths.max() + 1}")
-    tails: Integers = (1 << widths) + reader.read_fields(widths).astype(np.int64)
+        raise reader.damage_error(f"expected numbers of at most {MAX_BITS} digits; got {widths.max() + 1}")
+    tails: IntArray = (1 << widths) + reader.read_fields(widths).astype(np.int64)
     return tails
 
 
@@ -58,19 +58,19 @@ def write_omega(writer: BitWriter, values: Any) -> None:
     number of digits that follow the leading one of the next group.
     """
     planes: list[tuple[BitWriter, BitWriter]] = []
-    for some in chunks(np.asarray(values)):
-        _write_planes(planes, _checked(some))
+    for chunk in chunks(np.asarray(values)):
+        _write_planes(planes, _check_range(chunk))
     for marks, digits in planes:
         writer.write_all(marks)
         writer.write_all(digits)
 
 
-def _write_planes(planes: list[tuple[BitWriter, BitWriter]], values: Integers) -> None:
+def _write_planes(planes: list[tuple[BitWriter, BitWriter]], values: IntArray) -> None:
     """Write each number's n-th group to the n-th plane: a presence bit, and the digits after the leading one."""
     if values.max() < TABLE_SIZE:
-        active, groups = values, _table()
+        active, groups = values, _omega_table()
     else:
-        active, groups = np.arange(len(values)), _groups(values)
+        active, groups = np.arange(len(values)), _omega_groups(values)
     planes.extend((BitWriter(), BitWriter()) for _ in range(len(groups.digits) + 1 - len(planes)))
     for written, (marks, digits) in enumerate(planes):
         has_more = groups.counts[active] > written
@@ -84,7 +84,7 @@ def _write_planes(planes: list[tuple[BitWriter, BitWriter]], values: Integers) -
             digits.write_fields(groups.digits[written][active], groups.widths[written][active])
 
 
-class _Groups(NamedTuple):
+class _OmegaGroups(NamedTuple):
     """The digit groups of the omega codes of a vector of numbers.
 
     Attributes:
@@ -93,12 +93,12 @@ class _Groups(NamedTuple):
         widths: the bit width of each entry of `digits`.
     """
 
-    counts: Integers
-    digits: Integers
-    widths: Integers
+    counts: IntArray
+    digits: IntArray
+    widths: IntArray
 
 
-def _groups(values: Integers) -> _Groups:
+def _omega_groups(values: IntArray) -> _OmegaGroups:
     levels = [values]
     while (levels[-1] > 1).any():
         levels.append(np.where(levels[-1] > 1, bit_lengths(levels[-1]) - 1, 1))
@@ -107,17 +107,17 @@ def _groups(values: Integers) -> _Groups:
     places = counts - 1 - np.arange(len(levels) - 1)[:, None]
     groups = np.where(places >= 0, np.take_along_axis(stacked, np.maximum(places, 0), axis=0), 1)
     widths = bit_lengths(groups) - 1
-    return _Groups(counts, groups - (1 << widths), widths)
+    return _OmegaGroups(counts, groups - (1 << widths), widths)
 
 
 @cache
-def _table() -> _Groups:
+def _omega_table() -> _OmegaGroups:
     """Return the groups of all numbers below `TABLE_SIZE`; the entry for 0 is meaningless."""
-    groups = _groups(np.maximum(1, np.arange(TABLE_SIZE)))
-    return _Groups(*(each.astype(np.uint16) for each in groups))
+    groups = _omega_groups(np.maximum(1, np.arange(TABLE_SIZE)))
+    return _OmegaGroups(*(array.astype(np.uint16) for array in groups))
 
 
-def read_omega(reader: BitReader, count: int) -> Integers:
+def read_omega(reader: BitReader, count: int) -> IntArray:
     """Read `count` integers in Elias omega code.
 
     Raises:
@@ -152,13 +152,13 @@ def rice_num_bits(values: Any, low_bits: int) -> int:
 
 def write_rice(writer: BitWriter, values: Any, low_bits: int) -> None:
     """Write positive integers n in Rice code: (n - 1) >> b in unary, then the b lowest bits of n - 1."""
-    values = _checked(values) - 1
+    values = _check_range(values) - 1
     writer.write_unary(values >> low_bits)
     writer.write_fields(values & ((1 << low_bits) - 1), low_bits)
 
 
-def read_rice(reader: BitReader, count: int, low_bits: int) -> Integers:
+def read_rice(reader: BitReader, count: int, low_bits: int) -> IntArray:
     """Read `count` integers in Rice code (see `read_omega`)."""
     high = reader.read_unary(count)
-    values: Integers = (high << low_bits) + reader.read_fields(low_bits, count).astype(np.int64) + 1
+    values: IntArray = (high << low_bits) + reader.read_fields(low_bits, count).astype(np.int64) + 1
     return values

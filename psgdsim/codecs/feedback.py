@@ -10,11 +10,11 @@ from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.names import also_called
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, carry_over, register_codec
-from psgdsim.codecs.other_names import WITH_OWN_FEEDBACK
+from psgdsim.codecs.other_names import REJECTED_FEEDBACK_KEYS
 
 
 @carry_over(private=["residual"])
-class Feedback(NamedTuple):
+class ErrorFeedbackState(NamedTuple):
     """The state of `error_feedback`.
 
     Attributes:
@@ -29,7 +29,7 @@ class Feedback(NamedTuple):
 
 
 @register_codec("error_feedback")
-@also_called("ef ef_sgd", WITH_OWN_FEEDBACK)
+@also_called("ef ef_sgd", REJECTED_FEEDBACK_KEYS)
 def error_feedback(codec: Codec) -> Codec:
     """Add the compression error of the last message to the next update, so that it is sent eventually.
 
@@ -49,20 +49,20 @@ def error_feedback(codec: Codec) -> Codec:
         codec: the lossy codec.
     """
 
-    def init(like: PyTree) -> Feedback:
-        return Feedback(jax.tree.map(jnp.zeros_like, like), codec.init(like), codec.init(like))
+    def init(like: PyTree) -> ErrorFeedbackState:
+        return ErrorFeedbackState(jax.tree.map(jnp.zeros_like, like), codec.init(like), codec.init(like))
 
-    def encode(update: PyTree, state: Feedback, key: jax.Array) -> tuple[Any, Feedback]:
+    def encode(update: PyTree, state: ErrorFeedbackState, key: jax.Array) -> tuple[Any, ErrorFeedbackState]:
         residual, encoder, echo = state
         compensated = jax.tree.map(lambda e, g: e + g, residual, update)
         payload, encoder = codec.encode(compensated, encoder, key)
         sent, echo = codec.decode(payload, echo, compensated)
-        return payload, Feedback(jax.tree.map(lambda p, s: p - s, compensated, sent), encoder, echo)
+        return payload, ErrorFeedbackState(jax.tree.map(lambda p, s: p - s, compensated, sent), encoder, echo)
 
-    def decode(payload: Payload, state: Feedback, like: PyTree) -> tuple[Any, Feedback]:
+    def decode(payload: Payload, state: ErrorFeedbackState, like: PyTree) -> tuple[Any, ErrorFeedbackState]:
         residual, decoder, echo = state
         update, decoder = codec.decode(payload, decoder, like)
-        return update, Feedback(residual, decoder, echo)
+        return update, ErrorFeedbackState(residual, decoder, echo)
 
     return replace(
         codec,
@@ -78,19 +78,19 @@ def error_feedback(codec: Codec) -> Codec:
 def _compensated(reduction: Reduction) -> Reduction:
     """Wrap a reduction so that each rank contributes its residual plus its update."""
 
-    def compensate(update: PyTree, state: Feedback) -> Any:
+    def compensate(update: PyTree, state: ErrorFeedbackState) -> Any:
         return jax.tree.map(lambda e, g: e + g, state[0], update)
 
     def of_compensated(start: Callable[..., Any]) -> Callable[..., Any]:
-        def payload(update: PyTree, state: Feedback, totals: tuple[Any, ...], key: jax.Array) -> Any:
+        def payload(update: PyTree, state: ErrorFeedbackState, totals: tuple[Any, ...], key: jax.Array) -> Any:
             return start(compensate(update, state), state[1], totals, key)
 
         return payload
 
-    def finish(update: PyTree, state: Feedback, totals: tuple[Any, ...], world_size: Any) -> tuple[Any, Any]:
+    def finish(update: PyTree, state: ErrorFeedbackState, totals: tuple[Any, ...], world_size: Any) -> tuple[Any, Any]:
         compensated = compensate(update, state)
         total, encoder = reduction.finish(compensated, state[1], totals, world_size)
         residual = jax.tree.map(lambda p, s: p - s / world_size, compensated, total)
-        return total, Feedback(residual, encoder, state[2])
+        return total, ErrorFeedbackState(residual, encoder, state[2])
 
     return replace(reduction, rounds=tuple(of_compensated(start) for start in reduction.rounds), finish=finish)

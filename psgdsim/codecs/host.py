@@ -14,18 +14,18 @@ from functools import cached_property
 from typing import Any, Final, Literal
 
 from psgdsim.base import trees
-from psgdsim.base.errors import CodecError, place
+from psgdsim.base.errors import CodecError, error_location
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.state.serialiser import UnsavableValueError
-from psgdsim.base.state.snapshots import Snapshots
+from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.base.tensors import is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array, Key, Payload, PyTree
 from psgdsim.codecs.base import Codec
 
-METHODS: Final = "encode(self, update) and decode(self, payload, like)"
+REQUIRED_METHODS: Final = "encode(self, update) and decode(self, payload, like)"
 
-ON_HOST: Final = (
-    f"to run it uncompiled, write a class with {METHODS}, "
+ON_HOST_ADVICE: Final = (
+    f"to run it uncompiled, write a class with {REQUIRED_METHODS}, "
     "and return psgdsim.codecs.flat(psgdsim.codecs.on_host(MyCodec))"
 )
 """The advice for a codec that cannot be compiled."""
@@ -65,8 +65,8 @@ def on_host(make: Callable[[], Any], *, arrays: Literal["numpy", "torch"] = "num
         raise CodecError(f"on_host: expected a class or a function; got a {name}: write on_host(lambda: {name}(...))")
     if arrays not in ("numpy", "torch"):
         raise CodecError(f"on_host: arrays: expected 'numpy' or 'torch'; got {arrays!r}")
-    end = HostFunctions(make, is_torch=arrays == "torch")
-    return Codec(end.init, end.encode, end.decode, is_ragged=True, is_on_host=True)
+    adapter = HostFunctions(make, is_torch=arrays == "torch")
+    return Codec(adapter.init, adapter.encode, adapter.decode, is_ragged=True, is_on_host=True)
 
 
 class HostFunctions:
@@ -76,54 +76,61 @@ class HostFunctions:
         self.make, self._is_torch = make, is_torch
 
     @cached_property
-    def _object(self) -> tuple[Any, Snapshots]:
-        made = []
+    def _instance_and_snapshots(self) -> tuple[Any, ObjectSnapshotter]:
+        pairs = []
         for _ in range(2):
-            with jax.ensure_compile_time_eval(), _calling("__init__", seed=0):  # both ends draw the same numbers
-                user = self.make()
-                if not all(hasattr(user, name) for name in ("encode", "decode", "__dict__")):
-                    raise CodecError(f"expected an object with {METHODS}, and without __slots__; got {user!r:.60}")
-                made.append((user, Snapshots(user)))
-        if made[0][0] is made[1][0] or not np.array_equal(made[0][1].first, made[1][1].first):
+            with (
+                jax.ensure_compile_time_eval(),
+                _user_call_scope("__init__", seed=0),
+            ):  # both ends draw the same numbers
+                instance = self.make()
+                if not all(hasattr(instance, name) for name in ("encode", "decode", "__dict__")):
+                    raise CodecError(
+                        f"expected an object with {REQUIRED_METHODS}, and without __slots__; got {instance!r:.60}"
+                    )
+                pairs.append((instance, ObjectSnapshotter(instance)))
+        if pairs[0][0] is pairs[1][0] or not np.array_equal(pairs[0][1].first, pairs[1][1].first):
             raise CodecError(
                 "on_host: expected a new and equal object each time, as in each process of a real run; if it creates "
                 "a generator, give that a seed, or draw from the global ones, such as np.random.rand()"
             )
-        return made[0]
+        return pairs[0]
 
     def init(self, _like: PyTree) -> Array:
         """Return the snapshot of a new object."""
-        return self._object[1].first
+        return self._instance_and_snapshots[1].first
 
     def encode(self, update: PyTree, state: Array, key: Key) -> tuple[Payload, Array]:
         """Encode an update, with generators that are seeded from the key."""
-        given = self._copied(update)
-        seed = int.from_bytes(_concrete(jax.random.key_data(key)).tobytes(), "little")
-        return self._call("encode", state, seed, _sendable, given)
+        update_copy = self._copy_for_user(update)
+        seed = int.from_bytes(_concrete_array(jax.random.key_data(key)).tobytes(), "little")
+        return self._call("encode", state, seed, _to_wire_types, update_copy)
 
     def decode(self, payload: Payload, state: Array, like: PyTree) -> tuple[PyTree, Array]:
         """Decode a payload, with generators that are seeded from the payload's checksum."""
         zeros = jax.tree.map(lambda leaf: np.zeros(leaf.shape, leaf.dtype), like)
-        given = self._copied(payload), self._copied(zeros)
-        update, state = self._call("decode", state, _checksum(payload), lambda got: _shaped(got, like), *given)
+        args = self._copy_for_user(payload), self._copy_for_user(zeros)
+        update, state = self._call(
+            "decode", state, _checksum(payload), lambda result: _conform_update(result, like), *args
+        )
         return jax.tree.map(jnp.asarray, update), state
 
-    def _call(self, name: str, state: Array, seed: int, convert: Callable[[Any], Any], *given: Any) -> tuple[Any, Any]:
-        (user, snapshots), before = self._object, _concrete(state)
-        with _calling(name, seed):
+    def _call(self, name: str, state: Array, seed: int, convert: Callable[[Any], Any], *args: Any) -> tuple[Any, Any]:
+        (instance, snapshots), before = self._instance_and_snapshots, _concrete_array(state)
+        with _user_call_scope(name, seed):
             snapshots.restore(before)
-            return convert(getattr(user, name)(*given)), snapshots.take()
+            return convert(getattr(instance, name)(*args)), snapshots.take()
 
-    def _copied(self, tree: PyTree) -> Any:
-        def copied(leaf: Any) -> Any:
-            array = _concrete(leaf)
+    def _copy_for_user(self, tree: PyTree) -> Any:
+        def copy_leaf(leaf: Any) -> Any:
+            array = _concrete_array(leaf)
             return tensor_copy(array) if self._is_torch else np.array(array, order="C")
 
-        return jax.tree.map(lambda leaf: copied(leaf) if hasattr(leaf, "dtype") else leaf, tree)
+        return jax.tree.map(lambda leaf: copy_leaf(leaf) if hasattr(leaf, "dtype") else leaf, tree)
 
 
 @contextmanager
-def _calling(name: str, seed: int) -> Iterator[None]:
+def _user_call_scope(name: str, seed: int) -> Iterator[None]:
     """Run a user's method alone, with the same random numbers and rounding in every process.
 
     jax's arrays must have been read before: their computation may wait for the generators.
@@ -140,10 +147,10 @@ def _calling(name: str, seed: int) -> Iterator[None]:
             raise CodecError(f"{name}: {error}") from None
         except Exception as error:  # user code may raise anything
             message = f"{type(error).__name__}: {error}".splitlines()[0]
-            raise CodecError(f"{name} fails: {message}{place(error)}") from error
+            raise CodecError(f"{name} fails: {message}{error_location(error)}") from error
 
 
-def _concrete(array: Array) -> Any:
+def _concrete_array(array: Array) -> Any:
     if isinstance(array, jax.core.Tracer):
         raise CodecError(
             "a codec on the host cannot be compiled; a codec that contains it must say so, as in "
@@ -154,20 +161,20 @@ def _concrete(array: Array) -> Any:
 
 def _checksum(payload: Payload) -> int:
     """Return a seed that all receivers of a message agree on."""
-    found = 0
+    crc = 0
     for leaf in jax.tree.leaves(payload):
-        found = zlib.crc32(np.asarray(leaf).tobytes(), found)
-    return found
+        crc = zlib.crc32(np.asarray(leaf).tobytes(), crc)
+    return crc
 
 
-def _sendable(value: Any) -> Payload:
+def _to_wire_types(value: Any) -> Payload:
     """Return a copy of a payload in the types of the wire format."""
     if value is None or type(value) in (bool, int, float, str):
         return value
     if isinstance(value, dict) and all(type(key) is str for key in value):
-        return {key: _sendable(value[key]) for key in sorted(value)}
+        return {key: _to_wire_types(value[key]) for key in sorted(value)}
     if isinstance(value, list | tuple):
-        return (list if isinstance(value, list) else tuple)(map(_sendable, value))
+        return (list if isinstance(value, list) else tuple)(map(_to_wire_types, value))
     if is_tensor(value):
         value = to_numpy(value)
     if isinstance(value, np.ndarray | np.generic | jax.Array) and value.dtype.kind not in "OSU":
@@ -179,13 +186,13 @@ def _sendable(value: Any) -> Payload:
     )
 
 
-def _shaped(update: Any, like: PyTree) -> Any:
+def _conform_update(update: Any, like: PyTree) -> Any:
     """Return a copy of a decoded update in the dtypes of `like`; numpy often computes in float64."""
-    got = jax.tree.map(lambda leaf: np.asarray(to_numpy(leaf) if is_tensor(leaf) else leaf), update)
-    found, wanted = ({name: list(leaf.shape) for name, leaf in trees.named_leaves(tree)} for tree in (got, like))
-    if found != wanted:
-        raise CodecError(f"expected an update with the shapes {wanted}; got {found}")
-    arrays = dict(trees.named_leaves(got))
+    decoded = jax.tree.map(lambda leaf: np.asarray(to_numpy(leaf) if is_tensor(leaf) else leaf), update)
+    actual, expected = ({name: list(leaf.shape) for name, leaf in trees.named_leaves(tree)} for tree in (decoded, like))
+    if actual != expected:
+        raise CodecError(f"expected an update with the shapes {expected}; got {actual}")
+    arrays = dict(trees.named_leaves(decoded))
     return trees.map_named(lambda name, leaf: np.array(arrays[name], leaf.dtype), like)
 
 
@@ -196,10 +203,10 @@ def uncompiled(function: Callable[..., Any]) -> Callable[..., Any]:
     bits stay numpy's, because jax would truncate them to 32 bits.
     """
 
-    def converted(leaf: Any) -> Any:
+    def to_device(leaf: Any) -> Any:
         if isinstance(leaf, jax.core.Tracer):
             raise CodecError("a codec on the host needs values; this strategy or engine has only shapes")
         is_narrow = isinstance(leaf, np.ndarray) and jax.dtypes.canonicalize_dtype(leaf.dtype) == leaf.dtype
         return jax.device_put(leaf) if is_narrow else leaf
 
-    return lambda *arguments: function(*jax.tree.map(converted, arguments))
+    return lambda *arguments: function(*jax.tree.map(to_device, arguments))

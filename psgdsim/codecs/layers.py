@@ -14,7 +14,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, CodecFacts, register_codec
 
-DEFAULT: Final = "default"
+DEFAULT_PATTERN: Final = "default"
 """The pattern for arrays that match no other pattern."""
 
 
@@ -32,32 +32,32 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
     Args:
         layers: a codec for each pattern.
     """
-    patterns = {pattern: codec for pattern, codec in layers.items() if pattern != DEFAULT}
-    if DEFAULT in layers:
-        patterns[DEFAULT] = layers[DEFAULT]
+    patterns = {pattern: codec for pattern, codec in layers.items() if pattern != DEFAULT_PATTERN}
+    if DEFAULT_PATTERN in layers:
+        patterns[DEFAULT_PATTERN] = layers[DEFAULT_PATTERN]
 
     def init(like: PyTree) -> dict[str, Any]:
-        parts = _split(like, patterns)
-        idle = [pattern for pattern in patterns if pattern not in parts and pattern != DEFAULT]
-        if idle:
+        parts = _split_by_pattern(like, patterns)
+        unused = [pattern for pattern in patterns if pattern not in parts and pattern != DEFAULT_PATTERN]
+        if unused:
             names = ", ".join(name.replace("/", ".") for name, _ in trees.named_leaves(like))
-            raise CodecError(f"codec layers: no array is left for the pattern {idle[0]!r}; there are {names}")
+            raise CodecError(f"codec layers: no array is left for the pattern {unused[0]!r}; there are {names}")
         return {pattern: patterns[pattern].init(part) for pattern, part in parts.items()}
 
     def encode(update: PyTree, state: dict[str, Any], key: jax.Array) -> tuple[dict[str, Any], dict[str, Any]]:
         coded = {
             pattern: patterns[pattern].encode(part, state[pattern], jax.random.fold_in(key, i))
-            for i, (pattern, part) in enumerate(_split(update, patterns).items())
+            for i, (pattern, part) in enumerate(_split_by_pattern(update, patterns).items())
         }
         return _firsts(coded), _seconds(coded)
 
     def decode(payload: dict[str, Any], state: dict[str, Any], like: PyTree) -> tuple[Any, dict[str, Any]]:
         decoded = {
             pattern: patterns[pattern].decode(payload[pattern], state[pattern], part)
-            for pattern, part in _split(like, patterns).items()
+            for pattern, part in _split_by_pattern(like, patterns).items()
         }
-        left = {pattern: iter(leaves) for pattern, (leaves, _) in decoded.items()}
-        leaves = [next(left[_pattern_of(name, patterns)]) for name, _ in trees.named_leaves(like)]
+        remaining = {pattern: iter(leaves) for pattern, (leaves, _) in decoded.items()}
+        leaves = [next(remaining[_matching_pattern(name, patterns)]) for name, _ in trees.named_leaves(like)]
         return jax.tree.unflatten(jax.tree.structure(like), leaves), _seconds(decoded)
 
     is_summable = all(codec.is_summable for codec in patterns.values())
@@ -79,11 +79,11 @@ def layers(layers: Annotated[dict[str, Codec], Field(min_length=1)]) -> Codec:
     )
 
 
-def _split(tree: PyTree, patterns: dict[str, Codec]) -> dict[str, list[Any]]:
+def _split_by_pattern(tree: PyTree, patterns: dict[str, Codec]) -> dict[str, list[Any]]:
     """Return the leaves of each pattern."""
     parts: dict[str, list[Any]] = {}
     for name, leaf in trees.named_leaves(tree):
-        parts.setdefault(_pattern_of(name, patterns), []).append(leaf)
+        parts.setdefault(_matching_pattern(name, patterns), []).append(leaf)
     return parts
 
 
@@ -95,27 +95,29 @@ def _each_part(
         return None
 
     def each_part(payload: Payload, like: PyTree) -> dict[str, Any]:
-        parts = _split(like, patterns)
+        parts = _split_by_pattern(like, patterns)
         if not isinstance(payload, dict) or set(payload) != set(parts):
             raise CodecError(f"payload: expected a dict of {', '.join(map(repr, parts))}; got {payload!r:.80}")
-        return {pattern: (functions[pattern] or _as_it_is)(payload[pattern], part) for pattern, part in parts.items()}
+        return {
+            pattern: (functions[pattern] or _pass_through)(payload[pattern], part) for pattern, part in parts.items()
+        }
 
     return each_part
 
 
-def _pattern_of(name: str, patterns: dict[str, Codec]) -> str:
+def _matching_pattern(name: str, patterns: dict[str, Codec]) -> str:
     """Return the first pattern that matches a leaf's name."""
     dotted = name.replace("/", ".")
     for pattern in patterns:
-        if pattern == DEFAULT or fnmatch.fnmatchcase(dotted, pattern):
+        if pattern == DEFAULT_PATTERN or fnmatch.fnmatchcase(dotted, pattern):
             return pattern
     raise CodecError(
-        f"codec layers: no pattern matches the array {dotted!r}; expected one that does, or {DEFAULT!r}; "
+        f"codec layers: no pattern matches the array {dotted!r}; expected one that does, or {DEFAULT_PATTERN!r}; "
         f"got {', '.join(map(repr, patterns))}"
     )
 
 
-def _as_it_is(payload: Payload, _like: PyTree) -> Any:
+def _pass_through(payload: Payload, _like: PyTree) -> Any:
     return payload
 
 

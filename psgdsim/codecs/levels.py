@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.codecs.noise import round_at_random
+from psgdsim.codecs.noise import stochastic_round
 
 Norm = Literal["l2", "max"]
 
@@ -35,7 +35,7 @@ def num_blocks(size: int, block_size: int | None) -> int:
 
 
 @partial(lazy_jit, static=("block_size",))
-def in_blocks(vector: jax.Array, block_size: int | None) -> jax.Array:
+def to_blocks(vector: jax.Array, block_size: int | None) -> jax.Array:
     """Reshape a vector into a float32 matrix with one block per row, padding the last row with zeros.
 
     Args:
@@ -54,7 +54,7 @@ def from_blocks(rows: jax.Array, like: jax.Array) -> jax.Array:
 @lazy_jit
 def row_max(rows: jax.Array) -> jax.Array:
     """Return the largest magnitude of each row."""
-    largest: jax.Array = _reduce(jnp.abs(rows), jnp.maximum, jnp.max)
+    largest: jax.Array = _reduce_rows(jnp.abs(rows), jnp.maximum, jnp.max)
     return largest
 
 
@@ -64,17 +64,17 @@ def row_norm(rows: jax.Array, norm: Norm) -> jax.Array:
     largest: jax.Array = row_max(rows)
     if norm == "max":
         return largest
-    shares = rows / nonzero(largest)[:, None]
-    norms: jax.Array = largest * jnp.sqrt(_reduce(shares * shares, jnp.add, jnp.sum))
+    shares = rows / safe_divisor(largest)[:, None]
+    norms: jax.Array = largest * jnp.sqrt(_reduce_rows(shares * shares, jnp.add, jnp.sum))
     return norms
 
 
-def nonzero(scales: jax.Array) -> jax.Array:
+def safe_divisor(scales: jax.Array) -> jax.Array:
     """Return safe divisors: the scales, with 0 and NaN replaced by 1."""
     return jnp.where(scales > 0, scales, 1)
 
 
-def _reduce(rows: Any, combine: Callable[[Any, Any], Any], reduce: Callable[..., Any]) -> Any:
+def _reduce_rows(rows: Any, combine: Callable[[Any, Any], Any], reduce: Callable[..., Any]) -> Any:
     """Reduce each row in an order that does not depend on the surrounding code; folding is five times as fast."""
     if rows.shape[0] == 1:
         return reduce(rows.reshape(-1)).reshape(1)
@@ -101,10 +101,10 @@ def to_levels(rows: jax.Array, scales: jax.Array, levels: int, key: jax.Array | 
         negative values.
     """
     bits = level_bits(levels)
-    shares = jnp.minimum(jnp.abs(rows) / nonzero(scales)[:, None], 1)
+    shares = jnp.minimum(jnp.abs(rows) / safe_divisor(scales)[:, None], 1)
     # The minimum prevents a fused multiply-add, whose result would differ from that of uncompiled calls.
-    places = jnp.minimum(shares * levels, levels)
-    rounded = jnp.round(places) if key is None else round_at_random(places, key)
+    scaled = jnp.minimum(shares * levels, levels)
+    rounded = jnp.round(scaled) if key is None else stochastic_round(scaled, key)
     sign_bit = jnp.uint32(2 ** (bits - 1))
     codes = rounded.astype(jnp.uint32) & (sign_bit - 1)
     return jnp.where((rows < 0) & (codes > 0), codes | sign_bit, codes).reshape(-1)
@@ -124,9 +124,9 @@ def from_levels(codes: jax.Array, scales: jax.Array, levels: int, like: jax.Arra
     sign_bit = 2 ** (level_bits(levels) - 1)
     columns = like.size if block_size is None else min(block_size, like.size)
     rows = jnp.pad(codes, (0, scales.size * columns - like.size)).reshape(-1, columns)
-    places = rows & (sign_bit - 1)
+    level_indices = rows & (sign_bit - 1)
     if levels < sign_bit - 1:  # a damaged code may hold a higher level
-        places = jnp.minimum(places, levels)
-    shares = places.astype(jnp.float32) / jnp.float32(levels)
+        level_indices = jnp.minimum(level_indices, levels)
+    shares = level_indices.astype(jnp.float32) / jnp.float32(levels)
     magnitudes = shares * scales[:, None]
     return from_blocks(jnp.where(rows >= sign_bit, -magnitudes, magnitudes), like)

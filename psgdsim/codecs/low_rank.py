@@ -6,14 +6,14 @@ from typing import Any, Final
 
 from psgdsim.base.layout import matrix_shape, to_matrix
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import Differs, also_called, only
+from psgdsim.base.names import RejectedAlias, accept_only, also_called
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.base.xla.jit import traced_once
 from psgdsim.base.xla.products import matmul
 from psgdsim.codecs.base import Codec, Reduction, leafwise, register_codec
 
-_SMALL: Final = 1e-5
+_DEPENDENCE_TOLERANCE: Final = 1e-5
 """A column counts as linearly dependent if orthogonalisation leaves at most this fraction of its norm."""
 
 
@@ -21,8 +21,8 @@ _SMALL: Final = 1e-5
 @also_called(
     keys={
         "r matrix_approximation_rank": "rank",
-        "start_powerSGD_iter": Differs("psgdsim compresses from the first step on; remove it"),
-        "warm_start": only(True, Differs("each step starts from the last one's factor; remove it")),
+        "start_powerSGD_iter": RejectedAlias("psgdsim compresses from the first step on; remove it"),
+        "warm_start": accept_only(True, RejectedAlias("each step starts from the last one's factor; remove it")),
     },
 )
 def power_sgd(rank: Count = 2) -> Codec:
@@ -61,7 +61,7 @@ def power_sgd(rank: Count = 2) -> Codec:
         if _num_columns(update, rank) == 0:
             return update, state
         matrix = to_matrix(update)
-        left = orthonormal(matmul(matrix, orthonormal(state)))
+        left = orthonormalize(matmul(matrix, orthonormalize(state)))
         right = matmul(matrix.T, left)
         return {"left": left, "right": right}, right
 
@@ -70,8 +70,8 @@ def power_sgd(rank: Count = 2) -> Codec:
             return payload, state
         return matmul(payload["left"], payload["right"].T).reshape(like.shape), state
 
-    of_matrix = Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True, is_oriented=True)
-    return leafwise(of_matrix).declaring(needs_matrices=True, rank_key="rank")
+    matrix_codec = Codec(init, encode, decode, reduction=_reduction(rank), is_structured=True, is_oriented=True)
+    return leafwise(matrix_codec).declaring(needs_matrices=True, rank_key="rank")
 
 
 def _num_columns(like: PyTree, rank: int) -> int:
@@ -85,24 +85,24 @@ def _num_columns(like: PyTree, rank: int) -> int:
 
 def _reduction(rank: int) -> Reduction:
     def first(update: jax.Array, state: Any, _totals: Any, _key: jax.Array) -> Any:
-        is_whole = _num_columns(update, rank) == 0
-        return update if is_whole else matmul(to_matrix(update), orthonormal(state))
+        is_uncompressed = _num_columns(update, rank) == 0
+        return update if is_uncompressed else matmul(to_matrix(update), orthonormalize(state))
 
     def second(update: jax.Array, _state: Any, totals: Any, _key: jax.Array) -> Any:
-        is_whole = _num_columns(update, rank) == 0
-        return () if is_whole else matmul(to_matrix(update).T, orthonormal(totals[0]))
+        is_uncompressed = _num_columns(update, rank) == 0
+        return () if is_uncompressed else matmul(to_matrix(update).T, orthonormalize(totals[0]))
 
     def finish(update: jax.Array, state: Any, totals: Any, world_size: Any) -> tuple[Any, Any]:
         if _num_columns(update, rank) == 0:
             return totals[0], state
-        total = matmul(orthonormal(totals[0]), totals[1].T).reshape(update.shape)
+        total = matmul(orthonormalize(totals[0]), totals[1].T).reshape(update.shape)
         return total, totals[1] / world_size
 
     return Reduction((first, second), finish)
 
 
 @traced_once
-def orthonormal(matrix: jax.Array) -> jax.Array:
+def orthonormalize(matrix: jax.Array) -> jax.Array:
     """Return orthonormal columns that span those of a matrix, by Gram-Schmidt with reorthogonalisation.
 
     A column that depends on those before it is replaced by a fixed direction orthogonal to them.
@@ -115,20 +115,20 @@ def orthonormal(matrix: jax.Array) -> jax.Array:
     """
     spare = jax.random.normal(jax.random.key(1), matrix.shape, jnp.float32).astype(matrix.dtype)
 
-    def beside(column: jax.Array, found: jax.Array) -> tuple[jax.Array, jax.Array]:
-        """Orthogonalise a column against `found`; return its direction and whether it is linearly independent."""
+    def orthogonalize(column: jax.Array, basis: jax.Array) -> tuple[jax.Array, jax.Array]:
+        """Orthogonalise a column against `basis`; return its direction and whether it is linearly independent."""
         largest = jnp.max(jnp.abs(column))
         column = column / jnp.where(largest > 0, largest, 1)
-        whole = jnp.linalg.norm(column)
+        initial_length = jnp.linalg.norm(column)
         for _ in range(2):
-            column = column - matmul(found, matmul(found.T, column))
+            column = column - matmul(basis, matmul(basis.T, column))
         length = jnp.linalg.norm(column)
-        return column / jnp.where(length > 0, length, 1), length > _SMALL * whole
+        return column / jnp.where(length > 0, length, 1), length > _DEPENDENCE_TOLERANCE * initial_length
 
-    def add(i: jax.Array, found: jax.Array) -> jax.Array:
-        own, is_new = beside(matrix[:, i], found)
-        other, _ = beside(spare[:, i], found)
-        return found.at[:, i].set(jnp.where(is_new, own, other))
+    def add_column(i: jax.Array, basis: jax.Array) -> jax.Array:
+        direction, is_independent = orthogonalize(matrix[:, i], basis)
+        fallback, _ = orthogonalize(spare[:, i], basis)
+        return basis.at[:, i].set(jnp.where(is_independent, direction, fallback))
 
-    columns: jax.Array = jax.lax.fori_loop(0, matrix.shape[1], add, jnp.zeros_like(matrix))
+    columns: jax.Array = jax.lax.fori_loop(0, matrix.shape[1], add_column, jnp.zeros_like(matrix))
     return columns

@@ -13,9 +13,9 @@ from psgdsim.base.names import also_called
 from psgdsim.base.settings import Decay, Positive, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, carry_over, flat, has_momentum, register_codec
-from psgdsim.codecs.indices import Coding
-from psgdsim.codecs.other_names import OF_SPARSE, WITH_OWN_FEEDBACK
-from psgdsim.codecs.selection import largest_of
+from psgdsim.codecs.indices import IndexCoding
+from psgdsim.codecs.other_names import RATIO_ALIASES, REJECTED_FEEDBACK_KEYS
+from psgdsim.codecs.selection import dynamic_top_k_indices
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
 from psgdsim.codecs.sparsify import place_values, top_k
 
@@ -25,7 +25,7 @@ WARMUP_RATIOS: Final = (0.25, 0.0625, 0.015625, 0.004)
 
 @has_momentum("velocity")
 @carry_over(private=["velocity", "waiting"])
-class Memory(NamedTuple):
+class MomentumState(NamedTuple):
     """The sender's state in `momentum_correction`.
 
     Attributes:
@@ -42,7 +42,7 @@ class Memory(NamedTuple):
 
 
 @carry_over(private=["velocity", "waiting", "encoder"])
-class _DgcMemory(Memory):
+class _DgcState(MomentumState):
     """The state of `dgc`, whose inner codec only counts the steps of the sender's warm-up."""
 
 
@@ -118,11 +118,11 @@ def momentum_correction(
         nesterov: whether to use Nesterov's momentum.
     """
 
-    def init(like: PyTree) -> Memory:
+    def init(like: PyTree) -> MomentumState:
         zeros = jax.tree.map(jnp.zeros_like, like)
-        return Memory(zeros, zeros, codec.init(like), codec.init(like))
+        return MomentumState(zeros, zeros, codec.init(like), codec.init(like))
 
-    def encode(update: PyTree, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
+    def encode(update: PyTree, state: MomentumState, key: jax.Array) -> tuple[Any, MomentumState]:
         if state.velocity is None:
             velocity, waiting = None, jax.tree.map(lambda v, g: v + g, state.waiting, update)
         elif nesterov:
@@ -137,7 +137,7 @@ def momentum_correction(
             velocity = jax.tree.map(lambda u, s: jnp.where(s == 0, u, 0), velocity, sent)
         return payload, type(state)(velocity, jax.tree.map(lambda v, s: v - s, waiting, sent), encoder, echo)
 
-    def decode(payload: Payload, state: Memory, like: PyTree) -> tuple[Any, Memory]:
+    def decode(payload: Payload, state: MomentumState, like: PyTree) -> tuple[Any, MomentumState]:
         update, decoder = codec.decode(payload, state.encoder, like)
         return update, state._replace(encoder=decoder)
 
@@ -153,7 +153,7 @@ def momentum_correction(
 
 
 @register_codec("dgc")
-@also_called("deep_gradient_compression", OF_SPARSE | WITH_OWN_FEEDBACK)
+@also_called("deep_gradient_compression", RATIO_ALIASES | REJECTED_FEEDBACK_KEYS)
 def dgc(
     ratio: Share = 0.001,
     momentum: Decay = 0.9,
@@ -161,7 +161,7 @@ def dgc(
     nesterov: bool = False,  # noqa: FBT001
     clip: Positive | None = None,
     warmup_steps: Annotated[int, Field(ge=0)] = 0,
-    index_coding: Coding = "raw",
+    index_coding: IndexCoding = "raw",
 ) -> Codec:
     """Send the largest values of the accumulated momentum: Deep Gradient Compression.
 
@@ -195,34 +195,34 @@ def dgc(
     inner = _warmed_up_top_k(ratio, warmup_steps, index_coding) if warmup_steps else top_k(ratio, index_coding)
     codec = momentum_correction(inner, momentum, masking, nesterov)
 
-    def encode(update: PyTree, state: Memory, key: jax.Array) -> tuple[Any, Memory]:
+    def encode(update: PyTree, state: MomentumState, key: jax.Array) -> tuple[Any, MomentumState]:
         is_mean = state.velocity is None  # a mean of updates that were clipped already
-        return codec.encode(update if clip is None or is_mean else _clipped(update, clip), state, key)
+        return codec.encode(update if clip is None or is_mean else _clip_by_norm(update, clip), state, key)
 
-    return replace(codec, init=lambda like: _DgcMemory(*codec.init(like)), encode=encode)
+    return replace(codec, init=lambda like: _DgcState(*codec.init(like)), encode=encode)
 
 
-def _clipped(update: PyTree, bound: float) -> Any:
+def _clip_by_norm(update: PyTree, bound: float) -> Any:
     """Clip an update to a global norm of at most `bound`."""
     norm = jnp.sqrt(sum(jnp.sum(leaf * leaf) for leaf in jax.tree.leaves(update)))
     factor = jnp.minimum(1, bound / jnp.maximum(norm, bound))
     return jax.tree.map(lambda leaf: leaf * factor, update)
 
 
-def _warmed_up_top_k(ratio: float, warmup_steps: int, coding: Coding) -> Codec:
+def _warmed_up_top_k(ratio: float, warmup_steps: int, coding: IndexCoding) -> Codec:
     """Return a `top_k` that sends more values during warm-up; payloads are sized for the largest message."""
-    ratios = [*(max(each, ratio) for each in WARMUP_RATIOS), ratio]
+    ratios = [*(max(share, ratio) for share in WARMUP_RATIOS), ratio]
     starts = [-(-stage * warmup_steps // len(WARMUP_RATIOS)) for stage in range(1, len(ratios))]
 
     def count_at(step: jax.Array, size: int) -> Any:
-        counts = jnp.asarray([num_kept(each, size) for each in ratios], jnp.int32)
+        counts = jnp.asarray([num_kept(share, size) for share in ratios], jnp.int32)
         return counts[jnp.sum(step >= jnp.asarray(starts, jnp.int32))]
 
     def init(_like: jax.Array) -> Any:
         return jnp.int32(0)
 
     def encode(update: jax.Array, step: jax.Array, _key: jax.Array) -> tuple[dict[str, Any], jax.Array]:
-        indices = largest_of(update, count_at(step, update.size), num_kept(ratios[0], update.size))
+        indices = dynamic_top_k_indices(update, count_at(step, update.size), num_kept(ratios[0], update.size))
         values = jnp.where(indices < update.size, update[indices], 0)
         return {"indices": indices, "values": values}, jnp.minimum(step + 1, warmup_steps)
 
@@ -230,10 +230,10 @@ def _warmed_up_top_k(ratio: float, warmup_steps: int, coding: Coding) -> Codec:
         return place_values(payload, like), step
 
     def unpack(payload: Payload, like: PyTree) -> dict[str, Any]:
-        sparse, room = sparse_unpack(coding)(payload, like), num_kept(ratios[0], like.size)
-        missing = room - len(sparse["values"])
+        sparse, capacity = sparse_unpack(coding)(payload, like), num_kept(ratios[0], like.size)
+        missing = capacity - len(sparse["values"])
         if missing < 0:
-            raise CodecError(f"values: damaged: expected at most {room} of them; got {len(sparse['values'])}")
+            raise CodecError(f"values: damaged: expected at most {capacity} of them; got {len(sparse['values'])}")
         return {
             "indices": np.pad(sparse["indices"], (0, missing), constant_values=like.size),
             "values": np.pad(sparse["values"], (0, missing)),

@@ -10,12 +10,12 @@ from pydantic import Field
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec, flat, leafwise, register_codec, stateless
-from psgdsim.codecs.levels import Norm, from_blocks, in_blocks, nonzero, row_norm
+from psgdsim.codecs.levels import Norm, from_blocks, row_norm, safe_divisor, to_blocks
 from psgdsim.codecs.noise import random_bits, uniforms
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 from psgdsim.codecs.quantize import BlockSize, check_scales
 
-_MANTISSA = 23
+_MANTISSA_BITS = 23
 """The number of mantissa bits of a float32."""
 
 
@@ -45,7 +45,7 @@ def natural() -> Codec:
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
         exponents = unpack_codes(payload["exponents"], 8, like.size)
-        magnitudes = _powers(exponents.astype(jnp.uint32))
+        magnitudes = _powers_of_two(exponents.astype(jnp.uint32))
         is_negative = unpack_codes(payload["signs"], 1, like.size) == 1
         return jnp.where(is_negative, -magnitudes, magnitudes).reshape(like.shape).astype(like.dtype)
 
@@ -55,15 +55,15 @@ def natural() -> Codec:
 @lazy_jit
 def _round_exponents(values: jax.Array, noise: jax.Array) -> jax.Array:
     """Return the biased exponents of float32 values, rounded up with a probability equal to the mantissa's fraction."""
-    mask = jnp.uint32(2**_MANTISSA - 1)
+    mask = jnp.uint32(2**_MANTISSA_BITS - 1)
     bits = jax.lax.bitcast_convert_type(values, jnp.uint32) & jnp.uint32(0x7FFFFFFF)
-    finite = jnp.minimum(bits + (noise & mask) >> _MANTISSA, 254)
-    return jnp.where(bits >> _MANTISSA == 255, 255, finite)
+    finite = jnp.minimum(bits + (noise & mask) >> _MANTISSA_BITS, 254)
+    return jnp.where(bits >> _MANTISSA_BITS == 255, 255, finite)
 
 
-def _powers(exponents: jax.Array) -> jax.Array:
+def _powers_of_two(exponents: jax.Array) -> jax.Array:
     """Return the powers of two with these biased exponents; exponent 0 gives 0."""
-    return jax.lax.bitcast_convert_type(exponents << _MANTISSA, jnp.float32)
+    return jax.lax.bitcast_convert_type(exponents << _MANTISSA_BITS, jnp.float32)
 
 
 @register_codec("natural_dithering")
@@ -90,9 +90,9 @@ def natural_dithering(
     bits = 1 + levels.bit_length()
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        rows = in_blocks(update, bucket_size)
+        rows = to_blocks(update, bucket_size)
         norms = row_norm(rows, norm)
-        shares = jnp.minimum(jnp.abs(rows) / nonzero(norms)[:, None], 1)
+        shares = jnp.minimum(jnp.abs(rows) / safe_divisor(norms)[:, None], 1)
         places = _to_powers(shares, levels, key)
         is_negative = (rows < 0) & (places > 0)
         codes = jnp.where(is_negative, places | 2 ** (bits - 1), places).reshape(-1)[: update.size]
@@ -104,7 +104,7 @@ def natural_dithering(
         columns = like.size if bucket_size is None else min(bucket_size, like.size)
         rows = jnp.pad(codes, (0, norms.size * columns - like.size)).reshape(-1, columns).astype(jnp.uint32)
         places = jnp.minimum(rows & (2 ** (bits - 1) - 1), levels)  # a damaged code may hold a higher level
-        magnitudes = _powers(jnp.where(places > 0, places + (127 - levels), 0)) * norms[:, None]
+        magnitudes = _powers_of_two(jnp.where(places > 0, places + (127 - levels), 0)) * norms[:, None]
         return from_blocks(jnp.where(rows >> (bits - 1) == 1, -magnitudes, magnitudes), like)
 
     return flat(stateless(encode, decode))

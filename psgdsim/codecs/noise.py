@@ -15,7 +15,7 @@ from typing import Any, Final
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.xla.jit import lazy_jit
 
-_GOLDEN: Final = 0x9E3779B9
+_GOLDEN_RATIO: Final = 0x9E3779B9
 _SALTS: Final = (0x243F6A88, 0x85A308D3)
 """The salts that make the two words of a key differ (digits of pi)."""
 
@@ -27,9 +27,9 @@ def random_bits(key: jax.Array, size: int) -> jax.Array:
     Returns:
         uint32, `(size,)`; the first words do not depend on `size`.
     """
-    first, second = _words(key)
-    counter = jax.lax.iota(jnp.uint32, size) * jnp.uint32(_GOLDEN)
-    words: jax.Array = mixed(mixed(counter + first) ^ second)
+    first, second = _hash_key(key)
+    counter = jax.lax.iota(jnp.uint32, size) * jnp.uint32(_GOLDEN_RATIO)
+    words: jax.Array = hash_word(hash_word(counter + first) ^ second)
     return words
 
 
@@ -46,7 +46,7 @@ def uniforms(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
 
 
 @lazy_jit
-def round_at_random(values: jax.Array, key: jax.Array) -> jax.Array:
+def stochastic_round(values: jax.Array, key: jax.Array) -> jax.Array:
     """Round each float32 value stochastically, without bias, to the integer below or above.
 
     Returns:
@@ -57,18 +57,18 @@ def round_at_random(values: jax.Array, key: jax.Array) -> jax.Array:
     return rounded
 
 
-def _words(key: jax.Array) -> list[Any]:
+def _hash_key(key: jax.Array) -> list[Any]:
     words = jax.random.key_data(key).reshape(-1)
     hashed = []
     for salt in _SALTS:
         value: Any = jnp.uint32(salt)
-        for place in range(words.size):
-            value = mixed(value + jnp.uint32(_GOLDEN) ^ words[place])
+        for index in range(words.size):
+            value = hash_word(value + jnp.uint32(_GOLDEN_RATIO) ^ words[index])
         hashed.append(value)
     return hashed
 
 
-def mixed(value: Any) -> Any:
+def hash_word(value: Any) -> Any:
     """Hash a 32-bit word so that each output bit depends on every input bit."""
     value ^= value >> 16
     value *= jnp.uint32(0x85EBCA6B)

@@ -13,7 +13,7 @@ from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, Reduction, State
 
 
-def for_layout(codec: Codec, layout: Layout) -> Codec:
+def adapt_to_layout(codec: Codec, layout: Layout) -> Codec:
     """Return a codec for arrays in this layout; equal arguments give the same object, and so the same kernels."""
     return _oriented(codec, layout) if codec.is_oriented and not layout.is_usual else codec
 
@@ -39,7 +39,7 @@ def _oriented(codec: Codec, layout: Layout) -> Codec:
 
 
 def _of_oriented(function: Callable[..., Any], layout: Layout) -> Callable[..., Any]:
-    return lambda update, *others: function(layout.oriented(update), *others)
+    return lambda update, *args: function(layout.oriented(update), *args)
 
 
 def _on_host(function: Callable[[Payload, PyTree], Payload], layout: Layout) -> Callable[[Payload, PyTree], Payload]:
@@ -56,4 +56,6 @@ def _reduction(reduction: Reduction, layout: Layout) -> Reduction:
         total, state = reduction.finish(layout.oriented(update), state, totals, world_size)
         return layout.restored(total, update), state
 
-    return replace(reduction, rounds=tuple(_of_oriented(each, layout) for each in reduction.rounds), finish=finish)
+    return replace(
+        reduction, rounds=tuple(_of_oriented(round_fn, layout) for round_fn in reduction.rounds), finish=finish
+    )

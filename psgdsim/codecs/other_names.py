@@ -5,75 +5,86 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any, Final
 
-from psgdsim.base.names import FLOAT_TYPES, WHOLE, Differs, FamilyNames, Given, Meaning, Preset, Refusal
+from psgdsim.base.names import (
+    DTYPE_ALIASES,
+    WHOLE_MAPPING,
+    AliasError,
+    AliasInput,
+    AliasTarget,
+    FamilyAliases,
+    PartPreset,
+    RejectedAlias,
+)
 
 
-def _cast(dtype: str) -> Preset:
-    return Preset("cast", {"dtype": dtype})
+def _cast_preset(dtype: str) -> PartPreset:
+    return PartPreset("cast", {"dtype": dtype})
 
 
-def _bare(value: Any) -> dict[str, Any] | None:
+def _expand_shorthand(value: Any) -> dict[str, Any] | None:
     if value is None or value is False:
         return {"kind": "identity"}
     return {"kind": "chain", "codecs": value} if isinstance(value, list) else None
 
 
-def _error_feedback(given: Given) -> dict[str, Any]:
+def _wrap_in_feedback(entry: AliasInput) -> dict[str, Any]:
     """Put the codec inside `error_feedback`."""
-    if not isinstance(given.value, bool):
-        raise Refusal(Differs("expected true or false; got $value"))
-    return {WHOLE: {"kind": "error_feedback", "codec": dict(given.beside)}} if given.value else {}
+    if not isinstance(entry.value, bool):
+        raise AliasError(RejectedAlias("expected true or false; got $value"))
+    return {WHOLE_MAPPING: {"kind": "error_feedback", "codec": dict(entry.siblings)}} if entry.value else {}
 
 
-def _sparsity(given: Given) -> dict[str, Any]:
+def _reject_sparsity(entry: AliasInput) -> dict[str, Any]:
     """Refuse it, because papers use it for the share that is sent and for the rest; give the `ratio`."""
-    kept = min(share := Decimal(str(given.number)), abs(1 - share)) or 1
-    why = "papers use it for the share that is dropped, and for the share that is sent"
-    raise Refusal(Differs(why, f"ratio: {kept}", is_exact=True))
+    ratio = min(share := Decimal(str(entry.number)), abs(1 - share)) or 1
+    reason = "papers use it for the share that is dropped, and for the share that is sent"
+    raise AliasError(RejectedAlias(reason, f"ratio: {ratio}", is_exact=True))
 
 
-def levels_of_bits(given: Given) -> dict[str, int]:
+def levels_from_bits(entry: AliasInput) -> dict[str, int]:
     """Give `levels` these bits per value, of which one is the sign."""
-    if type(given.value) is not int or not 2 <= given.value <= 16:
-        raise Refusal(Differs("expected 2 to 16 bits per value, with its sign; got $value"))
-    return {"levels": 2 ** (given.value - 1) - 1}
+    if type(entry.value) is not int or not 2 <= entry.value <= 16:
+        raise AliasError(RejectedAlias("expected 2 to 16 bits per value, with its sign; got $value"))
+    return {"levels": 2 ** (entry.value - 1) - 1}
 
 
-OF_SPARSE: Final[dict[str, Meaning]] = {
+RATIO_ALIASES: Final[dict[str, AliasTarget]] = {
     "fraction density compress_ratio compression_ratio keep_ratio k_ratio rate": "ratio",
-    "sparsity": _sparsity,
+    "sparsity": _reject_sparsity,
 }
 """The names for the share of values that a codec sends; `compress_ratio` is GRACE's."""
 
-WITH_OWN_FEEDBACK: Final[dict[str, Meaning]] = {
-    "error_feedback use_error_feedback ef": Differs("this codec always carries its error over; remove the key")
+REJECTED_FEEDBACK_KEYS: Final[dict[str, AliasTarget]] = {
+    "error_feedback use_error_feedback ef": RejectedAlias("this codec always carries its error over; remove the key")
 }
 
-NAMES: Final = FamilyNames(
+CODEC_ALIASES: Final = FamilyAliases(
     {
-        "fp16 float16 half fp16_compress fp16_compress_hook": _cast("float16"),
-        "bf16 bfloat16 bf16_compress bf16_compress_hook": _cast("bfloat16"),
-        "fp8 float8": Preset("cast", defaults={"dtype": "float8_e4m3fn"}),
-        "int8 8bit": Preset("block_quantize", {"bits": 8}),
-        "int4 4bit": Preset("block_quantize", {"bits": 4}),
-        "ef_sign_sgd ef_sign": Preset("error_feedback", {"codec.kind": "scaled_sign"}),
-        "power_sgd_hook": Differs("PyTorch's hook has error feedback", "{kind: power_sgd, error_feedback: true}"),
-        "ef_top_k": Differs("error feedback is an option of any codec", "{kind: top_k, error_feedback: true}"),
-        "sparse sparsify sparsification": Differs("choose top_k, random_k or threshold", "{kind: top_k, ratio: 0.01}"),
-        "low_rank svd atomo": Differs("the codec of low rank is PowerSGD", "{kind: power_sgd, rank: 2}"),
-        "gzip zlib lz4 huffman lossless": Differs(
+        "fp16 float16 half fp16_compress fp16_compress_hook": _cast_preset("float16"),
+        "bf16 bfloat16 bf16_compress bf16_compress_hook": _cast_preset("bfloat16"),
+        "fp8 float8": PartPreset("cast", defaults={"dtype": "float8_e4m3fn"}),
+        "int8 8bit": PartPreset("block_quantize", {"bits": 8}),
+        "int4 4bit": PartPreset("block_quantize", {"bits": 4}),
+        "ef_sign_sgd ef_sign": PartPreset("error_feedback", {"codec.kind": "scaled_sign"}),
+        "power_sgd_hook": RejectedAlias("PyTorch's hook has error feedback", "{kind: power_sgd, error_feedback: true}"),
+        "ef_top_k": RejectedAlias("error feedback is an option of any codec", "{kind: top_k, error_feedback: true}"),
+        "sparse sparsify sparsification": RejectedAlias(
+            "choose top_k, random_k or threshold", "{kind: top_k, ratio: 0.01}"
+        ),
+        "low_rank svd atomo": RejectedAlias("the codec of low rank is PowerSGD", "{kind: power_sgd, rank: 2}"),
+        "gzip zlib lz4 huffman lossless": RejectedAlias(
             "the lossless codec is Zstandard", "{kind: compressed, codec: {kind: identity}}"
         ),
     },
     {
-        "error_feedback use_error_feedback ef": _error_feedback,
+        "error_feedback use_error_feedback ef": _wrap_in_feedback,
         "inner base compressor": "codec",
         "num_bits n_bits bit_width": "bits",
         "stochastic_rounding": "stochastic",
         "cols num_cols num_columns": "columns",
         "num_rows": "rows",
     },
-    values=FLOAT_TYPES,
-    bare=_bare,
-    line="codec: $value",
+    values=DTYPE_ALIASES,
+    parse_shorthand=_expand_shorthand,
+    usage_line="codec: $value",
 )

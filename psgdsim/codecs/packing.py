@@ -17,12 +17,12 @@ from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.bits import BitReader, BitWriter
 
 if TYPE_CHECKING:
-    from psgdsim.codecs.bits import Integers
+    from psgdsim.codecs.bits import IntArray
 
 MAX_CODE_BITS: Final = 16
 """The maximum width of a code [bit]."""
 
-TRITS: Final = 5
+TRITS_PER_BYTE: Final = 5
 """The number of base-3 digits per byte: 3**5 = 243."""
 
 
@@ -48,7 +48,7 @@ def pack_codes(codes: jax.Array, bits: int) -> jax.Array:
     Returns:
         A uint8 vector of length `packed_nbytes`, with the last byte padded with zeros.
     """
-    num_codes, num_bytes = _group(bits)
+    num_codes, num_bytes = _group_size(bits)
 
     def pack(grouped: jax.Array) -> jax.Array:
         if num_bytes == 1:
@@ -56,7 +56,7 @@ def pack_codes(codes: jax.Array, bits: int) -> jax.Array:
             return jnp.sum(grouped << shifts, axis=1, dtype=jnp.uint8)
         columns = []
         for byte in range(num_bytes):
-            parts = [_shift(grouped[:, code], start).astype(jnp.uint8) for code, start in _overlaps(bits, byte)]
+            parts = [_shift(grouped[:, code], start).astype(jnp.uint8) for code, start in _codes_in_byte(bits, byte)]
             columns.append(reduce(jnp.bitwise_or, parts))
         return jnp.stack(columns, axis=1).reshape(-1)
 
@@ -74,55 +74,55 @@ def unpack_codes(data: jax.Array, bits: int, size: int) -> jax.Array:
     Raises:
         CodecError: the length of `data` does not match `size`.
     """
-    _check(data, packed_nbytes(size, bits), f"{size} codes of {bits} bits")
-    num_codes, num_bytes = _group(bits)
-    kind, mask = code_type(bits), 2**bits - 1
+    _check_nbytes(data, packed_nbytes(size, bits), f"{size} codes of {bits} bits")
+    num_codes, num_bytes = _group_size(bits)
+    dtype, mask = code_type(bits), 2**bits - 1
     if num_bytes == 1:
         codes: jax.Array = data[:, None] >> bits * jnp.arange(num_codes, dtype=jnp.uint8) & mask
         return codes.reshape(-1)[:size]
-    grouped = _in_groups(data, num_bytes).astype(kind)
+    grouped = _to_groups(data, num_bytes).astype(dtype)
     columns: list[Any] = [0] * num_codes
     for byte in range(num_bytes):
-        for code, start in _overlaps(bits, byte):
+        for code, start in _codes_in_byte(bits, byte):
             columns[code] |= _shift(grouped[:, byte], -start)
-    stacked: jax.Array = jnp.stack(columns, axis=1) & kind(mask)
+    stacked: jax.Array = jnp.stack(columns, axis=1) & dtype(mask)
     return stacked.reshape(-1)[:size]
 
 
-def pack_on_host(codes: Integers, bits: int) -> Integers:
+def pack_on_host(codes: IntArray, bits: int) -> IntArray:
     """Pack codes like `pack_codes`, in numpy."""
-    num_codes, num_bytes = _group(bits)
+    num_codes, num_bytes = _group_size(bits)
     if num_bytes > 1:
         writer = BitWriter()
         writer.write_fields(codes, bits)
         return writer.finish()
     data = np.zeros(packed_nbytes(codes.size, bits), np.uint8)
-    for place in range(num_codes):
-        part = codes[place::num_codes]
-        data[: part.size] |= part << np.uint8(bits * place)
+    for index in range(num_codes):
+        part = codes[index::num_codes]
+        data[: part.size] |= part << np.uint8(bits * index)
     return data
 
 
-def unpack_on_host(data: Integers, bits: int, size: int) -> Integers:
+def unpack_on_host(data: IntArray, bits: int, size: int) -> IntArray:
     """Unpack codes like `unpack_codes`, in numpy."""
-    _check(data, packed_nbytes(size, bits), f"{size} codes of {bits} bits")
-    num_codes, num_bytes = _group(bits)
+    _check_nbytes(data, packed_nbytes(size, bits), f"{size} codes of {bits} bits")
+    num_codes, num_bytes = _group_size(bits)
     if num_bytes > 1:
         fields = BitReader(data, "codes").read_fields(bits, size)
         return fields.astype(np.uint8 if bits <= 8 else np.uint16)
     codes = np.empty(size, np.uint8)
-    for place in range(num_codes):
-        part = codes[place::num_codes]
-        part[:] = data[: part.size] >> np.uint8(bits * place) & np.uint8(2**bits - 1)
+    for index in range(num_codes):
+        part = codes[index::num_codes]
+        part[:] = data[: part.size] >> np.uint8(bits * index) & np.uint8(2**bits - 1)
     return codes
 
 
 @lazy_jit
 def pack_trits(trits: jax.Array) -> jax.Array:
     """Pack base-3 digits into ceil(size / 5) bytes, five per byte, least significant first."""
-    weights = 3 ** jnp.arange(TRITS, dtype=jnp.uint8)
+    weights = 3 ** jnp.arange(TRITS_PER_BYTE, dtype=jnp.uint8)
     return _pack_groups(
-        trits.astype(jnp.uint8), TRITS, lambda grouped: jnp.sum(grouped * weights, axis=1, dtype=jnp.uint8)
+        trits.astype(jnp.uint8), TRITS_PER_BYTE, lambda grouped: jnp.sum(grouped * weights, axis=1, dtype=jnp.uint8)
     )
 
 
@@ -137,15 +137,15 @@ def unpack_trits(data: jax.Array, size: int) -> jax.Array:
     Raises:
         CodecError: the length of `data` does not match `size`.
     """
-    _check(data, -(-size // TRITS), f"{size} digits of base 3")
+    _check_nbytes(data, -(-size // TRITS_PER_BYTE), f"{size} digits of base 3")
     # Multiplying by ceil(2**16 / 3**j) and shifting divides any byte by 3**j exactly, and is faster than a division.
-    reciprocals = jnp.asarray([-(-(2**16) // 3**place) for place in range(TRITS)], jnp.uint32)
-    valid = jnp.minimum(data, 3**TRITS - 1)
+    reciprocals = jnp.asarray([-(-(2**16) // 3**index) for index in range(TRITS_PER_BYTE)], jnp.uint32)
+    valid = jnp.minimum(data, 3**TRITS_PER_BYTE - 1)
     quotients = valid[:, None].astype(jnp.uint32) * reciprocals >> 16
     return (quotients % 3).astype(jnp.uint8).reshape(-1)[:size]
 
 
-def _group(bits: int) -> tuple[int, int]:
+def _group_size(bits: int) -> tuple[int, int]:
     """Return the smallest number of codes that fills whole bytes, and that number of bytes."""
     if not 1 <= bits <= MAX_CODE_BITS:
         raise ValueError(f"expected codes of 1 to {MAX_CODE_BITS} bits; got {bits}")
@@ -153,7 +153,7 @@ def _group(bits: int) -> tuple[int, int]:
     return num_codes, num_codes * bits // 8
 
 
-def _in_groups(vector: jax.Array, size: int) -> jax.Array:
+def _to_groups(vector: jax.Array, size: int) -> jax.Array:
     return jnp.pad(vector, (0, -vector.size % size)).reshape(-1, size)
 
 
@@ -163,12 +163,12 @@ def _pack_groups(codes: jax.Array, size: int, pack: Callable[[jax.Array], jax.Ar
     whole = pack(codes[:num_whole].reshape(-1, size))
     if num_whole == codes.size:
         return whole
-    return jnp.concatenate([whole, pack(_in_groups(codes[num_whole:], size))])
+    return jnp.concatenate([whole, pack(_to_groups(codes[num_whole:], size))])
 
 
-def _overlaps(bits: int, byte: int) -> Iterator[tuple[int, int]]:
+def _codes_in_byte(bits: int, byte: int) -> Iterator[tuple[int, int]]:
     """Yield the index of each code of a group that overlaps the given byte, and its bit offset from that byte."""
-    for code in range(_group(bits)[0]):
+    for code in range(_group_size(bits)[0]):
         start = bits * code - 8 * byte
         if -bits < start < 8:
             yield code, start
@@ -179,8 +179,8 @@ def _shift(values: jax.Array, places: int) -> jax.Array:
     return values << places if places >= 0 else values >> -places
 
 
-def _check(data: Any, nbytes: int, what: str) -> None:
+def _check_nbytes(data: Any, nbytes: int, contents: str) -> None:
     if data.dtype != "uint8" or data.shape != (nbytes,):
         raise CodecError(
-            f"a payload is truncated or damaged: expected uint8[{nbytes}], {what}; got {data.dtype}{list(data.shape)}"
+            f"a payload is truncated or damaged: expected uint8[{nbytes}], {contents}; got {data.dtype}{list(data.shape)}"
         )

@@ -19,7 +19,7 @@ from psgdsim.codecs.base import Codec, State
 
 
 @dataclass(frozen=True)
-class Parts:
+class UpdateSplitter:
     """A splitter that cuts updates into `num_parts` parts of equal shapes, and joins the parts again.
 
     Args:
@@ -28,26 +28,26 @@ class Parts:
 
     Example:
         >>> import numpy as np
-        >>> Parts(3).cut({"a": np.arange(1, 4), "b": np.arange(4, 8)})[0].tolist()
+        >>> UpdateSplitter(3).cut({"a": np.arange(1, 4), "b": np.arange(4, 8)})[0].tolist()
         [[1, 2, 3], [4, 5, 0], [6, 7, 0]]
     """
 
-    num: int
+    num_parts: int
     is_by_array: bool = False
 
     def _arrays(self, update: PyTree) -> Any:
-        return jax.tree.map(jnp.atleast_1d, update) if self.is_by_array else trees.vectors(update)
+        return jax.tree.map(jnp.atleast_1d, update) if self.is_by_array else trees.to_vectors(update)
 
     def cut(self, update: PyTree) -> Any:
         """Return the stacked parts of an update."""
-        return jax.tree.map(self._cut, self._arrays(update))
+        return jax.tree.map(self._cut_array, self._arrays(update))
 
-    def _cut(self, array: Any) -> Any:
-        axis = _longest(array)
+    def _cut_array(self, array: Any) -> Any:
+        axis = _longest_axis(array)
         rows = jnp.moveaxis(array, axis, 0)
-        (short, num_long), rest = divmod(len(rows), self.num), rows.shape[1:]
+        (short, num_long), rest = divmod(len(rows), self.num_parts), rows.shape[1:]
         middle = num_long * (short + 1)
-        parts = rows[middle:].reshape(self.num - num_long, short, *rest)
+        parts = rows[middle:].reshape(self.num_parts - num_long, short, *rest)
         if num_long:
             padded = jnp.concatenate([parts, jnp.zeros((len(parts), 1, *rest), rows.dtype)], axis=1)
             parts = jnp.concatenate([rows[:middle].reshape(num_long, short + 1, *rest), padded])
@@ -55,38 +55,38 @@ class Parts:
 
     def join(self, parts: PyTree, like: PyTree) -> Any:
         """Return an update shaped as `like`: the inverse of `cut`."""
-        arrays = jax.tree.map(self._join, parts, self._arrays(like))
+        arrays = jax.tree.map(self._join_array, parts, self._arrays(like))
         if self.is_by_array:
             return jax.tree.map(lambda array, leaf: array.reshape(leaf.shape), arrays, like)
         return trees.from_vectors(arrays, like)
 
-    def _join(self, parts: Any, like: Any) -> Any:
-        axis = _longest(like)
-        rows, (short, num_long) = jnp.moveaxis(parts, axis + 1, 1), divmod(like.shape[axis], self.num)
+    def _join_array(self, parts: Any, like: Any) -> Any:
+        axis = _longest_axis(like)
+        rows, (short, num_long) = jnp.moveaxis(parts, axis + 1, 1), divmod(like.shape[axis], self.num_parts)
         pieces = [
-            each.reshape(len(each) * each.shape[1], *each.shape[2:])
-            for each in (rows[:num_long], rows[num_long:, :short])
+            group.reshape(len(group) * group.shape[1], *group.shape[2:])
+            for group in (rows[:num_long], rows[num_long:, :short])
         ]
         return jnp.moveaxis(jnp.concatenate(pieces), 0, axis)
 
-    def padded(self, part: PyTree, index: Any, like: PyTree) -> Any:
+    def reset_padding(self, part: PyTree, index: Any, like: PyTree) -> Any:
         """Zero the padding of part `index` of an update shaped as `like`; a codec may have changed it."""
 
         def pad(array: Any, whole: Any) -> Any:
-            axis = _longest(whole)
-            rows, (short, num_long) = jnp.moveaxis(array, axis, 0), divmod(whole.shape[axis], self.num)
+            axis = _longest_axis(whole)
+            rows, (short, num_long) = jnp.moveaxis(array, axis, 0), divmod(whole.shape[axis], self.num_parts)
             last = jnp.where(index < num_long, rows[short:], 0)
             return jnp.moveaxis(jnp.concatenate([rows[:short], last]), 0, axis)
 
         return jax.tree.map(pad, part, self._arrays(like))
 
 
-def parts_of(codec: Codec, world_size: int) -> Parts:
+def splitter_for(codec: Codec, world_size: int) -> UpdateSplitter:
     """Return the splitter that cuts a codec's updates into one part per rank."""
-    return Parts(world_size, codec.is_structured or codec.is_oriented)
+    return UpdateSplitter(world_size, codec.is_structured or codec.is_oriented)
 
 
-def _longest(array: Any) -> int:
+def _longest_axis(array: Any) -> int:
     return int(np.argmax(array.shape))
 
 
@@ -97,17 +97,17 @@ def stacked(codec: Codec) -> Codec:
         return _listed(codec)
 
     def encode(parts: PyTree, state: State, key: Key) -> tuple[Payload, State]:
-        return jax.vmap(codec.encode)(parts, state, jax.random.split(key, _num(parts)))
+        return jax.vmap(codec.encode)(parts, state, jax.random.split(key, _num_parts(parts)))
 
     def pack(payload: Payload, like: PyTree) -> list[Any]:
         assert codec.pack is not None
-        each = [jax.tree.map(lambda leaf, i=i: leaf[i, ...], payload) for i in range(_num(like))]
-        return [codec.pack(one, _blank_part(like)) for one in each]
+        per_part = [jax.tree.map(lambda leaf, i=i: leaf[i, ...], payload) for i in range(_num_parts(like))]
+        return [codec.pack(part, _part_placeholder(like)) for part in per_part]
 
     def unpack(payloads: Any, like: PyTree) -> Any:
         assert codec.unpack is not None
-        each = [codec.unpack(one, _blank_part(like)) for one in _checked(payloads, like)]
-        return jax.tree.map(lambda *leaves: np.stack(leaves), *each)
+        per_part = [codec.unpack(part, _part_placeholder(like)) for part in _check_payloads(payloads, like)]
+        return jax.tree.map(lambda *leaves: np.stack(leaves), *per_part)
 
     return Codec(
         jax.vmap(codec.init), encode, jax.vmap(codec.decode), pack=codec.pack and pack, unpack=codec.unpack and unpack
@@ -118,19 +118,21 @@ def _listed(codec: Codec) -> Codec:
     """Return `stacked` for a codec on the host, whose payloads and states are lists because their shapes vary."""
 
     def unstacked(parts: PyTree) -> list[Any]:
-        return [jax.tree.map(lambda leaf, i=i: leaf[i], parts) for i in range(_num(parts))]
+        return [jax.tree.map(lambda leaf, i=i: leaf[i], parts) for i in range(_num_parts(parts))]
 
     def encode(parts: PyTree, states: State, key: Key) -> tuple[Payload, State]:
-        coded = list(map(codec.encode, unstacked(parts), states, jax.random.split(key, _num(parts))))
+        coded = list(map(codec.encode, unstacked(parts), states, jax.random.split(key, _num_parts(parts))))
         return [payload for payload, _ in coded], [state for _, state in coded]
 
     def decode(payloads: Payload, states: State, like: PyTree) -> tuple[PyTree, State]:
-        decoded = list(map(codec.decode, _checked(payloads, like), states, unstacked(like)))
+        decoded = list(map(codec.decode, _check_payloads(payloads, like), states, unstacked(like)))
         parts = jax.tree.map(lambda *leaves: jnp.stack(leaves), *(part for part, _ in decoded))
         return parts, [state for _, state in decoded]
 
     def each(function: Callable[[Payload, PyTree], Payload]) -> Callable[[Payload, PyTree], Payload]:
-        return lambda payloads, like: [function(one, _blank_part(like)) for one in _checked(payloads, like)]
+        return lambda payloads, like: [
+            function(payload, _part_placeholder(like)) for payload in _check_payloads(payloads, like)
+        ]
 
     def init(like: PyTree) -> State:
         return list(map(codec.init, unstacked(like)))
@@ -139,14 +141,14 @@ def _listed(codec: Codec) -> Codec:
     return Codec(init, encode, decode, pack=pack, unpack=unpack, is_on_host=True)
 
 
-def _checked(payloads: Any, like: PyTree) -> list[Any]:
-    if not isinstance(payloads, list) or len(payloads) != _num(like):
-        raise CodecError(f"payload: expected a list of {_num(like)}, one per part; got {payloads!r:.80}")
+def _check_payloads(payloads: Any, like: PyTree) -> list[Any]:
+    if not isinstance(payloads, list) or len(payloads) != _num_parts(like):
+        raise CodecError(f"payload: expected a list of {_num_parts(like)}, one per part; got {payloads!r:.80}")
     return payloads
 
 
 @functools.lru_cache(maxsize=256)
-def in_parts(codec: Codec, parts: Parts) -> Codec:
+def in_parts(codec: Codec, parts: UpdateSplitter) -> Codec:
     """Return a codec that cuts a whole update into parts and encodes the parts with `stacked`."""
     inner = stacked(codec)
 
@@ -168,10 +170,10 @@ def in_parts(codec: Codec, parts: Parts) -> Codec:
     )
 
 
-def _num(parts: PyTree) -> int:
+def _num_parts(parts: PyTree) -> int:
     return int(jax.tree.leaves(parts)[0].shape[0])
 
 
-def _blank_part(parts: PyTree) -> Any:
+def _part_placeholder(parts: PyTree) -> Any:
     """Return the `like` of one part for `pack` and `unpack`, which use only shapes and dtypes."""
     return jax.tree.map(lambda leaf: np.broadcast_to(np.zeros((), leaf.dtype), leaf.shape[1:]), parts)

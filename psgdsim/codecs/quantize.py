@@ -15,8 +15,8 @@ from psgdsim.base.names import also_called
 from psgdsim.base.settings import Positive
 from psgdsim.codecs import elias_levels
 from psgdsim.codecs.base import Codec, Reduction, flat, leafwise, register_codec, stateless
-from psgdsim.codecs.levels import Norm, from_levels, in_blocks, level_bits, num_blocks, row_max, row_norm, to_levels
-from psgdsim.codecs.other_names import levels_of_bits
+from psgdsim.codecs.levels import Norm, from_levels, level_bits, num_blocks, row_max, row_norm, to_blocks, to_levels
+from psgdsim.codecs.other_names import levels_from_bits
 from psgdsim.codecs.packing import pack_codes, pack_trits, unpack_codes, unpack_trits
 
 Levels = Annotated[int, Field(ge=1, le=32767)]
@@ -24,7 +24,7 @@ BlockSize = Annotated[int, Field(ge=1)]
 
 
 @register_codec("qsgd")
-@also_called(keys={"s num_levels quantum_num": "levels", "bits num_bits": levels_of_bits})
+@also_called(keys={"s num_levels quantum_num": "levels", "bits num_bits": levels_from_bits})
 def qsgd(
     levels: Levels = 7,
     bucket_size: BlockSize | None = 512,
@@ -59,7 +59,7 @@ def qsgd(
     bits = level_bits(levels)
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        rows = in_blocks(update, bucket_size)
+        rows = to_blocks(update, bucket_size)
         norms = row_norm(rows, norm)
         codes = to_levels(rows, norms, levels, key)[: update.size]
         return {"norms": norms, "codes": pack_codes(codes, bits)}
@@ -116,7 +116,7 @@ def block_quantize(bits: Literal[8, 4, 2] = 8, block_size: BlockSize = 2048, *, 
     levels = 2 ** (bits - 1) - 1
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        rows = in_blocks(update, block_size)
+        rows = to_blocks(update, block_size)
         scales = row_max(rows)
         codes = to_levels(rows, scales, levels, key if stochastic else None)[: update.size]
         return {"scales": scales, "codes": pack_codes(codes, bits)}
@@ -158,7 +158,7 @@ def terngrad(clip: Positive | None = 2.5, packing: Literal["bits", "base3"] = "b
     """
 
     def scaled(update: jax.Array) -> tuple[jax.Array, jax.Array]:
-        rows = in_blocks(update.reshape(-1), None)
+        rows = to_blocks(update.reshape(-1), None)
         scale = row_max(rows)
         if clip is not None:
             scale = jnp.minimum(scale, clip / math.sqrt(update.size) * row_norm(rows, "l2"))

@@ -20,7 +20,7 @@ MAX_ITEMS: Final = 10_000
 """Larger containers hold data, and are not searched."""
 
 
-class _Holder(NamedTuple):
+class _ContainerSnapshot(NamedTuple):
     """A container, class or cell, its name, and a shallow copy of its contents."""
 
     name: str
@@ -28,10 +28,10 @@ class _Holder(NamedTuple):
     contents: dict[Any, Any]
 
 
-class Variable(NamedTuple):
+class ReachableVariable(NamedTuple):
     """An entry of a container, an attribute, a global, or a variable of a closure."""
 
-    holder: _Holder
+    holder: _ContainerSnapshot
     key: Any
 
     @property
@@ -48,23 +48,23 @@ class Variable(NamedTuple):
     def set_to(self, value: Any) -> Iterator[None]:
         """Set the variable to `value` for the duration of a `with` block."""
         before = self.value
-        _put(self.holder.value, self.key, value)
+        _set_entry(self.holder.value, self.key, value)
         try:
             yield
         finally:
-            _put(self.holder.value, self.key, before)
+            _set_entry(self.holder.value, self.key, before)
 
 
-class Reach:
+class ReachableState:
     """A snapshot of the variables and random generators that a codec's functions can reach.
 
     Attributes:
-        has_own_code: whether any of the functions is not psgdsim's.
+        has_user_code: whether any of the functions is not psgdsim's.
     """
 
     def __init__(self, codec: Codec) -> None:
-        self.has_own_code = False
-        self._holders: list[_Holder] = []
+        self.has_user_code = False
+        self._holders: list[_ContainerSnapshot] = []
         self._generators: dict[str, Any] = {}
         seen: dict[int, object] = {}
         todo: list[tuple[str, Any]] = [("", (codec.init, codec.encode, codec.decode, codec.reduction))]
@@ -76,85 +76,85 @@ class Reach:
 
     def _children(self, name: str, value: Any) -> list[tuple[str, Any]]:  # noqa: PLR0911 - one per kind
         if isinstance(value, FunctionType):
-            return self._of_function(value)
+            return self._function_children(value)
         if isinstance(value, MethodType):
             return [(name, value.__func__), (name, value.__self__)]
         if isinstance(value, functools.partial):
             return [(name, (value.func, value.args, value.keywords))]
         if isinstance(value, tuple):
-            return [(name, each) for each in value[:MAX_ITEMS]]
+            return [(name, item) for item in value[:MAX_ITEMS]]
         if isinstance(value, CellType | dict | list | deque):
-            return self._hold(name, value)
+            return self._snapshot_container(name, value)
         if isinstance(value, HostFunctions):  # its object's attributes are the codec's state
-            self.has_own_code = True
+            self.has_user_code = True
             return [("", value.make)]
         if generator_state(value) is not None:
             self._generators[f"the generator {name!r}"] = value
             return []
-        return self._of_object(name, value)
+        return self._object_children(name, value)
 
-    def _of_object(self, name: str, value: Any) -> list[tuple[str, Any]]:
+    def _object_children(self, name: str, value: Any) -> list[tuple[str, Any]]:
         if isinstance(value, type):
-            return [] if is_library(value.__module__) else [*self._hold("", value), ("", value.__bases__)]
-        home = type(value).__module__
-        if home.startswith(("psgdsim.codecs", "types")) or not is_library(home):
+            return [] if is_library(value.__module__) else [*self._snapshot_container("", value), ("", value.__bases__)]
+        module_name = type(value).__module__
+        if module_name.startswith(("psgdsim.codecs", "types")) or not is_library(module_name):
             return [("", getattr(value, "__dict__", None)), ("", type(value))]
         return [(name, value.__wrapped__)] if callable(value) and hasattr(value, "__wrapped__") else []
 
-    def _of_function(self, function: FunctionType) -> list[tuple[str, Any]]:
+    def _function_children(self, function: FunctionType) -> list[tuple[str, Any]]:
         cells = closure_cells(function)
-        home = function.__globals__.get("__name__", "")
-        if home.startswith(("psgdsim.", "jax.")):
+        module_name = function.__globals__.get("__name__", "")
+        if module_name.startswith(("psgdsim.", "jax.")):
             return cells
-        self.has_own_code = True
-        names, spaces = set(code_names(function.__code__)), [function.__globals__]
-        modules = [each for key, each in spaces[0].items() if key in names and isinstance(each, ModuleType)]
-        spaces += [vars(each) for each in modules if not is_library(each.__name__)]
-        found: list[tuple[str, Any]] = [*cells, ("", vars(function)), ("", function.__kwdefaults__)]
-        found.append((f"a default of {function.__name__}", function.__defaults__))
-        for space in spaces:
-            own = {key: space[key] for key in names if key in space}
-            self._holders.append(_Holder("", space, own))
-            found += [(key, each) for key, each in own.items() if _is_near(each, home)]
-        return found
+        self.has_user_code = True
+        names, namespaces = set(code_names(function.__code__)), [function.__globals__]
+        modules = [value for key, value in namespaces[0].items() if key in names and isinstance(value, ModuleType)]
+        namespaces += [vars(module) for module in modules if not is_library(module.__name__)]
+        children: list[tuple[str, Any]] = [*cells, ("", vars(function)), ("", function.__kwdefaults__)]
+        children.append((f"a default of {function.__name__}", function.__defaults__))
+        for namespace in namespaces:
+            used = {key: namespace[key] for key in names if key in namespace}
+            self._holders.append(_ContainerSnapshot("", namespace, used))
+            children += [(key, value) for key, value in used.items() if _should_search(value, module_name)]
+        return children
 
-    def _hold(self, name: str, value: Any) -> list[tuple[str, Any]]:
+    def _snapshot_container(self, name: str, value: Any) -> list[tuple[str, Any]]:
         contents = _contents(value)
         if len(contents) > MAX_ITEMS:
             return []
-        self._holders.append(_Holder(name, value, contents))
-        return [(name or str(key), each) for key, each in contents.items()]
+        self._holders.append(_ContainerSnapshot(name, value, contents))
+        return [(name or str(key), item) for key, item in contents.items()]
 
-    def draws(self) -> dict[str, str]:
+    def generator_digests(self) -> dict[str, str]:
         """Return a hash of each generator's present state, by its name."""
         own = {name: content_digest(generator_state(generator)) for name, generator in self._generators.items()}
         return global_generator_digests() | own
 
-    def changes(self) -> Iterator[Variable]:
+    def changed_variables(self) -> Iterator[ReachableVariable]:
         """Yield the variables that have changed."""
         for holder in self._holders:
             now = _contents(holder.value)
             is_module = "__builtins__" in now  # only the globals that the code names are held
             for key in holder.contents if is_module else holder.contents | now:
                 if now.get(key, ...) is not holder.contents.get(key, ...):
-                    yield Variable(holder, key)
+                    yield ReachableVariable(holder, key)
 
     def undo(self) -> None:
         """Give all variables their earlier values."""
-        for holder, key in list(self.changes()):
+        for holder, key in list(self.changed_variables()):
             if isinstance(holder.value, list | deque):
                 holder.value.clear()
                 holder.value.extend(holder.contents.values())
             elif key in holder.contents:
-                _put(holder.value, key, holder.contents[key])
+                _set_entry(holder.value, key, holder.contents[key])
             elif isinstance(holder.value, dict):
                 del holder.value[key]
 
 
-def _is_near(value: Any, home: str) -> bool:
+def _should_search(value: Any, module_name: str) -> bool:
     """Return whether to search a global; another library's function would lead into all of that library."""
-    other = value.__globals__.get("__name__", "") if isinstance(value, FunctionType) else home
-    return other.partition(".")[0] == home.partition(".")[0] or not is_library(other)
+    other = value.__globals__.get("__name__", "") if isinstance(value, FunctionType) else module_name
+    return other.partition(".")[0] == module_name.partition(".")[0] or not is_library(other)
 
 
 def _contents(holder: Any) -> dict[Any, Any]:
@@ -167,7 +167,7 @@ def _contents(holder: Any) -> dict[Any, Any]:
     return dict(holder) if isinstance(holder, dict) else dict(enumerate(holder))
 
 
-def _put(holder: Any, key: Any, value: Any) -> None:
+def _set_entry(holder: Any, key: Any, value: Any) -> None:
     if isinstance(holder, CellType):
         holder.cell_contents = value
     elif isinstance(holder, type):

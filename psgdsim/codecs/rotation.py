@@ -12,7 +12,7 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.base.xla.products import matmul
 from psgdsim.codecs.base import Codec, flat, register_codec, stateless
-from psgdsim.codecs.levels import from_blocks, nonzero, row_max
+from psgdsim.codecs.levels import from_blocks, row_max, safe_divisor
 from psgdsim.codecs.noise import random_bits
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 from psgdsim.codecs.quantize import BlockSize, check_scales
@@ -59,20 +59,22 @@ def eden(
         unbiased: if false, S = <y, q> / ||q||^2, the scale that minimises the error; use that with `error_feedback`.
     """
     if block_size is not None and block_size.bit_count() != 1:
-        raise ValueError(f"block_size: expected a power of two, such as {_power_of_two(block_size)}; got {block_size}")
+        raise ValueError(
+            f"block_size: expected a power of two, such as {_next_power_of_two(block_size)}; got {block_size}"
+        )
 
     def encode(update: jax.Array, key: jax.Array) -> dict[str, Any]:
-        shape, seed = _blocks(update.size, block_size), random_bits(key, 1)[0]
+        shape, seed = _block_shape(update.size, block_size), random_bits(key, 1)[0]
         rows = jnp.pad(update.astype(jnp.float32), (0, math.prod(shape) - update.size)).reshape(shape)
         largest = row_max(rows)
-        rows /= nonzero(largest)[:, None]  # so that squares neither overflow nor underflow
+        rows /= safe_divisor(largest)[:, None]  # so that squares neither overflow nor underflow
         for signs in random_signs(seed, shape, rotations):
             rows = hadamard(rows * signs)
-        codes, scales = _quantised(rows, bits, unbiased=unbiased)
+        codes, scales = _quantise_rows(rows, bits, unbiased=unbiased)
         return {"seed": seed, "scales": scales * largest, "codes": pack_codes(codes.reshape(-1), bits)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        shape = _blocks(like.size, block_size)
+        shape = _block_shape(like.size, block_size)
         rows = jnp.asarray(lloyd_max(bits))[unpack_codes(payload["codes"], bits, math.prod(shape))].reshape(shape)
         for signs in reversed(random_signs(payload["seed"], shape, rotations)):
             rows = hadamard(rows) * signs
@@ -102,27 +104,27 @@ def drive(block_size: BlockSize | None = 1024, rotations: Rotations = 1, *, unbi
     return eden(1, block_size, rotations, unbiased=unbiased)
 
 
-def _power_of_two(size: int) -> int:
+def _next_power_of_two(size: int) -> int:
     return 1 << (size - 1).bit_length()
 
 
-def _blocks(size: int, block_size: int | None) -> tuple[int, int]:
+def _block_shape(size: int, block_size: int | None) -> tuple[int, int]:
     """Return the number of blocks of a vector, and their length."""
-    length = _power_of_two(min(size, block_size or size))
+    length = _next_power_of_two(min(size, block_size or size))
     return -(-size // length), length
 
 
-def _quantised(rows: jax.Array, bits: int, *, unbiased: bool) -> tuple[jax.Array, jax.Array]:
+def _quantise_rows(rows: jax.Array, bits: int, *, unbiased: bool) -> tuple[jax.Array, jax.Array]:
     """Return the level index of each value, and the scale of each row."""
     levels = jnp.asarray(lloyd_max(bits))
     squares = jnp.sum(rows * rows, axis=1)
-    standard = rows / nonzero(jnp.sqrt(squares / rows.shape[1]))[:, None]
+    standard = rows / safe_divisor(jnp.sqrt(squares / rows.shape[1]))[:, None]
     edges = (lloyd_max(bits)[1:] + lloyd_max(bits)[:-1]) / 2
     # A few comparisons are faster than a search.
     codes: Any = sum(standard > edge for edge in edges) if bits <= 5 else jnp.searchsorted(edges, standard)
     rounded = levels[codes]
     products = jnp.sum(rows * rounded, axis=1)
-    scales = squares / nonzero(products) if unbiased else products / jnp.sum(rounded * rounded, axis=1)
+    scales = squares / safe_divisor(products) if unbiased else products / jnp.sum(rounded * rounded, axis=1)
     return codes.astype(jnp.uint8), scales
 
 

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import trees
-from psgdsim.base.errors import CodecError, place
+from psgdsim.base.errors import CodecError, error_location
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec
-from psgdsim.codecs.host import ON_HOST, uncompiled
+from psgdsim.codecs.host import ON_HOST_ADVICE, uncompiled
 
-_OF_COMPILING: Final = ("Tracer", "Concret", "JAX arrays are immutable")
+_TRACING_ERROR_WORDS: Final = ("Tracer", "Concret", "JAX arrays are immutable")
 """Words in the errors of code that needs an array's values, or changes them in place."""
 
 
@@ -38,22 +38,22 @@ def _payload_shapes(codec: Codec, structure: Any, kinds: tuple[tuple[Any, Any], 
         return jax.eval_shape(encode, like)
     with jax.ensure_compile_time_eval():
         shape_of: Any = jax.ShapeDtypeStruct
-        arrays = jax.tree.map(np.asarray, encode(_example(like)))
+        arrays = jax.tree.map(np.asarray, encode(_example_update(like)))
         return jax.tree.map(lambda leaf: shape_of(leaf.shape, leaf.dtype) if leaf.dtype.kind != "U" else None, arrays)
 
 
-def _example(like: PyTree) -> Any:
+def _example_update(like: PyTree) -> Any:
     """Return an update of Gaussian values."""
     generator = np.random.default_rng(0)
     return jax.tree.map(lambda leaf: jnp.asarray(generator.standard_normal(leaf.shape, np.float32), leaf.dtype), like)
 
 
-def forget_shapes() -> None:
+def clear_shape_cache() -> None:
     """Empty the cache of `payload_shapes`, after a change of a variable that a codec reads."""
     _payload_shapes.cache_clear()
 
 
-def has_floats_alone(codec: Codec, like: PyTree) -> bool:
+def has_only_floats(codec: Codec, like: PyTree) -> bool:
     """Return whether a codec's payloads for updates shaped as `like` contain only floats."""
     return all(
         jax.numpy.issubdtype(leaf.dtype, jax.numpy.inexact) for leaf in jax.tree.leaves(payload_shapes(codec, like))
@@ -69,7 +69,7 @@ def size_ratio(codec: Codec, like: PyTree) -> float:
     return float(sent / whole) if whole else 0.0
 
 
-class Returned(NamedTuple):
+class CodecOutputs(NamedTuple):
     """The shapes and dtypes that a codec's functions return for an update."""
 
     state: Any
@@ -79,7 +79,7 @@ class Returned(NamedTuple):
     decoder: Any
 
 
-def returned(codec: Codec, like: PyTree) -> Returned:
+def trace_codec(codec: Codec, like: PyTree) -> CodecOutputs:
     """Trace a codec's `init`, `encode` and `decode` in sequence, for updates shaped as `like`.
 
     A codec on the host is called with an example, and the result has its values.
@@ -87,15 +87,15 @@ def returned(codec: Codec, like: PyTree) -> Returned:
     Raises:
         CodecError: a function fails, or does not return a pair where it should; the message names it.
     """
-    call = functools.partial(_result, is_on_host=codec.is_on_host)
+    call = functools.partial(_trace_or_call, is_on_host=codec.is_on_host)
     if codec.is_on_host:
-        like, key = _example(like), jax.random.key(0)
+        like, key = _example_update(like), jax.random.key(0)
     else:
         key = jax.eval_shape(lambda: jax.random.key(0))  # a concrete key would initialise jax's backend
     state = call("init", codec.init, like)
-    payload, encoder = _pair("encode", "(payload, state)", call("encode", codec.encode, like, state, key))
-    decoded = _pair("decode", "(update, state)", call("decode", codec.decode, payload, state, like))
-    return Returned(state, payload, encoder, *decoded)
+    payload, encoder = _check_pair("encode", "(payload, state)", call("encode", codec.encode, like, state, key))
+    decoded = _check_pair("decode", "(update, state)", call("decode", codec.decode, payload, state, like))
+    return CodecOutputs(state, payload, encoder, *decoded)
 
 
 def check_functions(codec: Codec, like: PyTree) -> None:
@@ -104,34 +104,34 @@ def check_functions(codec: Codec, like: PyTree) -> None:
     Raises:
         CodecError: a function fails or returns the wrong structure; the message names it.
     """
-    found = returned(codec, like)
-    ends = ("encode returns a state of", found.encoder), ("decode returns a state of", found.decoder)
-    states = [] if codec.is_on_host else [(*end, found.state) for end in ends]
-    for what, tree, expected in (*states, ("it decodes to", found.update, like)):
+    outputs = trace_codec(codec, like)
+    ends = ("encode returns a state of", outputs.encoder), ("decode returns a state of", outputs.decoder)
+    states = [] if codec.is_on_host else [(*end, outputs.state) for end in ends]
+    for prefix, tree, expected in (*states, ("it decodes to", outputs.update, like)):
         got, wanted = trees.shapes(tree), trees.shapes(expected)
         if got != wanted:
-            raise CodecError(f"{what} {got}; expected the shapes and dtypes that were given, {wanted}")
+            raise CodecError(f"{prefix} {got}; expected the shapes and dtypes that were given, {wanted}")
 
 
-def _pair(name: str, expected: str, pair: Any) -> tuple[Any, Any]:
+def _check_pair(name: str, expected: str, pair: Any) -> tuple[Any, Any]:
     if not isinstance(pair, tuple) or len(pair) != 2:
         raise CodecError(f"{name} returns {type(pair).__name__}; expected {expected}")
     return pair
 
 
-def _result(name: str, function: Callable[..., Any], *arguments: Any, is_on_host: bool) -> Any:
+def _trace_or_call(name: str, function: Callable[..., Any], *arguments: Any, is_on_host: bool) -> Any:
     try:
         return uncompiled(function)(*arguments) if is_on_host else jax.eval_shape(function, *arguments)
     except CodecError:
         raise
     except Exception as error:  # user code may raise anything
         message = f"{type(error).__name__}: {error}".splitlines()[0]
-        raise CodecError(f"{name} fails: {message}{place(error)}{_hint(message)}") from None
+        raise CodecError(f"{name} fails: {message}{error_location(error)}{_tracing_hint(message)}") from None
 
 
-def _hint(message: str) -> str:
+def _tracing_hint(message: str) -> str:
     """Return advice if numpy or PyTorch has refused one of the tracers with which jax compiles."""
     is_refused = "TracerArrayConversionError" in message or ("Tracer" in message and "Tensor" in message)
     if is_refused:
-        return f"; jax compiles a codec, so write it with jax.numpy, not with numpy or PyTorch; or, {ON_HOST}"
-    return f"; jax compiles a codec: {ON_HOST}" if any(word in message for word in _OF_COMPILING) else ""
+        return f"; jax compiles a codec, so write it with jax.numpy, not with numpy or PyTorch; or, {ON_HOST_ADVICE}"
+    return f"; jax compiles a codec: {ON_HOST_ADVICE}" if any(word in message for word in _TRACING_ERROR_WORDS) else ""

@@ -7,7 +7,7 @@ from typing import Any
 
 from psgdsim.base.layout import to_matrix
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.codecs.base import Codec, leafwise, register_codec, stateless
 from psgdsim.codecs.packing import pack_codes, unpack_codes
 
@@ -16,9 +16,9 @@ from psgdsim.codecs.packing import pack_codes, unpack_codes
 @also_called(
     "sign_sgd",
     {
-        "majority_vote": Differs(
+        "majority_vote": RejectedAlias(
             "a server takes the vote, so remove this key",
-            at_top="strategy: {kind: bidirectional, downlink: sign, aggregation: median}",
+            top_level="strategy: {kind: bidirectional, downlink: sign, aggregation: median}",
         )
     },
 )
@@ -83,7 +83,7 @@ def one_bit() -> Codec:
     """
 
     def encode(update: jax.Array, _key: jax.Array) -> dict[str, Any]:
-        columns = _columns(update.astype(jnp.float32))
+        columns = _to_columns(update.astype(jnp.float32))
         is_positive = columns >= 0
         counts = jnp.sum(is_positive, axis=0, dtype=jnp.float32)
         above, below = (jnp.sum(side(columns, 0), axis=0) for side in (jnp.maximum, jnp.minimum))
@@ -91,14 +91,14 @@ def one_bit() -> Codec:
         return {"means": sides[0] / jnp.maximum(sides[1], 1), "signs": _to_signs(update)}
 
     def decode(payload: dict[str, Any], like: jax.Array) -> jax.Array:
-        is_positive = _columns(unpack_codes(payload["signs"], 1, like.size).reshape(like.shape)) == 1
+        is_positive = _to_columns(unpack_codes(payload["signs"], 1, like.size).reshape(like.shape)) == 1
         means = payload["means"]
         return jnp.where(is_positive, means[1], means[0]).reshape(like.shape).astype(like.dtype)
 
     return leafwise(replace(stateless(encode, decode), is_oriented=True))
 
 
-def _columns(array: jax.Array) -> jax.Array:
+def _to_columns(array: jax.Array) -> jax.Array:
     """Return an array as a matrix with a column per output; a vector or scalar becomes one column."""
     return to_matrix(array) if array.ndim > 1 else array.reshape(-1, 1)
 

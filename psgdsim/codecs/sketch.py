@@ -10,13 +10,13 @@ from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import Share
 from psgdsim.codecs.base import Codec, Reduction, flat, has_momentum, register_codec
-from psgdsim.codecs.noise import mixed
-from psgdsim.codecs.other_names import WITH_OWN_FEEDBACK
-from psgdsim.codecs.selection import largest
+from psgdsim.codecs.noise import hash_word
+from psgdsim.codecs.other_names import REJECTED_FEEDBACK_KEYS
+from psgdsim.codecs.selection import top_k_indices
 from psgdsim.codecs.sparse_packing import num_kept
 
-Rows = Annotated[int, Field(ge=1, le=64)]
-Columns = Annotated[int, Field(ge=1, le=2**26)]
+SketchRows = Annotated[int, Field(ge=1, le=64)]
+SketchColumns = Annotated[int, Field(ge=1, le=2**26)]
 Seed = Annotated[int, Field(ge=0, lt=2**32)]
 
 
@@ -35,11 +35,11 @@ class Sketch(NamedTuple):
     ratio: float
     seed: int
 
-    def of(self, vector: jax.Array) -> jax.Array:
+    def project(self, vector: jax.Array) -> jax.Array:
         """Return the `(r, c)` sketch of a vector: each row adds each value, with a random sign, to a random bucket."""
 
-        def row(place: jax.Array) -> jax.Array:
-            buckets, signs = self._hash(place, vector)
+        def row(index: jax.Array) -> jax.Array:
+            buckets, signs = self._hash(index, vector)
             return jax.ops.segment_sum(signs * vector, buckets, self.columns)
 
         sums: jax.Array = jax.lax.map(row, _row_numbers(self.rows))
@@ -48,26 +48,26 @@ class Sketch(NamedTuple):
     def estimates(self, sketch: jax.Array, like: jax.Array) -> jax.Array:
         """Estimate each value from a sketch, as the median of the rows' estimates."""
 
-        def row(given: tuple[jax.Array, jax.Array]) -> jax.Array:
-            buckets, signs = self._hash(given[0], like)
-            estimates: jax.Array = signs * given[1][buckets]
+        def row(indexed_row: tuple[jax.Array, jax.Array]) -> jax.Array:
+            buckets, signs = self._hash(indexed_row[0], like)
+            estimates: jax.Array = signs * indexed_row[1][buckets]
             return estimates
 
         medians: jax.Array = jnp.median(jax.lax.map(row, (_row_numbers(self.rows), sketch)), axis=0)
         return medians
 
-    def largest(self, sketch: jax.Array, like: jax.Array) -> jax.Array:
+    def recover_top_k(self, sketch: jax.Array, like: jax.Array) -> jax.Array:
         """Return a vector with the k largest estimates at their indices and zeros elsewhere."""
         estimates = self.estimates(sketch, like)
-        places = largest(estimates, num_kept(self.ratio, like.size))
-        found: jax.Array = jnp.zeros_like(like).at[places].set(estimates[places], indices_are_sorted=True)
-        return found
+        indices = top_k_indices(estimates, num_kept(self.ratio, like.size))
+        sparse: jax.Array = jnp.zeros_like(like).at[indices].set(estimates[indices], indices_are_sorted=True)
+        return sparse
 
     def _hash(self, row: jax.Array, like: jax.Array) -> tuple[Any, Any]:
         """Return the bucket of each value in one row, and its sign."""
-        start = mixed(jnp.asarray(self.seed, jnp.uint32) + jnp.uint32(0x9E3779B9) * (row + 1))
-        words = mixed(mixed(jnp.arange(like.size, dtype=jnp.uint32) ^ start) + start)
-        buckets = mixed(words) % self.columns
+        start = hash_word(jnp.asarray(self.seed, jnp.uint32) + jnp.uint32(0x9E3779B9) * (row + 1))
+        words = hash_word(hash_word(jnp.arange(like.size, dtype=jnp.uint32) ^ start) + start)
+        buckets = hash_word(words) % self.columns
         return buckets.astype(jnp.int32), jnp.where(words >> 31, -1, 1).astype(like.dtype)
 
 
@@ -76,7 +76,7 @@ def _row_numbers(rows: int) -> Any:
 
 
 @register_codec("count_sketch")
-def count_sketch(rows: Rows = 5, columns: Columns = 1000, ratio: Share = 0.01, seed: Seed = 0) -> Codec:
+def count_sketch(rows: SketchRows = 5, columns: SketchColumns = 1000, ratio: Share = 0.01, seed: Seed = 0) -> Codec:
     """Send a count sketch, and decode the largest values from the sum of all ranks' sketches.
 
     The update, one vector of D values, is added into r rows of c buckets: bucket S[j, h_j(i)] gets s_j(i) x_i, with
@@ -100,22 +100,22 @@ def count_sketch(rows: Rows = 5, columns: Columns = 1000, ratio: Share = 0.01, s
     sketch = Sketch(rows, columns, ratio, seed)
 
     def encode(update: jax.Array, state: Any, _key: jax.Array) -> tuple[jax.Array, Any]:
-        return sketch.of(update), state
+        return sketch.project(update), state
 
     def decode(payload: jax.Array, state: Any, like: jax.Array) -> tuple[jax.Array, Any]:
-        return sketch.largest(payload, like), state
+        return sketch.recover_top_k(payload, like), state
 
     def add_up(update: jax.Array, _state: Any, _totals: Any, _key: jax.Array) -> jax.Array:
-        return sketch.of(update)
+        return sketch.project(update)
 
     def finish(update: jax.Array, state: Any, totals: Any, _world_size: Any) -> tuple[jax.Array, Any]:
-        return sketch.largest(totals[0], update), state
+        return sketch.recover_top_k(totals[0], update), state
 
     return flat(Codec(lambda _like: (), encode, decode, reduction=Reduction((add_up,), finish)))
 
 
 @has_momentum("velocity")
-class _Sketches(NamedTuple):
+class _FetchSgdState(NamedTuple):
     """The state of `fetch_sgd`: the momentum sketch U and the error sketch E."""
 
     velocity: Any
@@ -123,10 +123,10 @@ class _Sketches(NamedTuple):
 
 
 @register_codec("fetch_sgd")
-@also_called(keys=WITH_OWN_FEEDBACK)
+@also_called(keys=REJECTED_FEEDBACK_KEYS)
 def fetch_sgd(
-    rows: Rows = 5,
-    columns: Columns = 1000,
+    rows: SketchRows = 5,
+    columns: SketchColumns = 1000,
     ratio: Share = 0.01,
     momentum: Annotated[float, Field(ge=0, lt=1)] = 0.9,
     seed: Seed = 0,
@@ -162,22 +162,22 @@ def fetch_sgd(
 
     def init(like: jax.Array) -> tuple[Any, Any]:
         zeros = jnp.zeros((rows, columns), like.dtype)
-        return _Sketches(zeros, zeros)
+        return _FetchSgdState(zeros, zeros)
 
     def encode(update: jax.Array, state: Any, _key: jax.Array) -> tuple[jax.Array, Any]:
-        return sketch.of(update), state
+        return sketch.project(update), state
 
     def decode(payload: jax.Array, state: tuple[Any, Any], like: jax.Array) -> tuple[jax.Array, tuple[Any, Any]]:
         velocity = payload if state[0] is None else momentum * state[0] + payload
         error = state[1] + velocity
-        found = sketch.largest(error, like)
-        is_left = sketch.of(found) == 0
-        return found, _Sketches(
-            None if state[0] is None else jnp.where(is_left, velocity, 0), jnp.where(is_left, error, 0)
+        decoded = sketch.recover_top_k(error, like)
+        is_untouched = sketch.project(decoded) == 0
+        return decoded, _FetchSgdState(
+            None if state[0] is None else jnp.where(is_untouched, velocity, 0), jnp.where(is_untouched, error, 0)
         )
 
     def add_up(update: jax.Array, _state: Any, _totals: Any, _key: jax.Array) -> jax.Array:
-        return sketch.of(update)
+        return sketch.project(update)
 
     def finish(update: jax.Array, state: Any, totals: Any, _world_size: Any) -> tuple[jax.Array, Any]:
         return decode(totals[0], state, update)

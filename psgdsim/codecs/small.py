@@ -56,7 +56,7 @@ def _reduction(reduction: Reduction, either: Callable[..., Any]) -> Reduction:
         return update if len(totals) == first else update.reshape(-1)[:0]
 
     finish = either(reduction.finish, lambda _update, state, totals, _world_size: (totals[first], state), 0)
-    return replace(reduction, rounds=tuple(either(each, addend, 0) for each in reduction.rounds), finish=finish)
+    return replace(reduction, rounds=tuple(either(round_fn, addend, 0) for round_fn in reduction.rounds), finish=finish)
 
 
 def _checked(payload: Payload, like: PyTree) -> Any:

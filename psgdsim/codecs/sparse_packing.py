@@ -9,7 +9,7 @@ from typing import Any
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Payload, PyTree
-from psgdsim.codecs.indices import Coding, pack_indices, unpack_indices
+from psgdsim.codecs.indices import IndexCoding, pack_indices, unpack_indices
 
 
 def num_kept(ratio: float, size: int) -> int:
@@ -24,7 +24,7 @@ def num_kept(ratio: float, size: int) -> int:
     return max(1, below + is_quotient)
 
 
-def sparse_pack(coding: Coding) -> Callable[[Any, Any], dict[str, Any]]:
+def sparse_pack(coding: IndexCoding) -> Callable[[Any, Any], dict[str, Any]]:
     """Return a `pack` function that encodes the indices (`raw`: plain int32) and drops those out of range."""
 
     def pack(payload: Payload, like: PyTree) -> dict[str, Any]:
@@ -37,7 +37,9 @@ def sparse_pack(coding: Coding) -> Callable[[Any, Any], dict[str, Any]]:
     return pack
 
 
-def sparse_unpack(coding: Coding, count_of: Callable[[Any], int] | None = None) -> Callable[[Any, Any], dict[str, Any]]:
+def sparse_unpack(
+    coding: IndexCoding, count_of: Callable[[Any], int] | None = None
+) -> Callable[[Any, Any], dict[str, Any]]:
     """Return the inverse of `sparse_pack`.
 
     Args:
@@ -46,9 +48,9 @@ def sparse_unpack(coding: Coding, count_of: Callable[[Any], int] | None = None) 
     """
 
     def unpack(payload: Payload, like: PyTree) -> dict[str, Any]:
-        values = _checked_values(payload, like, None if count_of is None else count_of(like))
+        values = _check_values(payload, like, None if count_of is None else count_of(like))
         coded = payload["indices"]
-        indices = _checked_raw(coded, len(values), like.size) if coding == "raw" else None
+        indices = _check_raw_indices(coded, len(values), like.size) if coding == "raw" else None
         return {
             "indices": unpack_indices(coded, len(values), like.size, coding) if indices is None else indices,
             "values": values,
@@ -57,7 +59,7 @@ def sparse_unpack(coding: Coding, count_of: Callable[[Any], int] | None = None) 
     return unpack
 
 
-def _checked_values(payload: Payload, like: PyTree, count: int | None) -> Any:
+def _check_values(payload: Payload, like: PyTree, count: int | None) -> Any:
     if not isinstance(payload, dict) or set(payload) != {"indices", "values"}:
         raise CodecError(f"payload: expected a dict of indices and values; got {payload!r:.80}")
     values = payload["values"]
@@ -70,7 +72,7 @@ def _checked_values(payload: Payload, like: PyTree, count: int | None) -> Any:
     return values
 
 
-def _checked_raw(indices: Any, count: int, size: int) -> Any:
+def _check_raw_indices(indices: Any, count: int, size: int) -> Any:
     if getattr(indices, "dtype", None) != np.int32 or indices.shape != (count,):
         raise CodecError(f"indices: truncated or damaged: expected {count} of int32; got {indices!r:.80}")
     if count and (indices[0] < 0 or indices[-1] >= size or (np.diff(indices.astype(np.int64)) <= 0).any()):

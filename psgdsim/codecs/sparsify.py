@@ -13,18 +13,18 @@ from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count, Share
 from psgdsim.base.types import Payload, PyTree
 from psgdsim.codecs.base import Codec, carry_over, flat, register_codec, stateless
-from psgdsim.codecs.indices import Coding
-from psgdsim.codecs.other_names import OF_SPARSE
-from psgdsim.codecs.selection import largest, random_places
+from psgdsim.codecs.indices import IndexCoding
+from psgdsim.codecs.other_names import RATIO_ALIASES
+from psgdsim.codecs.selection import random_indices, top_k_indices
 from psgdsim.codecs.sparse_packing import num_kept, sparse_pack, sparse_unpack
 
-RATIO: Final = 0.01
+DEFAULT_RATIO: Final = 0.01
 """The default share of the values that is sent."""
 
 
 @register_codec("top_k")
-@also_called(keys=OF_SPARSE)
-def top_k(ratio: Share = RATIO, index_coding: Coding = "raw", k: Count | None = None) -> Codec:
+@also_called(keys=RATIO_ALIASES)
+def top_k(ratio: Share = DEFAULT_RATIO, index_coding: IndexCoding = "raw", k: Count | None = None) -> Codec:
     """Send the k values of largest magnitude and their indices.
 
     All arrays are concatenated to one vector of D values; k = max(1, floor(ratio D)). Ties go to the lowest indices.
@@ -50,7 +50,7 @@ def top_k(ratio: Share = RATIO, index_coding: Coding = "raw", k: Count | None = 
     count = _counter(ratio, k)
 
     def encode(update: jax.Array, _key: jax.Array) -> dict[str, Any]:
-        indices = largest(update, count(update.size))
+        indices = top_k_indices(update, count(update.size))
         return {"indices": indices, "values": update[indices]}
 
     if index_coding == "raw":
@@ -61,7 +61,7 @@ def top_k(ratio: Share = RATIO, index_coding: Coding = "raw", k: Count | None = 
 
 def _counter(ratio: float, k: int | None) -> Callable[[int], int]:
     """Return the function from the size of a vector to the number of its values that is sent."""
-    if k is not None and ratio != RATIO:
+    if k is not None and ratio != DEFAULT_RATIO:
         raise ValueError(f"k: expected either k or ratio; got both, {k} and {ratio}")
     return lambda size: num_kept(ratio, size) if k is None else max(1, min(k, size))
 
@@ -81,9 +81,9 @@ def place_values(payload: dict[str, Any], like: jax.Array) -> jax.Array:
 
 
 @register_codec("random_k")
-@also_called("rand_k", OF_SPARSE)
+@also_called("rand_k", RATIO_ALIASES)
 def random_k(
-    ratio: Share = RATIO,
+    ratio: Share = DEFAULT_RATIO,
     scaled: bool = False,  # noqa: FBT001 - parameters of parts are given by name
     shared: bool = True,  # noqa: FBT001
     seed: Annotated[int, Field(ge=0, lt=2**32)] = 0,
@@ -115,44 +115,44 @@ def random_k(
         return values * (update.size / indices.size) if scaled else values
 
     def places(key: jax.Array, size: int) -> jax.Array:
-        return random_places(key, size, count(size))
+        return random_indices(key, size, count(size))
 
     return flat(_shared_places(sent, places, seed) if shared else _own_places(sent, places))
 
 
-Sent = Callable[[Any, Any], Any]
-Places = Callable[[Any, int], Any]
+GatherValues = Callable[[Any, Any], Any]
+DrawIndices = Callable[[Any, int], Any]
 
 
 @carry_over(counters=["num"])
-class _Count(NamedTuple):
+class _MessageCount(NamedTuple):
     """The number of messages so far. If it restarted at 0 for new members, the same few values would always be sent."""
 
     num: Any
 
 
-def _shared_places(sent: Sent, places: Places, seed: int) -> Codec:
-    """Return a codec whose state is a `_Count`, or the bare number from a checkpoint of psgdsim 0.5."""
+def _shared_places(sent: GatherValues, places: DrawIndices, seed: int) -> Codec:
+    """Return a codec whose state is a `_MessageCount`, or the bare number from a checkpoint of psgdsim 0.5."""
 
-    def now(count: _Count, size: int) -> Any:
+    def now(count: _MessageCount, size: int) -> Any:
         return places(jax.random.fold_in(jax.random.key(seed), *jax.tree.leaves(count)), size)
 
-    def after(count: _Count) -> Any:
+    def after(count: _MessageCount) -> Any:
         return jax.tree.map(lambda num: num + 1, count)
 
     def init(_like: jax.Array) -> Any:
-        return _Count(jnp.uint32(0))
+        return _MessageCount(jnp.uint32(0))
 
-    def encode(update: jax.Array, count: _Count, _key: jax.Array) -> tuple[dict[str, Any], _Count]:
+    def encode(update: jax.Array, count: _MessageCount, _key: jax.Array) -> tuple[dict[str, Any], _MessageCount]:
         return {"values": sent(update, now(count, update.size))}, after(count)
 
-    def decode(payload: dict[str, Any], count: _Count, like: jax.Array) -> tuple[jax.Array, _Count]:
+    def decode(payload: dict[str, Any], count: _MessageCount, like: jax.Array) -> tuple[jax.Array, _MessageCount]:
         return place_values({"indices": now(count, like.size), **payload}, like), after(count)
 
     return Codec(init, encode, decode, is_summable=True)
 
 
-def _own_places(sent: Sent, places: Places) -> Codec:
+def _own_places(sent: GatherValues, places: DrawIndices) -> Codec:
     def seeded(seed: jax.Array, size: int) -> Any:
         return places(jax.random.wrap_key_data(seed, impl="threefry2x32"), size)
 
@@ -168,7 +168,7 @@ def _own_places(sent: Sent, places: Places) -> Codec:
 
 @register_codec("threshold")
 @also_called(keys={"threshold": "value"})
-def threshold(value: Annotated[float, Field(ge=0)] = 0.001, index_coding: Coding = "raw") -> Codec:
+def threshold(value: Annotated[float, Field(ge=0)] = 0.001, index_coding: IndexCoding = "raw") -> Codec:
     """Send the values whose magnitude exceeds a threshold, and their indices.
 
     All arrays are concatenated to one vector. The number n of values that are sent differs from message to message.

@@ -48,8 +48,8 @@ def with_last_ended(cls: type[T]) -> type[T]:
     plain_init = task_type.__init__
 
     @functools.wraps(plain_init)
-    def init(self: Any, *positional: Any, last_ended: Callable[[], int] | None = None, **given: Any) -> None:
-        plain_init(self, *positional, **given)
+    def init(self: Any, *positional: Any, last_ended: Callable[[], int] | None = None, **keywords: Any) -> None:
+        plain_init(self, *positional, **keywords)
         if last_ended is not None:
             object.__setattr__(self, "schedule", replace(self.schedule, last_ended=last_ended))
 
@@ -70,18 +70,18 @@ def with_flat_names(paths: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
         groups = {group: type(getattr(cls, group)) for group, _ in moved.values()}
 
         @functools.wraps(grouped_init)
-        def init(self: Any, *positional: Any, **given: Any) -> None:
+        def init(self: Any, *positional: Any, **keywords: Any) -> None:
             named = dict(zip(paths, positional, strict=False))
-            if len(named) < len(positional) or named.keys() & given.keys():
+            if len(named) < len(positional) or named.keys() & keywords.keys():
                 raise TypeError(f"{cls.__name__}() got too many positional arguments, or one of them by name too")
-            given |= named
-            for name in groups.keys() & given.keys():
-                if not isinstance(given[name], groups[name]):
-                    raise ValueError(f"{name}: expected {groups[name].__name__}(...); got {given[name]!r}")
-            for name in moved.keys() & given.keys():
+            keywords |= named
+            for name in groups.keys() & keywords.keys():
+                if not isinstance(keywords[name], groups[name]):
+                    raise ValueError(f"{name}: expected {groups[name].__name__}(...); got {keywords[name]!r}")
+            for name in moved.keys() & keywords.keys():
                 group, field = moved[name]
-                given[group] = replace(given.get(group, getattr(cls, group)), **{field: given.pop(name)})
-            grouped_init(self, **given)
+                keywords[group] = replace(keywords.get(group, getattr(cls, group)), **{field: keywords.pop(name)})
+            grouped_init(self, **keywords)
 
         cls.__init__ = init
         for name in moved:

@@ -46,22 +46,22 @@ FORMER_KEYS: Final = {
 }
 """The keys that the states of built-in strategies had in format 1, and their present names."""
 
-PRESENT_CALLS: Final = "fuses_steps"
+CURRENT_CALLS_KEY: Final = "fuses_steps"
 """The key that is true in the first rank's state if a simulation's calls are numbered as they are now."""
 
 
-PRESENT_COLLECTIVES: Final = "has_meetings"
+CURRENT_COLLECTIVES_KEY: Final = "has_meetings"
 """The key that marks a simulation's checkpoint from release 0.11 on."""
 
 
 def has_former_collectives(first_rank: Mapping[str, Any]) -> bool:
     """Return whether a checkpoint is from before 0.11, when other collectives were computed without their messages."""
-    return PRESENT_COLLECTIVES not in first_rank
+    return CURRENT_COLLECTIVES_KEY not in first_rank
 
 
 def has_former_calls(first_state: Mapping[str, Any]) -> bool:
     """Return whether the first rank's saved state is from a simulation with the old call numbering."""
-    return not first_state.get(PRESENT_CALLS)
+    return not first_state.get(CURRENT_CALLS_KEY)
 
 
 def with_present_keys(state: Any, like: Any) -> Any:
@@ -71,10 +71,10 @@ def with_present_keys(state: Any, like: Any) -> Any:
         >>> with_present_keys([{"_base": 1}, {"_base": 2}], [{"base": 0}, {"_base": 0}])
         [{'base': 1}, {'_base': 2}]
     """
-    return with_types_of(_upgraded(state, like), like)
+    return with_types_of(_upgrade_state(state, like), like)
 
 
-def _upgraded(state: Any, like: Any) -> Any:
+def _upgrade_state(state: Any, like: Any) -> Any:
     if type(state) is dict and isinstance(like, dict):
         # A user's strategy may still have a key that the built-in ones have given up.
         present = {old: new for old, new in FORMER_KEYS.items() if new in like and old not in like}
@@ -83,7 +83,7 @@ def _upgraded(state: Any, like: Any) -> Any:
             state = Counter(state)
         elif isinstance(like, defaultdict):
             state = defaultdict(like.default_factory, state)
-    return map_children(_upgraded, state, like) if container_base(state) else state
+    return map_children(_upgrade_state, state, like) if container_base(state) else state
 
 
 def with_wire_keys(entries: dict[str, Any]) -> dict[str, Any]:

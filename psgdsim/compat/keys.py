@@ -19,7 +19,7 @@ _UNSUGGESTED: Final = "doNotSuggest"
 
 
 @dataclass(frozen=True)
-class _OfOldRuns:
+class _LegacyKeyMarker:
     """Marks the annotation of a legacy key."""
 
     def __get_pydantic_json_schema__(self, schema: CoreSchema, handler: GetJsonSchemaHandler) -> dict[str, Any]:
@@ -27,15 +27,15 @@ class _OfOldRuns:
         return {**handler(schema), _UNSUGGESTED: True}
 
 
-OldFlag = Annotated[bool, _OfOldRuns()]
+LegacyFlag = Annotated[bool, _LegacyKeyMarker()]
 """The type of a legacy key in a factory's signature."""
 
 
-def is_old_field(field: FieldInfo) -> bool:
+def is_legacy_field(field: FieldInfo) -> bool:
     """Whether a field of a part's parameters is a legacy key."""
-    return _OfOldRuns() in field.metadata
+    return _LegacyKeyMarker() in field.metadata
 
 
-def is_old_property(schema: Mapping[str, Any]) -> bool:
+def is_legacy_property(schema: Mapping[str, Any]) -> bool:
     """Whether a property in the JSON schema of a part is a legacy key."""
     return _UNSUGGESTED in schema

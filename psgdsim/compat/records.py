@@ -10,7 +10,7 @@ from dataclasses import field, fields, make_dataclass, replace
 from typing import Any
 
 
-def as_recorded(task: Any, header: Sequence[Any]) -> Any:
+def task_for_record(task: Any, header: Sequence[Any]) -> Any:
     """Return a `Task` whose programs make the same calls as a record; `header` is the record's first answer."""
     # After the format and the first step, each change of the calls has appended one flag.
     flags = header[2:]

@@ -19,9 +19,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-_Meanings = Iterator[tuple[str, str]]
+_ExplainedOverrides = Iterator[tuple[str, str]]
 
-_ON_MATRICES: Final = frozenset({"power_sgd", "one_bit", "muon", "demo", "sparse_loco"})
+_MATRIX_KINDS: Final = frozenset({"power_sgd", "one_bit", "muon", "demo", "sparse_loco"})
 """The parts of those releases that depend on the layout."""
 
 
@@ -38,20 +38,20 @@ def former_settings(
     """
     return dict(
         itertools.chain(
-            _of_model(data, is_foreign=is_foreign, has_run_weights=has_run_weights),
-            _of_strategy(data["strategy"]),
-            _of_data(data.get("data"), folder),
-            _of_parts(data, folder),
+            _model_overrides(data, is_foreign=is_foreign, has_run_weights=has_run_weights),
+            _strategy_overrides(data["strategy"]),
+            _data_overrides(data.get("data"), folder),
+            _nested_part_overrides(data, folder),
         )
     )
 
 
-def continued_warnings(meanings: Mapping[str, str]) -> Iterator[str]:
+def resume_warnings(explanations: Mapping[str, str]) -> Iterator[str]:
     """Yield the warning of a resumed run for each of `former_settings` that is not empty."""
-    for override, meaning in meanings.items():
+    for override, explanation in explanations.items():
         key = override.partition("=")[0]
-        if meaning:
-            yield f"{key}: the run continues as it began, {meaning}"
+        if explanation:
+            yield f"{key}: the run continues as it began, {explanation}"
 
 
 def overridden_sections(settings: Mapping[str, Any], overrides: Iterable[str]) -> dict[str, Any]:
@@ -69,14 +69,14 @@ def _with_override(settings: Any, override: str) -> Any:
     if not dot:
         return {**settings, key.partition("=")[0]: json.loads(key.partition("=")[2])}
     if isinstance(settings, list):
-        return [_with_override(each, rest) if str(i) == key else each for i, each in enumerate(settings)]
+        return [_with_override(item, rest) if str(i) == key else item for i, item in enumerate(settings)]
     return {**settings, key: _with_override(settings[key], rest)}
 
 
-def _of_model(data: Mapping[str, Any], *, is_foreign: bool, has_run_weights: bool) -> _Meanings:
+def _model_overrides(data: Mapping[str, Any], *, is_foreign: bool, has_run_weights: bool) -> _ExplainedOverrides:
     model, strategy = data["model"], data["strategy"]
-    kinds = {str(part.get("kind")) for _, part in _parts(data)}
-    if model.get("outputs_last", is_foreign and (model.get("lora") is not None or kinds & _ON_MATRICES)):
+    kinds = {str(part.get("kind")) for _, part in _walk_mappings(data)}
+    if model.get("outputs_last", is_foreign and (model.get("lora") is not None or kinds & _MATRIX_KINDS)):
         yield "model.outputs_last=true", "with the last axis of each array as its outputs"
     has_local_layers = strategy.get("kind") == "fedavg" and strategy.get("local_parameters")
     if has_local_layers and not strategy.get("local_state", not is_foreign):
@@ -88,7 +88,7 @@ def _of_model(data: Mapping[str, Any], *, is_foreign: bool, has_run_weights: boo
         yield 'model.head="as_is"', "with the outputs of its head in the order of the classes"
 
 
-def _of_strategy(strategy: Mapping[str, Any]) -> _Meanings:
+def _strategy_overrides(strategy: Mapping[str, Any]) -> _ExplainedOverrides:
     overlaps = strategy.get("bucket_size") or strategy.get("double_buffer")
     if strategy.get("kind") == "all_reduce" and "shard" not in strategy and overlaps:
         for key in ("channels", "chunk"):
@@ -98,30 +98,30 @@ def _of_strategy(strategy: Mapping[str, Any]) -> _Meanings:
         yield "strategy.code_seed=0", "with the placement of seed 0" if strategy.get("code") == "bernoulli" else ""
 
 
-def _of_data(spec: Any, folder: Path) -> _Meanings:
+def _data_overrides(spec: Any, folder: Path) -> _ExplainedOverrides:
     kind = spec.get("kind") if isinstance(spec, Mapping) else None
     has_column = kind == "text" and spec.get("column") is not None
     if has_column and "raw_cells" not in spec:
         yield "data.raw_cells=true", "and reads any lists or objects in its column with their syntax"
     if (has_column or kind == "table") and "quoting" not in spec:
-        guesses = _read_data(folder).get("guesses")
+        guesses = _read_data_summary(folder).get("guesses")
         if guesses is None or any(guess.startswith(r"cells are separated by '\t'") for guess in guesses):
             yield "data.quoting=true", "with quotes around cells"
 
 
-def _of_parts(data: Mapping[str, Any], folder: Path) -> _Meanings:
+def _nested_part_overrides(data: Mapping[str, Any], folder: Path) -> _ExplainedOverrides:
     """Yield the settings of parts that may be anywhere in a scenario."""
-    for path, part in _parts(data):
+    for path, part in _walk_mappings(data):
         kind = part.get("kind")
         if kind == "geometric_median" and "line_search" not in part:
             yield f"{path}line_search=false", "with Weiszfeld's steps from 0"
         elif kind == "f1" and "guess_positive" not in part and part.get("average") == "auto":
-            classes = _read_data(folder).get("classes", {"count": 2, "names": []})
+            classes = _read_data_summary(folder).get("classes", {"count": 2, "names": []})
             if classes["count"] == 2 and classes["names"] != ["0", "1"]:
                 yield f"{path}guess_positive=false", "with the second class as the positive one"
 
 
-def _read_data(folder: Path) -> Mapping[str, Any]:
+def _read_data_summary(folder: Path) -> Mapping[str, Any]:
     """Return the `data` entry of a run's summary; empty if the run was killed."""
     try:
         return {"classes": {"count": 0}, **json.loads((folder / "summary.json").read_bytes())["data"]}
@@ -129,13 +129,13 @@ def _read_data(folder: Path) -> Mapping[str, Any]:
         return {}
 
 
-def _parts(data: Any, path: str = "") -> Iterator[tuple[str, Mapping[str, Any]]]:
+def _walk_mappings(data: Any, path: str = "") -> Iterator[tuple[str, Mapping[str, Any]]]:
     """Yield `(path, mapping)` for each mapping in a scenario except the sweep; nested paths end with a dot."""
     if isinstance(data, Mapping):
         yield path, data
     elif not isinstance(data, list):
         return
     items: Any = data.items() if isinstance(data, Mapping) else enumerate(data)
-    for key, each in items:
+    for key, item in items:
         if key != "sweep":
-            yield from _parts(each, f"{path}{key}.")
+            yield from _walk_mappings(item, f"{path}{key}.")

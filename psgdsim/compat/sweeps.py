@@ -21,7 +21,7 @@ _LATER_KEYS: Final = frozenset(
 
 
 @dataclass(frozen=True)
-class OldRun:
+class LegacySweepRun:
     """A run in a sweep of release `bba5c55`.
 
     Attributes:
@@ -38,7 +38,7 @@ class OldRun:
     version: str
     file_hash: Callable[[Path], str]
 
-    def requested(self, computes: Iterable[Document], mode: str) -> tuple[Document, str] | None:
+    def original_request(self, computes: Iterable[Document], mode: str) -> tuple[Document, str] | None:
         """Return the scenario and mode that hash to the run's key; None if none does, as after a file change.
 
         Args:
@@ -47,18 +47,18 @@ class OldRun:
             mode: `sim` or `real`.
         """
         for compute in [self.stored["compute"], *map(_without_later_keys, computes)]:
-            given = {**self.stored, "compute": compute}
-            for how in (mode, f"{mode} on hosts"):
-                if self._key_of(given, how) == self.key:
-                    return given, how
+            scenario = {**self.stored, "compute": compute}
+            for mode_label in (mode, f"{mode} on hosts"):
+                if self._key_of(scenario, mode_label) == self.key:
+                    return scenario, mode_label
         return None
 
-    def has_newer_files(self, given: Document, inputs: Inputs) -> bool:
+    def has_newer_files(self, scenario: Document, inputs: Inputs) -> bool:
         """Whether a file that the key does not cover, such as one in a folder, was written after the run began."""
-        return any(newer_inputs(self.folder, inputs, spared=set(_old_files(given))))
+        return any(newer_inputs(self.folder, inputs, spared=set(_hashed_files(scenario))))
 
     def _key_of(self, data: Document, mode: str) -> str:
-        hashes = [self.file_hash(file) for file in dict.fromkeys(_old_files(data))]
+        hashes = [self.file_hash(file) for file in dict.fromkeys(_hashed_files(data))]
         content = json.dumps([json.dumps(data, ensure_ascii=False), mode, self.version, hashes])
         return hashlib.sha256(content.encode()).hexdigest()
 
@@ -68,13 +68,13 @@ def _without_later_keys(compute: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in compute.items() if value is not None or key not in _LATER_KEYS}
 
 
-def _old_files(data: Mapping[str, Any]) -> Iterator[Path]:
+def _hashed_files(data: Mapping[str, Any]) -> Iterator[Path]:
     yield from _named_files(data)
     for module in data["plugins"]:
-        found = importlib.util.find_spec(module.partition(".")[0])
-        if found is not None and found.origin is not None:
-            origin = Path(found.origin)
-            yield from sorted(origin.parent.rglob("*.py")) if found.submodule_search_locations else [origin]
+        spec = importlib.util.find_spec(module.partition(".")[0])
+        if spec is not None and spec.origin is not None:
+            origin = Path(spec.origin)
+            yield from sorted(origin.parent.rglob("*.py")) if spec.submodule_search_locations else [origin]
 
 
 def _named_files(data: Any) -> Iterable[Path]:
@@ -82,5 +82,5 @@ def _named_files(data: Any) -> Iterable[Path]:
         yield from (Path(value) for key, value in data.items() if key in ("path", "file") and isinstance(value, str))
         data = list(data.values())
     if isinstance(data, list):
-        for each in data:
-            yield from _named_files(each)
+        for item in data:
+            yield from _named_files(item)

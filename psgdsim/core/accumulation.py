@@ -8,13 +8,13 @@ from typing import Any
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params
-from psgdsim.base.xla.jit import jit_of, lazy_jit
+from psgdsim.base.xla.jit import cached_jit, lazy_jit
 from psgdsim.data.blocks.order import split_rows
 from psgdsim.models.base import Model, split_state
 
-Gradient = Callable[..., tuple[Any, Params]]
+GradientFunction = Callable[..., tuple[Any, Params]]
 
-_Sums = tuple[Any, Params]
+_LossAndGradient = tuple[Any, Params]
 """The loss and the gradient so far."""
 
 
@@ -28,7 +28,7 @@ def micro_batch_sizes(rows: int, num: int) -> tuple[int, ...]:
     return split_rows(rows, min(num, rows))
 
 
-def accumulating(model: Model, gradient: Gradient, num: int, *, is_loop: bool) -> Gradient:
+def with_accumulation(model: Model, gradient: GradientFunction, num: int, *, is_loop: bool) -> GradientFunction:
     """Return a function like `gradient` that computes a batch in micro-batches, weighted by their samples.
 
     Each micro-batch starts from the shared state that the last one left, so the changes of the state (see
@@ -42,42 +42,42 @@ def accumulating(model: Model, gradient: Gradient, num: int, *, is_loop: bool) -
             memory, because XLA keeps the activations of all of them.
     """
 
-    def add(sums: _Sums, share: float, share_of_loss: Any, params: Params, *batch: Any) -> _Sums:
+    def add(sums: _LossAndGradient, share: float, share_of_loss: Any, params: Params, *batch: Any) -> _LossAndGradient:
         state = split_state(params)[1] if model.has_shared_state else {}
         changes = {name: sums[1][name] for name in state}
-        now = params | {name: state[name] - changes[name] for name in state} if state else params
-        part, slope = gradient(now, *batch)
+        current = params | {name: state[name] - changes[name] for name in state} if state else params
+        part, grads = gradient(current, *batch)
         loss = sums[0] + share_of_loss * part
-        total = jax.tree.map(lambda total, part: total + share * part, sums[1], slope)
-        return loss, total | {name: changes[name] + slope[name] for name in state} if state else total
+        total = jax.tree.map(lambda total, part: total + share * part, sums[1], grads)
+        return loss, total | {name: changes[name] + grads[name] for name in state} if state else total
 
-    compiled = jit_of(model, add)
+    compiled = cached_jit(model, add)
 
-    def in_parts(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> _Sums:
-        def step(sums: _Sums, some: Array) -> tuple[_Sums, None]:
-            shares = len(some) / len(ids), model.share_of_loss(targets, some, ids)
-            return compiled(sums, *shares, params, inputs, targets, some, *draw), None
+    def accumulate(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> _LossAndGradient:
+        def step(sums: _LossAndGradient, micro_ids: Array) -> tuple[_LossAndGradient, None]:
+            shares = len(micro_ids) / len(ids), model.share_of_loss(targets, micro_ids, ids)
+            return compiled(sums, *shares, params, inputs, targets, micro_ids, *draw), None
 
-        sums: _Sums = _zeros(params)
-        for stack in _stacks(ids, num):
+        sums: _LossAndGradient = _zero_sums(params)
+        for stack in _stacked_micro_batches(ids, num):
             if is_loop:
                 sums, _ = jax.lax.scan(step, sums, stack)
                 continue
-            for some in stack:
-                sums, _ = step(sums, some)
+            for micro_ids in stack:
+                sums, _ = step(sums, micro_ids)
         return sums
 
-    return jit_of(model, in_parts, num) if is_loop else in_parts
+    return cached_jit(model, accumulate, num) if is_loop else accumulate
 
 
 @lazy_jit
-def _zeros(params: Params) -> _Sums:
+def _zero_sums(params: Params) -> _LossAndGradient:
     return jnp.zeros((), jnp.float32), jax.tree.map(jnp.zeros_like, params)
 
 
-def _stacks(ids: Array, num: int) -> Iterator[Array]:
+def _stacked_micro_batches(ids: Array, num: int) -> Iterator[Array]:
     """Yield the micro-batches of each size as one array, `(micro-batches, samples)`."""
-    for size, alike in itertools.groupby(micro_batch_sizes(len(ids), num)):
-        end = sum(alike)
+    for size, sizes in itertools.groupby(micro_batch_sizes(len(ids), num)):
+        end = sum(sizes)
         yield ids[:end].reshape(-1, size)
         ids = ids[end:]

@@ -16,18 +16,18 @@ from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params, PyTree
-from psgdsim.base.xla.jaxprs import multiplications
-from psgdsim.base.xla.jit import jit_of
+from psgdsim.base.xla.jaxprs import multiplications_by_arg
+from psgdsim.base.xla.jit import cached_jit
 from psgdsim.core.node import Kernel
 from psgdsim.data.base import Dataset
-from psgdsim.models.base import STATE, Model, Stage
+from psgdsim.models.base import STATE_KEY, Model, Stage
 
 FORWARD_SHARE: Final = 1 / 3
 """The forward pass's share of a gradient's time: per layer, one matrix product forward and two backward."""
 
 
 @dataclass(frozen=True)
-class Backward:
+class BackwardKernels:
     """The kernels that compute a gradient in parts.
 
     Args:
@@ -59,9 +59,9 @@ class Backward:
             )
         return self.model.stages or (Stage((), self.model.apply),)
 
-    def _on_rows(self, function: Callable[..., Any]) -> Callable[..., Any]:
+    def _bind_train_data(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Compile `(params, inputs, targets, *others)`, and return it as `(params, *others)` on `train_rows`."""
-        jitted = jit_of(self.model, function)
+        jitted = cached_jit(self.model, function)
         return lambda params, *others: jitted(params, *self.train_rows(), *others)
 
     # --- by samples -----------------------------------------------------------------------------------------------
@@ -75,9 +75,9 @@ class Backward:
         model = self.model
 
         def first(params: Params, *batch: Any) -> tuple[Any, Any]:
-            return _contribution(model, params, *batch)
+            return _weighted_gradient(model, params, *batch)
 
-        return Kernel("first_rows", self._on_rows(first), "gradient", _num_rows, share=_share_of_rows)
+        return Kernel("first_rows", self._bind_train_data(first), "gradient", _num_rows, share=_share_of_rows)
 
     @cached_property
     def more_rows(self) -> Kernel:
@@ -94,10 +94,12 @@ class Backward:
             gradient: Params,
             *draws: Any,
         ) -> tuple[Any, Any]:
-            added = _contribution(model, params, inputs, targets, ids, whole, *draws)
+            added = _weighted_gradient(model, params, inputs, targets, ids, whole, *draws)
             return jax.tree.map(lambda total, part: total + part, (loss, gradient), added)  # type: ignore[no-any-return]
 
-        return Kernel("more_rows", self._on_rows(more), "gradient", _num_rows, share=_share_of_rows, continues=True)
+        return Kernel(
+            "more_rows", self._bind_train_data(more), "gradient", _num_rows, share=_share_of_rows, continues=True
+        )
 
     # --- by stages ------------------------------------------------------------------------------------------------
 
@@ -107,16 +109,16 @@ class Backward:
         model, stages = self.model, self.stages
 
         def forward(params: Params, inputs: Array, targets: Array, ids: Array) -> tuple[Any, list[Any], Any]:
-            between = [inputs[ids]]
+            activations = [inputs[ids]]
             for stage in stages:
-                between.append(stage.apply(stage.own(params), between[-1]))
-            loss, slope = jax.value_and_grad(lambda outputs: model.loss(outputs, targets[ids]).mean())(between[-1])
-            return loss, between[:-1], slope
+                activations.append(stage.apply(stage.own(params), activations[-1]))
+            loss, slope = jax.value_and_grad(lambda outputs: model.loss(outputs, targets[ids]).mean())(activations[-1])
+            return loss, activations[:-1], slope
 
         def rows(_params: Params, ids: np.ndarray) -> int:
             return len(ids)
 
-        return Kernel("forward", self._on_rows(forward), "gradient", rows, share=lambda *_: FORWARD_SHARE)
+        return Kernel("forward", self._bind_train_data(forward), "gradient", rows, share=lambda *_: FORWARD_SHARE)
 
     @cached_property
     def back(self) -> tuple[Kernel, ...]:
@@ -125,24 +127,26 @@ class Backward:
         A slope is a gradient of the mean loss: the argument is taken with respect to the stage's outputs, the result
         with respect to its inputs. The first stage returns None as its slope.
         """
-        return tuple(self._back(i) for i in range(len(self.stages)))
+        return tuple(self._stage_kernel(i) for i in range(len(self.stages)))
 
-    def _back(self, place: int) -> Kernel:
-        stage = self.stages[place]
+    def _stage_kernel(self, index: int) -> Kernel:
+        stage = self.stages[index]
 
-        def back(own: PyTree, inputs: Array, slope: Any) -> tuple[Any, Any]:
-            if place:
-                return jax.vjp(stage.apply, own, inputs)[1](slope)  # type: ignore[no-any-return]
-            [gradient] = jax.vjp(lambda own: stage.apply(own, inputs), own)[1](slope)
+        def back(params: PyTree, inputs: Array, slope: Any) -> tuple[Any, Any]:
+            if index:
+                return jax.vjp(stage.apply, params, inputs)[1](slope)  # type: ignore[no-any-return]
+            [gradient] = jax.vjp(lambda params: stage.apply(params, inputs), params)[1](slope)
             return gradient, None
 
-        def rows(_own: PyTree, _inputs: Array, slope: Any) -> int:
+        def rows(_params: PyTree, _inputs: Array, slope: Any) -> int:
             return int(jax.tree.leaves(slope)[0].shape[0])
 
         def share(*_: Any) -> float:
-            return (1 - FORWARD_SHARE) * self.work[place] / sum(self.work)
+            return (1 - FORWARD_SHARE) * self.work[index] / sum(self.work)
 
-        return Kernel(f"back {place}", jit_of(self.model, back, place), "gradient", rows, share=share, continues=True)
+        return Kernel(
+            f"back {index}", cached_jit(self.model, back, index), "gradient", rows, share=share, continues=True
+        )
 
     @cached_property
     def work(self) -> tuple[int, ...]:
@@ -150,13 +154,13 @@ class Backward:
 
         The positions of an image are its pixels; a dense layer's output has one position.
         """
-        make: Any = jax.ShapeDtypeStruct
-        inputs = make((1, *self.dataset.input_shape), self.dataset.train_inputs.dtype)
+        shape_struct: Any = jax.ShapeDtypeStruct
+        inputs = shape_struct((1, *self.dataset.input_shape), self.dataset.train_inputs.dtype)
         params, work = self.shapes, []
         for stage in self.stages:
             inputs = jax.eval_shape(stage.apply, stage.own(params), inputs)
-            places = math.prod(jax.tree.leaves(inputs)[0].shape[1:-1])
-            work.append(places * sum(leaf.size for leaf in jax.tree.leaves(stage.own(params))))
+            positions = math.prod(jax.tree.leaves(inputs)[0].shape[1:-1])
+            work.append(positions * sum(leaf.size for leaf in jax.tree.leaves(stage.own(params))))
         return tuple(work)
 
     @cached_property
@@ -172,11 +176,11 @@ class Backward:
         """The multiplications of each leaf by its index, from the last one used to the first; state comes last."""
         names, prepared = self.leaf_names, self.model.setup.prepared
         if prepared is not None and prepared.work is not None:
-            places = {name: i for i, name in enumerate(names)}
-            used = {places[name]: work for name, work in prepared.work().items()}
+            indices = {name: i for i, name in enumerate(names)}
+            used = {indices[name]: work for name, work in prepared.work().items()}
         else:
             used = self._traced_work()
-        state = {i for i, name in enumerate(names) if self.model.has_shared_state and name.split("/")[0] == STATE}
+        state = {i for i, name in enumerate(names) if self.model.has_shared_state and name.split("/")[0] == STATE_KEY}
         work = {i: max(1, used[i]) for i in reversed(used) if i not in state}
         return work | {i: 0 for i in range(len(names)) if i not in work}
 
@@ -185,7 +189,7 @@ class Backward:
         data = self.dataset.train_inputs, self.dataset.train_targets, np.zeros(1, np.int32)
         batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
         traced = jax.make_jaxpr(self.model.train_loss)(self.shapes, *batch)
-        return multiplications(traced.jaxpr, [leaf.size for leaf in jax.tree.leaves(self.shapes)])
+        return multiplications_by_arg(traced.jaxpr, [leaf.size for leaf in jax.tree.leaves(self.shapes)])
 
     @property
     def early_share(self) -> float:
@@ -194,11 +198,11 @@ class Backward:
 
     def ready(self, leaves: tuple[int, ...]) -> Kernel:
         """Return `(gradient) -> (gradient,)`, which takes these leaves' share of the time of the last backward pass."""
-        if leaves not in self._ready:
+        if leaves not in self._ready_kernels:
             work = self.leaf_work
             share = (1 - self.early_share) * (sum(work[i] for i in leaves) / (sum(work.values()) or 1))
-            self._ready[leaves] = Kernel(
-                f"back {len(self._ready)}",
+            self._ready_kernels[leaves] = Kernel(
+                f"back {len(self._ready_kernels)}",
                 lambda gradient: (gradient,),
                 "gradient",
                 rows=lambda _: 0,
@@ -207,10 +211,10 @@ class Backward:
                 forwards=(0,),
                 on_host=lambda gradient: (gradient,),
             )
-        return self._ready[leaves]
+        return self._ready_kernels[leaves]
 
     @cached_property
-    def _ready(self) -> dict[tuple[int, ...], Kernel]:
+    def _ready_kernels(self) -> dict[tuple[int, ...], Kernel]:
         return {}
 
     # --- leaves ---------------------------------------------------------------------------------------------------
@@ -244,7 +248,7 @@ def _share_of_rows(params: Params, ids: np.ndarray, whole: Any, *_: Any) -> Any:
     return len(ids) / _num_rows(params, ids, whole)
 
 
-def _contribution(
+def _weighted_gradient(
     model: Model, params: Params, inputs: Array, targets: Array, ids: Array, whole: Any, draws: Sequence[Any] = ()
 ) -> tuple[Any, Any]:
     """Return the loss and the gradient of the samples `ids`, weighted by their share of the whole batch."""

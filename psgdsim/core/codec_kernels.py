@@ -12,11 +12,11 @@ from psgdsim.base import rng, trees
 from psgdsim.base.errors import CodecError
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Payload, PyTree
-from psgdsim.base.xla.jit import jit_of
+from psgdsim.base.xla.jit import cached_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.host import uncompiled
 from psgdsim.codecs.shapes import payload_shapes
-from psgdsim.core.codec_times import CountedAs
+from psgdsim.core.codec_times import TimedFunction
 from psgdsim.core.node import Kernel
 from psgdsim.core.postprocessors import Postprocessor, UpdateContext
 
@@ -25,10 +25,10 @@ TOO_LARGE: Final = -1
 
 OnNonfinite = Literal["fail", "skip"] | None
 
-SKIPPING: Final = ", or leave out such updates with on_nonfinite: skip"
+SKIP_ADVICE: Final = ", or leave out such updates with on_nonfinite: skip"
 """The end of an error message that suggests `on_nonfinite: skip`."""
 
-DECODED: Final = (0, 2)
+TIMED_DECODE_ARGS: Final = (0, 2)
 """The `decode` arguments whose bytes take time: the payload and the update. The state is mostly the sender's."""
 
 UPLINK: Final = "codec"
@@ -39,7 +39,7 @@ DOWNLINK: Final = "downlink codec"
 
 
 @dataclass(frozen=True)
-class Coding:
+class CodecKernels:
     """The kernels that encode and decode the updates of one direction, uplink or downlink.
 
     Args:
@@ -58,32 +58,32 @@ class Coding:
     is_whole: bool = False
 
     @cached_property
-    def whole(self) -> Coding:
+    def whole(self) -> CodecKernels:
         """The same kernels for encoding whole models."""
         return replace(self, is_whole=True)
 
     @property
     def has_guard(self) -> bool:
         """Whether updates are checked for non-finite values."""
-        return not self.codec.is_identity or self.on_nonfinite == "fail" or self._skips
+        return not self.codec.is_identity or self.on_nonfinite == "fail" or self._skips_nonfinite
 
     @property
-    def _skips(self) -> bool:
+    def _skips_nonfinite(self) -> bool:
         return self.on_nonfinite == "skip" and not self.is_whole
 
-    def _timed(self) -> tuple[int, ...] | None:
+    def _timed_arguments(self) -> tuple[int, ...] | None:
         return () if self.codec.is_identity else None
 
     @cached_property
     def init(self) -> Kernel:
         """`(like) -> state`: the initial state of an encoder or decoder."""
-        init = CountedAs(jit_of(self.codec, self.codec.init), lambda _like: ())  # it is no part of a step
-        return Kernel("init_codec", init, "codec", timed=self._timed())
+        init = TimedFunction(cached_jit(self.codec, self.codec.init), lambda _like: ())  # it is no part of a step
+        return Kernel("init_codec", init, "codec", timed=self._timed_arguments())
 
     @cached_property
     def encode(self) -> Kernel:
         """`(update, state, rank, step) -> (payload, state)`; the random key is derived from rank and step."""
-        kernel = self._encode()
+        kernel = self._encode_kernel()
         if not self.postprocessors:
             return kernel
 
@@ -96,10 +96,10 @@ class Coding:
                 update = postprocessor(update, UpdateContext(key, step, self.is_whole))
             return kernel.function(update, state, rank, step)
 
-        name = " and ".join([*dict.fromkeys(each.name for each in self.postprocessors), "encode"])
+        name = " and ".join([*dict.fromkeys(hook.name for hook in self.postprocessors), "encode"])
         return replace(kernel, name=name, function=encode, forwards=None, on_host=None)
 
-    def _encode(self) -> Kernel:
+    def _encode_kernel(self) -> Kernel:
         @functools.cache
         def base() -> Any:
             with jax.ensure_compile_time_eval():
@@ -109,98 +109,100 @@ class Coding:
         pack = self.codec.pack
 
         def encode_at(update: PyTree, state: Any, rank: int, step: int) -> Any:
-            payload, after, mark = encode(update, state, base(), rank, step)
-            return (payload, after), mark
+            payload, new_state, mark = encode(update, state, base(), rank, step)
+            return (payload, new_state), mark
 
         def encode_packed(update: PyTree, state: Any, rank: int, step: int) -> Any:
             assert pack is not None  # it needs concrete values, so a simulation calls this without tracing it
-            (payload, after), mark = encode_at(update, state, rank, step)
-            return (pack(trees.numbers(payload), update), after), mark
+            (payload, new_state), mark = encode_at(update, state, rank, step)
+            return (pack(trees.to_host(payload), update), new_state), mark
 
         def forward(update: PyTree, state: Any, _rank: int, _step: int) -> Any:
             return update, state
 
         if not self.has_guard:
             return Kernel("encode", forward, "codec", forwards=(0, 1), on_host=forward, timed=())
-        function = encode_at if pack is None else CountedAs(encode_packed, encode_at)
-        return Kernel("encode", function, "codec", judge=self._judge, timed=self._timed())
+        function = encode_at if pack is None else TimedFunction(encode_packed, encode_at)
+        return Kernel("encode", function, "codec", judge=self._deferred_check, timed=self._timed_arguments())
 
     def _compiled_encoder(self) -> Callable[..., Any]:
         def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
-            update, key, mark = self._prepared(update, key, rank, step)
-            payload, after = self.codec.encode(update, state, key)
+            update, key, mark = self._prepare_update(update, key, rank, step)
+            payload, new_state = self.codec.encode(update, state, key)
             too_large = _has_nonfinite(payload) & (mark == 0)
-            if self._skips:
+            if self._skips_nonfinite:
                 blank = self.codec.encode(jax.tree.map(lambda leaf: 0 * leaf, update), state, key)
-                payload, after = _choose(too_large, blank, (payload, after))
-            return payload, after, jax.numpy.where(too_large, TOO_LARGE, mark)
+                payload, new_state = _select_tree(too_large, blank, (payload, new_state))
+            return payload, new_state, jax.numpy.where(too_large, TOO_LARGE, mark)
 
-        return jit_of(self.codec, encode, self._skips)
+        return cached_jit(self.codec, encode, self._skips_nonfinite)
 
     def _host_encoder(self) -> Callable[..., Any]:
-        prepared = jit_of(self.codec, self._prepared, self._skips)
+        prepared = cached_jit(self.codec, self._prepare_update, self._skips_nonfinite)
 
         def encode(update: PyTree, state: Any, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
             update, key, mark = prepared(update, key, rank, step)
-            if mark and not self._skips:  # the run ends, and must not blame the user's code for failing at NaN
+            if (
+                mark and not self._skips_nonfinite
+            ):  # the run ends, and must not blame the user's code for failing at NaN
                 update = jax.tree.map(jnp.ones_like, update)
-            payload, after = self.codec.encode(update, state, key)
+            payload, new_state = self.codec.encode(update, state, key)
             if not mark and not _is_finite(payload):
                 mark = jnp.full_like(mark, TOO_LARGE)
-                if self._skips:
-                    payload, after = self.codec.encode(jax.tree.map(jnp.zeros_like, update), state, key)
-            return payload, after, mark
+                if self._skips_nonfinite:
+                    payload, new_state = self.codec.encode(jax.tree.map(jnp.zeros_like, update), state, key)
+            return payload, new_state, mark
 
         return uncompiled(encode)
 
     @cached_property
     def guard(self) -> Kernel:
         """`(update, rank, step) -> update`: check an update as `encode` does, for updates encoded another way."""
-        marked = jit_of(self.codec, self._marked, self._skips)
+        marked = cached_jit(self.codec, self._mark_nonfinite, self._skips_nonfinite)
 
         def judge(update: PyTree, rank: int, step: int) -> Callable[[Any], bool]:
-            return self._judge(update, None, rank, step)
+            return self._deferred_check(update, None, rank, step)
 
         return Kernel("guard", lambda update, _rank, _step: marked(update), judge=judge)
 
-    def _prepared(self, update: PyTree, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
+    def _prepare_update(self, update: PyTree, key: Key, rank: int, step: int) -> tuple[Any, Any, Any]:
         """Return the update to encode, the key of this message, and the update's mark."""
         key = jax.random.fold_in(jax.random.fold_in(key, rank), step)
-        update, mark = self._marked(update)
+        update, mark = self._mark_nonfinite(update)
         return update, key, mark
 
-    def _marked(self, update: PyTree) -> tuple[Any, Any]:
+    def _mark_nonfinite(self, update: PyTree) -> tuple[Any, Any]:
         """Return the update to encode, and the 1-based index of its first non-finite leaf (0: none)."""
         is_nonfinite = jnp.stack([~jnp.isfinite(leaf).all() for leaf in jax.tree.leaves(update)])
         mark = jnp.where(is_nonfinite.any(), 1 + jnp.argmax(is_nonfinite), 0)
-        if self._skips:
+        if self._skips_nonfinite:
             update = jax.tree.map(lambda leaf: jnp.where(mark == 0, leaf, 0), update)
         return update, mark
 
-    def _judge(self, update: PyTree, _state: Any, rank: int, step: int) -> Callable[[Any], bool]:
+    def _deferred_check(self, update: PyTree, _state: Any, rank: int, step: int) -> Callable[[Any], bool]:
         """Return the deferred check of an update's mark; it raises if the update must not be used."""
         structure: Any = jax.tree.structure(update)
 
         def check(mark: Any) -> bool:
-            place = int(mark)
-            if place and not self._skips:
+            code = int(mark)
+            if code and not self._skips_nonfinite:
                 names = [name for name, _ in trees.named_leaves(structure.unflatten(range(structure.num_leaves)))]
-                fault = self._too_large() if place == TOO_LARGE else self._nonfinite_message(names[place - 1])
+                fault = self._overflow_message() if code == TOO_LARGE else self._nonfinite_message(names[code - 1])
                 raise CodecError(f"rank {rank}, step {step}: {fault}")
-            return place != 0
+            return code != 0
 
         return check
 
-    def _too_large(self) -> str:
+    def _overflow_message(self) -> str:
         return (
             f"the {'model' if self.is_whole else 'update'} has values that are too large for the codec, which makes "
-            f"NaN or infinity of them; choose another codec{'' if self.is_whole else SKIPPING}"
+            f"NaN or infinity of them; choose another codec{'' if self.is_whole else SKIP_ADVICE}"
         )
 
     def _nonfinite_message(self, leaf: str) -> str:
         return (
             f"the {'model' if self.is_whole else 'update'} of {leaf} has NaN or infinity in it; lower "
-            f"optimizer.learning_rate{'' if self.on_nonfinite == 'skip' else SKIPPING}"
+            f"optimizer.learning_rate{'' if self.on_nonfinite == 'skip' else SKIP_ADVICE}"
         )
 
     @cached_property
@@ -213,34 +215,34 @@ class Coding:
         def decode(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
             if not self.codec.is_on_host:
                 self._check_payload(payload, like)
-            update, after = self.codec.decode(payload, state, like)
+            update, new_state = self.codec.decode(payload, state, like)
             got, expected = trees.shapes(update), trees.shapes(like)
             if got != expected:
                 raise CodecError(
                     f"the codec decodes to {got}; expected the shapes and dtypes of the update, {expected}"
                 )
-            return update, after
+            return update, new_state
 
-        decode = _on_zeros(uncompiled(decode)) if self.codec.is_on_host else jit_of(self.codec, decode)
+        decode = _with_zero_template(uncompiled(decode)) if self.codec.is_on_host else cached_jit(self.codec, decode)
         unpack = self.codec.unpack
         if unpack is None:
             if not self.codec.is_identity:
                 template: Any = "unread" if self.codec.is_on_host else True
-                return Kernel("decode", decode, "codec", timed=DECODED, has_template=template)
+                return Kernel("decode", decode, "codec", timed=TIMED_DECODE_ARGS, has_template=template)
 
             def forward(payload: Payload, state: Any, like: PyTree) -> Any:
-                return (payload, state) if _look_alike(payload, like) else NotImplemented
+                return (payload, state) if _have_same_types(payload, like) else NotImplemented
 
             return Kernel("decode", decode, "codec", forwards=(0, 1), on_host=forward, timed=())
 
         def decode_packed(payload: Payload, state: Any, like: PyTree) -> tuple[Any, Any]:
-            return decode(unpack(trees.numbers(payload), like), state, like)
+            return decode(unpack(trees.to_host(payload), like), state, like)
 
         def decode_blank(state: Any, like: PyTree) -> tuple[Any, Any]:
             blank = jax.tree.map(lambda leaf: jnp.zeros(leaf.shape, leaf.dtype), payload_shapes(self.codec, like))
             return decode(blank, state, like), like  # with `like`, the result is not taken for a constant
 
-        return Kernel("decode", CountedAs(decode_packed, decode_blank, first=1), "codec", timed=DECODED)
+        return Kernel("decode", TimedFunction(decode_packed, decode_blank, first=1), "codec", timed=TIMED_DECODE_ARGS)
 
     def _check_payload(self, payload: Payload, like: PyTree) -> None:
         """Raise unless a payload has this codec's structure and shapes; free after compilation."""
@@ -252,10 +254,10 @@ class Coding:
             raise CodecError(f"a payload has {trees.shapes(payload)}; expected {trees.shapes(expected)}")
 
 
-def _look_alike(one: Any, other: Any) -> bool:
+def _have_same_types(tree: Any, other: Any) -> bool:
     """Return whether two pytrees have the same structure, shapes and dtypes."""
-    leaves, others = jax.tree.leaves(one), jax.tree.leaves(other)
-    structure: Any = jax.tree.structure(one)
+    leaves, others = jax.tree.leaves(tree), jax.tree.leaves(other)
+    structure: Any = jax.tree.structure(tree)
     return bool(structure == jax.tree.structure(other)) and all(
         (leaf.shape, leaf.dtype) == (like.shape, like.dtype) for leaf, like in zip(leaves, others, strict=True)
     )
@@ -267,7 +269,7 @@ def _has_nonfinite(payload: Payload) -> Any:
     return jnp.any(jnp.stack([~jnp.isfinite(leaf).all() for leaf in floats])) if floats else jnp.bool_(False)
 
 
-def _on_zeros(decode: Callable[..., Any]) -> Callable[..., Any]:
+def _with_zero_template(decode: Callable[..., Any]) -> Callable[..., Any]:
     """Return a decoder that cannot read its template, so that all receivers of a message get the same result."""
 
     def zeros(leaf: Any) -> Any:
@@ -282,6 +284,6 @@ def _is_finite(payload: Payload) -> bool:
     return all(np.isfinite(array).all() for array in arrays if jnp.issubdtype(array.dtype, jnp.floating))
 
 
-def _choose(is_first: Any, first: Any, second: Any) -> Any:
+def _select_tree(is_first: Any, first: Any, second: Any) -> Any:
     """Select one of two pytrees with the same shapes."""
     return jax.tree.map(lambda a, b: jax.numpy.where(is_first, a, b), first, second)

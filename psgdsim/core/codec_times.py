@@ -10,23 +10,23 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Each, Parted, PerRank
-from psgdsim.base.xla.passes import Pass, passes
+from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
+from psgdsim.base.xla.passes import MemoryPass, count_passes
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.node import Kernel
 
-MAX_KNOWN: Final = 4096
+MAX_CACHED_SHAPES: Final = 4096
 """The most shapes of arguments that are kept for one kernel."""
 
-_KNOWN: Final[WeakKeyDictionary[Kernel, dict[Any, float | None]]] = WeakKeyDictionary()
+_TIME_CACHE: Final[WeakKeyDictionary[Kernel, dict[Any, float | None]]] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True, eq=False)
-class CountedAs:
+class TimedFunction:
     """A kernel's function, timed by the operations of `timing_proxy` on the arguments from `first` on."""
 
     function: Callable[..., Any]
-    counted: Callable[..., Any]
+    timing_proxy: Callable[..., Any]
     first: int = 0
 
     def __call__(self, *arguments: Any) -> Any:
@@ -34,9 +34,9 @@ class CountedAs:
         return self.function(*arguments)
 
 
-def forget_times() -> None:
+def clear_time_cache() -> None:
     """Empty the cache of `codec_seconds`, after a change of a variable that a kernel reads."""
-    _KNOWN.clear()
+    _TIME_CACHE.clear()
 
 
 def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerator) -> float:
@@ -44,56 +44,58 @@ def codec_seconds(kernel: Kernel, arguments: tuple[Any, ...], device: Accelerato
 
     Only the shapes and dtypes of arrays matter. A kernel that jax cannot trace takes one pass over its arguments.
     """
-    first = kernel.function.first if isinstance(kernel.function, CountedAs) else 0
+    first = kernel.function.first if isinstance(kernel.function, TimedFunction) else 0
     leaves, tree = jax.tree.flatten(arguments[first:])
-    known = _KNOWN.setdefault(kernel, {})
-    if len(known) > MAX_KNOWN:
-        known.clear()
+    cache = _TIME_CACHE.setdefault(kernel, {})
+    if len(cache) > MAX_CACHED_SHAPES:
+        cache.clear()
     for is_static in (False, True):  # plain numbers, such as the step, are part of the key only if they set shapes
-        examples = [_example(leaf, is_static=is_static) for leaf in leaves]
-        key = device, is_static, tree, *(_kind(each, is_static) for each in examples)
-        if key not in known:
-            found = _traced(kernel, tree, examples, is_static=is_static)
-            known[key] = None if found is None else _seconds(found, device)
-        if (seconds := known[key]) is not None:
+        examples = [_single_rank_leaf(leaf, is_static=is_static) for leaf in leaves]
+        key = device, is_static, tree, *(_leaf_cache_key(leaf, is_static) for leaf in examples)
+        if key not in cache:
+            counts = _trace_passes(kernel, tree, examples, is_static=is_static)
+            cache[key] = None if counts is None else _roofline_seconds(counts, device)
+        if (seconds := cache[key]) is not None:
             return seconds
-    nbytes = sum(math.prod(each.shape) * each.dtype.itemsize for each in examples if hasattr(each, "dtype"))
+    nbytes = sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in examples if hasattr(leaf, "dtype"))
     return float(nbytes / device.memory_bandwidth)
 
 
-def _seconds(found: Counter[Pass], device: Accelerator) -> float:
+def _roofline_seconds(counts: Counter[MemoryPass], device: Accelerator) -> float:
     return math.fsum(
         num * max(device.launch_time, operations / device.rate, nbytes / device.memory_bandwidth)
-        for (operations, nbytes), num in found.items()
+        for (operations, nbytes), num in counts.items()
     )
 
 
-def _example(leaf: Any, *, is_static: bool) -> Any:
+def _single_rank_leaf(leaf: Any, *, is_static: bool) -> Any:
     """Return one rank's leaf of the arguments."""
     if type(leaf) is Each or (type(leaf) is PerRank and is_static):
-        raise Parted("the time of a codec may differ between ranks")
+        raise EngineNotApplicable("the time of a codec may differ between ranks")
     return leaf.items[0] if type(leaf) is PerRank else leaf
 
 
-def _kind(leaf: Any, is_static: bool) -> Any:  # noqa: FBT001 - private
+def _leaf_cache_key(leaf: Any, is_static: bool) -> Any:  # noqa: FBT001 - private
     if hasattr(leaf, "dtype"):
         return tuple(leaf.shape), leaf.dtype
     return leaf if isinstance(leaf, Hashable) and (is_static or not isinstance(leaf, int | float)) else type(leaf)
 
 
-def _traced(kernel: Kernel, tree: Any, leaves: Sequence[Any], *, is_static: bool) -> Counter[Pass] | None:
+def _trace_passes(kernel: Kernel, tree: Any, leaves: Sequence[Any], *, is_static: bool) -> Counter[MemoryPass] | None:
     """Return the passes of a call, without those of its check for NaN; None if it needs values."""
     shape_of: Any = jax.ShapeDtypeStruct
     data = {i: shape_of(leaf.shape, leaf.dtype) for i, leaf in enumerate(leaves) if hasattr(leaf, "dtype")}
     data |= {i: leaf for i, leaf in enumerate(leaves) if isinstance(leaf, int | float) and not is_static}
 
-    def function(given: dict[int, Any]) -> Any:
-        arguments = tree.unflatten([given.get(i, leaf) for i, leaf in enumerate(leaves)])
-        result = (kernel.function.counted if isinstance(kernel.function, CountedAs) else kernel.function)(*arguments)
+    def function(traced: dict[int, Any]) -> Any:
+        arguments = tree.unflatten([traced.get(i, leaf) for i, leaf in enumerate(leaves)])
+        result = (kernel.function.timing_proxy if isinstance(kernel.function, TimedFunction) else kernel.function)(
+            *arguments
+        )
         return result if kernel.judge is None else result[0]
 
     try:
         closed = jax.make_jaxpr(function)(data)
     except Exception:  # a user's kernel may raise anything for a tracer; the real call reports any other error
         return None
-    return passes(closed.jaxpr)
+    return count_passes(closed.jaxpr)

@@ -12,11 +12,11 @@ Activity = Literal["compute", "encode", "transfer", "wait"]
 ACTIVITIES: tuple[Activity, ...] = ("compute", "encode", "transfer", "wait")
 """In order of precedence: computing while sending counts as compute; waiting for bytes in flight counts as transfer."""
 
-RECORDED: Final = "recorded_"
+RECORDED_PREFIX: Final = "recorded_"
 """The prefix of the column for a recorded value whose name psgdsim uses too."""
 
 
-class Step(NamedTuple):
+class StepMeasurements(NamedTuple):
     """The measurements of one step of one rank: numbers, or arrays for several steps or ranks.
 
     Attributes:
@@ -38,65 +38,65 @@ class Step(NamedTuple):
     staleness: Any = 0
 
 
-class Column(NamedTuple):
+class StepColumn(NamedTuple):
     """A column of `steps.csv`.
 
     Attributes:
         name: its name.
         value: computes the column's value for each row; None if not every row has a value.
-        if_recorded: what happens when a program records this name. `moved`, under `RECORDED`, breaks no program.
+        if_recorded: what happens when a program records this name. `moved`, under `RECORDED_PREFIX`, breaks no program.
         is_leading: whether it is in the header from the start, before all columns that are not.
         is_metric: whether its mean over ranks means something, so that it can be plotted.
     """
 
     name: str
-    value: Callable[[Step], Any] | None = None
+    value: Callable[[StepMeasurements], Any] | None = None
     if_recorded: Literal["moved", "refused", "taken"] = "moved"
     is_leading: bool = False
     is_metric: bool = False
 
 
-def _seconds(place: int) -> Column:
-    return Column(f"{ACTIVITIES[place]}_s", lambda step: step.seconds[place], "refused", True, is_metric=True)
+def _activity_column(index: int) -> StepColumn:
+    return StepColumn(f"{ACTIVITIES[index]}_s", lambda step: step.seconds[index], "refused", True, is_metric=True)
 
 
 COLUMNS: Final = (
-    Column("rank", lambda step: step.rank, "refused", is_leading=True),
-    Column("step", lambda step: step.step, "refused", is_leading=True),
-    Column("time", lambda step: step.time, "refused", is_leading=True),
-    Column("loss", None, "taken", is_leading=True, is_metric=True),
-    Column("bytes", lambda step: step.nbytes, "refused", is_leading=True),
-    Column("staleness", lambda step: step.staleness, "taken", is_leading=True, is_metric=True),
-    *map(_seconds, range(len(ACTIVITIES))),
-    Column("samples", lambda step: step.samples),
-    Column("incarnation"),
-    Column("partner", None, "taken"),
-    Column("time_s"),  # data frames and trackers give this name to `time`
+    StepColumn("rank", lambda step: step.rank, "refused", is_leading=True),
+    StepColumn("step", lambda step: step.step, "refused", is_leading=True),
+    StepColumn("time", lambda step: step.time, "refused", is_leading=True),
+    StepColumn("loss", None, "taken", is_leading=True, is_metric=True),
+    StepColumn("bytes", lambda step: step.nbytes, "refused", is_leading=True),
+    StepColumn("staleness", lambda step: step.staleness, "taken", is_leading=True, is_metric=True),
+    *map(_activity_column, range(len(ACTIVITIES))),
+    StepColumn("samples", lambda step: step.samples),
+    StepColumn("incarnation"),
+    StepColumn("partner", None, "taken"),
+    StepColumn("time_s"),  # data frames and trackers give this name to `time`
 )
 
-STEP_COLUMNS: Final = tuple(each.name for each in COLUMNS if each.is_leading)
-RESERVED: Final = frozenset(each.name for each in COLUMNS if each.if_recorded == "refused")
-RENAMED: Final = frozenset(each.name for each in COLUMNS if each.if_recorded == "moved")
-NO_METRICS: Final = frozenset(each.name for each in COLUMNS if not each.is_metric)
-_COMPUTED: Final = tuple((each.name, each.value) for each in COLUMNS if each.value is not None)
+STEP_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.is_leading)
+RESERVED_COLUMNS: Final = frozenset(column.name for column in COLUMNS if column.if_recorded == "refused")
+PREFIXED_COLUMNS: Final = frozenset(column.name for column in COLUMNS if column.if_recorded == "moved")
+NON_METRIC_COLUMNS: Final = frozenset(column.name for column in COLUMNS if not column.is_metric)
+_COMPUTED_COLUMNS: Final = tuple((column.name, column.value) for column in COLUMNS if column.value is not None)
 
 
-def row_of(step: Step) -> dict[str, Any]:
+def step_row(step: StepMeasurements) -> dict[str, Any]:
     """Return the row of a step, without the values that its program records."""
-    return {name: value(step) for name, value in _COMPUTED}
+    return {name: value(step) for name, value in _COMPUTED_COLUMNS}
 
 
-def as_columns(rank: int, values: Mapping[str, Any]) -> dict[str, Any]:
+def recorded_columns(rank: int, values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the values that a rank's program records, by their columns in a step's row.
 
     Raises:
         ProgramError: a name is reserved, or a value is not a number.
     """
     for name, value in values.items():
-        if name in RESERVED:
+        if name in RESERVED_COLUMNS:
             raise ProgramError(f"rank {rank} records {name!r}, which is filled in for every step; rename it")
         is_plain = isinstance(value, bool | int | float)
         if not (is_plain or (hasattr(value, "dtype") and name != "staleness")):
             expected = "a plain number" if name == "staleness" else "a number or a value"
             raise ProgramError(f"rank {rank} records {name}={value!r}; expected {expected}")
-    return {RECORDED + name if name in RENAMED else name: value for name, value in values.items()}
+    return {RECORDED_PREFIX + name if name in PREFIXED_COLUMNS else name: value for name, value in values.items()}

@@ -11,14 +11,14 @@ import operator
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
-from psgdsim.base.copies import frozen, frozen_payload, of_kinds, received, writable
+from psgdsim.base.copies import frozen_copy, frozen_payload, match_array_types, writable_copy, writable_payload
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.log import warn
 from psgdsim.base.sources import is_built_in
 from psgdsim.base.tensors import is_tensor
 from psgdsim.base.types import Array, Params, Payload, PyTree
-from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import ANY, Collective, Kernel, Message, Node, Take
 from psgdsim.core.wrapped_node import WrappedNode
 
@@ -50,36 +50,38 @@ class CopyingNode(WrappedNode):
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         if kernel.is_mapped and arguments:
-            _check_list(f"task.{kernel.name}", arguments[0])
+            _check_model_list(f"task.{kernel.name}", arguments[0])
         if kernel.as_impure is not None:
             return await self._node.compute(kernel.as_impure, *arguments)
-        return await self._node.compute(kernel, *frozen(arguments))
+        return await self._node.compute(kernel, *frozen_copy(arguments))
 
     async def iterate(self, kernel: Kernel, num: int, carry: PyTree, *arguments: Any) -> Any:
         if kernel.as_impure is not None:
             return await Node.iterate(self, kernel, num, carry, *arguments)
-        return await self._node.iterate(kernel, integer(num), frozen(carry), *frozen(arguments))
+        return await self._node.iterate(kernel, to_python_int(num), frozen_copy(carry), *frozen_copy(arguments))
 
     async def read(self, value: PyTree) -> Any:
-        return writable(await self._node.read(frozen(value)))
+        return writable_copy(await self._node.read(frozen_copy(value)))
 
     # --- messages ---------------------------------------------------------------------------------------------
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
-        await self._node.send(integer(dst), frozen_payload(payload), tag=tag)
+        await self._node.send(to_python_int(dst), frozen_payload(payload), tag=tag)
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
-        await self._node.multicast(integers(dsts), frozen_payload(payload), tag=tag)
+        await self._node.multicast(to_python_ints(dsts), frozen_payload(payload), tag=tag)
 
     async def send_each(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
-        await self._node.send_each(integers(dsts), frozen_payload(payload), tag=tag)
+        await self._node.send_each(to_python_ints(dsts), frozen_payload(payload), tag=tag)
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
         seconds = None if timeout is None else float(timeout)
-        return _delivered(await self._node.recv(integer(src), tag=tag, timeout=seconds))
+        return _writable_message(await self._node.recv(to_python_int(src), tag=tag, timeout=seconds))
 
     async def recv_each(self, srcs: Sequence[int], take: Take, *, tag: str) -> Sequence[Any]:
-        return await self._node.recv_each(integers(srcs), lambda message: take(_delivered(message)), tag=tag)
+        return await self._node.recv_each(
+            to_python_ints(srcs), lambda message: take(_writable_message(message)), tag=tag
+        )
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
         if is_built_in(operation) and _is_immutable(vector):  # a faster engine recognizes the operation itself
@@ -90,9 +92,9 @@ class CopyingNode(WrappedNode):
 
         return await self._node.collective(copying, vector, tag=tag)
 
-    def shortcut(self, exchange: Exchange, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
-        whole = self._node.shortcut(exchange, frozen_payload(value), tag)
-        return None if whole is None else delivering(whole)
+    def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
+        shortcut = self._node.shortcut(exchange, frozen_payload(value), tag)
+        return None if shortcut is None else writable_result(shortcut)
 
     async def sleep(self, seconds: float) -> None:
         await self._node.sleep(float(seconds))
@@ -102,27 +104,27 @@ class CopyingNode(WrappedNode):
     def record(self, **values: Any) -> None:
         if isinstance(values.get("staleness"), np.generic):
             values["staleness"] = values["staleness"].item()
-        self._node.record(**frozen(values))
+        self._node.record(**frozen_copy(values))
 
     def keep_local(self, local: Mapping[str, Array]) -> None:
-        self._node.keep_local(frozen(dict(local)))
+        self._node.keep_local(frozen_copy(dict(local)))
 
     def saved_local(self) -> Mapping[str, Array]:
-        local: Mapping[str, Array] = writable(self._node.saved_local())
+        local: Mapping[str, Array] = writable_copy(self._node.saved_local())
         return local
 
     async def restore(self, state: PyTree) -> Any:
         self._must_restore = False
         saved = await self._node.restore(state)
-        return state if saved is state else of_kinds(saved, state)
+        return state if saved is state else match_array_types(saved, state)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
-        _check_list("node.checkpoint", models)
+        _check_model_list("node.checkpoint", models)
         if self._must_restore:
-            self._warn_of_unused(step, state)
-        return await self._node.checkpoint(integer(step), frozen(models), frozen(state))
+            self._warn_state_not_restored(step, state)
+        return await self._node.checkpoint(to_python_int(step), frozen_copy(models), frozen_copy(state))
 
-    def _warn_of_unused(self, step: int, state: PyTree) -> None:
+    def _warn_state_not_restored(self, step: int, state: PyTree) -> None:
         self._must_restore = False
         if jax.tree.leaves(state) and self.rank in (0, self.world_size):
             warn(
@@ -132,28 +134,28 @@ class CopyingNode(WrappedNode):
             )
 
     async def is_last(self, step: int) -> bool:
-        return await self._node.is_last(integer(step))
+        return await self._node.is_last(to_python_int(step))
 
     def end_step(self, step: int, moment: Any = None) -> None:
-        self._node.end_step(integer(step), moment)
+        self._node.end_step(to_python_int(step), moment)
 
 
-async def delivering(operation: Coroutine[Any, Any, Payload]) -> Payload:
+async def writable_result(operation: Coroutine[Any, Any, Payload]) -> Payload:
     """Return the result of a collective with arrays that belong to the caller."""
-    return received(await operation)
+    return writable_payload(await operation)
 
 
-def integer(number: Any) -> Any:
+def to_python_int(number: Any) -> Any:
     """Return an integer of numpy, jax or PyTorch as Python's, and anything else unchanged."""
     return operator.index(number) if hasattr(number, "dtype") else number
 
 
-def integers(numbers: Any) -> Any:
+def to_python_ints(numbers: Any) -> Any:
     """Return a collection of ranks as a list of Python's integers; a range stays, because groups search it faster."""
-    return numbers if isinstance(numbers, range) else [integer(number) for number in numbers]
+    return numbers if isinstance(numbers, range) else [to_python_int(number) for number in numbers]
 
 
-def _check_list(where: str, models: Any) -> None:
+def _check_model_list(where: str, models: Any) -> None:
     if isinstance(models, Mapping):
         raise ProgramError(f"{where}: expected a list of models; got a dict: write [params]")
 
@@ -162,5 +164,5 @@ def _is_immutable(tree: PyTree) -> bool:
     return not any(isinstance(leaf, np.ndarray) or is_tensor(leaf) for leaf in jax.tree.leaves(tree))
 
 
-def _delivered(message: Message) -> Message:
-    return Message(message.src, message.tag, received(message.payload))
+def _writable_message(message: Message) -> Message:
+    return Message(message.src, message.tag, writable_payload(message.payload))

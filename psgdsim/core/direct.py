@@ -8,21 +8,21 @@ from typing import Any, Final
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.models.base import Direct, key_of, seed_of
+from psgdsim.models.base import DirectCalls, batch_key, torch_seed
 
 
 def _seed(ids: Array, *draw: Any) -> Array:
-    return seed_of(key_of(ids, *draw))
+    return torch_seed(batch_key(ids, *draw))
 
 
 def _seeds(ids: Array, *draws: Any) -> Array:
     return jax.vmap(_seed)(ids, *draws)
 
 
-SEED: Final = lazy_jit(_seed)
+BATCH_SEED: Final = lazy_jit(_seed)
 """`(ids, *draw) -> seed`, as `Model.train_loss` gives it to PyTorch."""
 
-SEEDS: Final = lazy_jit(_seeds)
+BATCH_SEEDS: Final = lazy_jit(_seeds)
 """`BATCH_SEED` for each row of the arguments."""
 
 
@@ -31,11 +31,11 @@ def is_traced(*trees: PyTree) -> bool:
     return any(isinstance(leaf, jax.core.Tracer) for leaf in jax.tree.leaves(trees))
 
 
-def direct_gradient(direct: Direct, compiled: Callable[..., Any]) -> Callable[..., Any]:
+def direct_gradient(direct: DirectCalls, compiled: Callable[..., Any]) -> Callable[..., Any]:
     """Return `(params, inputs, targets, ids, *draw) -> (loss, gradient)`, which calls `compiled` if traced."""
 
     def gradient(params: Params, inputs: Array, targets: Array, ids: Array, *draw: Any) -> Any:
-        seed = SEED(ids, *draw)
+        seed = BATCH_SEED(ids, *draw)
         if is_traced(params, seed):
             return compiled(params, inputs, targets, ids, *draw)
         return direct.gradient(params, ids, seed)

@@ -13,15 +13,15 @@ from psgdsim.base import rng
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.log import logger
 from psgdsim.base.types import Array, Params
-from psgdsim.base.xla.jit import jit_of
-from psgdsim.core.metrics.base import PROBLEM, WORKERS, ModelView, Row
-from psgdsim.core.metrics.measures import Measures, MetricFailed, Predictions, blamed
-from psgdsim.core.wrong_models import blaming_params
+from psgdsim.base.xla.jit import cached_jit
+from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, EvaluationRow, ModelView
+from psgdsim.core.metrics.measures import MetricFailed, MetricSet, SamplePredictions, wrap_metric_errors
+from psgdsim.core.wrong_models import explain_param_mismatch
 from psgdsim.data.base import Dataset
-from psgdsim.data.streams import MAX_STREAMED, BatchSlots, Streamed
-from psgdsim.models.base import Model, key_of, split_state
+from psgdsim.data.streams import MAX_STREAMED_EVAL_ROWS, BatchSlots, StreamedRows
+from psgdsim.models.base import Model, batch_key, split_state
 
-__all__ = ["MAX_STREAMED", "Evaluator", "Measures"]
+__all__ = ["MAX_STREAMED_EVAL_ROWS", "Evaluator", "MetricSet"]
 
 EVALUATION_ROWS = 8192
 """Samples per call during evaluation; bounds the memory for activations."""
@@ -57,9 +57,9 @@ class Evaluator:
     model: Model
     dataset: Dataset
     max_rows: int | None = None
-    measures: Measures = field(default_factory=Measures)
+    measures: MetricSet = field(default_factory=MetricSet)
 
-    def evaluate(self, params: Params, replicas: Mapping[int, Params] | None = None) -> Row:
+    def evaluate(self, params: Params, replicas: Mapping[int, Params] | None = None) -> EvaluationRow:
         """Return `train_loss`, `test_loss`, `test_accuracy` and the measures; None where they do not apply.
 
         A metric that fails does not raise, so that the training is not lost; its error is in the row.
@@ -69,37 +69,42 @@ class Evaluator:
             replicas: each worker's parameters, by rank, if the measures need them; empty if all workers have `params`,
                 and None if they are not known.
         """
-        with blaming_params("the model to evaluate", params, self.model, self.dataset):
-            whole = self.with_state(params)
-            row = self._means(whole)
+        with explain_param_mismatch("the model to evaluate", params, self.model, self.dataset):
+            full_params = self.with_state(params)
+            row = self._standard_metrics(full_params)
         row |= {name: row.get(name) for name in self.measures.goals}
         try:
             with np.errstate(all="ignore"):  # a model that has diverged
                 row |= self._measure_model(params, row["train_loss"], replicas if self.measures.needs_replicas else {})
-                row |= self._measure_predictions(whole, replicas or {})
+                row |= self._measure_predictions(full_params, replicas or {})
         except MetricFailed as error:
-            row[PROBLEM] = str(error)
-            if not self._problems:
+            row[ERROR_KEY] = str(error)
+            if not self._logged_errors:
                 logger.info(f"{error}; the training continues")
-            self._problems.add(str(error))
+            self._logged_errors.add(str(error))
         return row
 
-    def evaluate_all(self, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]] | None) -> list[Row]:
+    def evaluate_all(
+        self, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]] | None
+    ) -> list[EvaluationRow]:
         """Return a row for each model; `replicas` has all models of each worker, and is otherwise as in `evaluate`."""
         return [
-            self.evaluate(model, None if replicas is None else {rank: each[i] for rank, each in replicas.items()})
+            self.evaluate(
+                model,
+                None if replicas is None else {rank: worker_models[i] for rank, worker_models in replicas.items()},
+            )
             for i, model in enumerate(models)
         ]
 
     def evaluate_worker(self, params: Params, worker: int) -> dict[str, float]:
-        """Return the columns of `Measures.of_workers` for a model on one worker's test samples, where defined."""
-        own = self._evaluated_shards[worker]
+        """Return the columns of `MetricSet.of_workers` for a model on one worker's test samples, where defined."""
+        shard = self._evaluated_shards[worker]
         with np.errstate(all="ignore"):
-            row = self.measures.score_workers([self._predict(self.with_state(params), own) if len(own) else None])
-        return {name: value for name in self.measures.of_workers if (value := row[WORKERS][name][0]) is not None}
+            row = self.measures.score_workers([self._predict(self.with_state(params), shard) if len(shard) else None])
+        return {name: value for name in self.measures.of_workers if (value := row[WORKERS_KEY][name][0]) is not None}
 
     @cached_property
-    def _problems(self) -> set[str]:
+    def _logged_errors(self) -> set[str]:
         return set()
 
     def with_state(self, params: Params) -> Any:
@@ -123,11 +128,11 @@ class Evaluator:
         train: Any = self.model.stateful_apply
 
         def next_state(params: Params, inputs: Array, ids: Array) -> Any:
-            return train(params, inputs, key_of(ids))[1]
+            return train(params, inputs, batch_key(ids))[1]
 
-        return jit_of(self.model, next_state)
+        return cached_jit(self.model, next_state)
 
-    def _means(self, params: Params) -> Row:
+    def _standard_metrics(self, params: Params) -> EvaluationRow:
         train_loss, _ = self._mean_metrics(params, self.dataset.train_inputs, self.dataset.train_targets)
         test_loss, accuracy = self._mean_metrics(params, self.dataset.test_inputs, self.dataset.test_targets)
         return {"train_loss": train_loss, "test_loss": test_loss, "test_accuracy": accuracy}
@@ -137,9 +142,12 @@ class Evaluator:
             return None, None
         if self.model.facts.expected_loss is not None and len(inputs) * _num_values(params) > MAX_VALUES:
             return float(self.model.facts.expected_loss(params)), None
-        num, sample = self._rows_per_call(params, inputs, targets), self._sample(inputs)
+        num, sample = self._rows_per_call(params, inputs, targets), self._subsample_ids(inputs)
         rows = len(inputs if sample is None else sample)
-        parts = [slice(at, at + num) if sample is None else sample[at : at + num] for at in range(0, rows, num)]
+        parts = [
+            slice(start, start + num) if sample is None else sample[start : start + num]
+            for start in range(0, rows, num)
+        ]
         # Read each result before the next call starts, because queued calls already hold their memory.
         sums = [[*map(float, self._sum_metrics(params, inputs[part], targets[part]))] for part in parts]
         loss = math.fsum(loss for loss, _ in sums) / rows
@@ -154,23 +162,23 @@ class Evaluator:
             num = min(num, MAX_OUTPUTS // (width * max(inputs.shape[1:2] + targets.shape[1:2])))
         if self.dataset.has_images and any(leaf.ndim == 4 for leaf in jax.tree.leaves(params)):
             num = min(num, MAX_PIXELS // math.prod(inputs.shape[1:3]))
-        if isinstance(inputs, Streamed):
+        if isinstance(inputs, StreamedRows):
             num = min(num, MAX_OUTPUTS // math.prod(inputs.shape[1:]))
         return max(1, num)
 
-    def _most_rows(self, inputs: Array) -> int:
-        return self.max_rows or (MAX_STREAMED if isinstance(inputs, Streamed) else len(inputs))
+    def _sample_limit(self, inputs: Array) -> int:
+        return self.max_rows or (MAX_STREAMED_EVAL_ROWS if isinstance(inputs, StreamedRows) else len(inputs))
 
-    def _sample(self, inputs: Array) -> np.ndarray | None:
+    def _subsample_ids(self, inputs: Array) -> np.ndarray | None:
         """Return the ids of the samples that are evaluated; None for all."""
         if isinstance(inputs, BatchSlots):  # it has only the batches that are evaluated
             return None
-        most = self._most_rows(inputs)
-        return rng.stream(0, "evaluation").choice(len(inputs), most, replace=False) if len(inputs) > most else None
+        limit = self._sample_limit(inputs)
+        return rng.stream(0, "evaluation").choice(len(inputs), limit, replace=False) if len(inputs) > limit else None
 
-    def _ids(self, inputs: Array) -> np.ndarray:
+    def _evaluated_ids(self, inputs: Array) -> np.ndarray:
         """Return the ids of the samples that are evaluated, ascending."""
-        sample = self._sample(inputs)
+        sample = self._subsample_ids(inputs)
         return np.arange(len(inputs)) if sample is None else np.sort(sample)
 
     @cached_property
@@ -182,17 +190,17 @@ class Evaluator:
             correct = 0 if model.is_correct is None else jnp.sum(model.is_correct(outputs, targets))
             return jnp.sum(model.loss(outputs, targets)), correct
 
-        return jit_of(model, sum_metrics)
+        return cached_jit(model, sum_metrics)
 
     # --- metrics of the model ---------------------------------------------------------------------------------
 
-    def _measure_model(self, params: Params, loss: Any, replicas: Mapping[int, Params] | None) -> Row:
+    def _measure_model(self, params: Params, loss: Any, replicas: Mapping[int, Params] | None) -> EvaluationRow:
         others = [] if replicas is None else [replicas[rank] for rank in sorted(replicas)] or [params]
         view = ModelView(self.model, params, loss, others, partial(self._gradient, params), lambda: self._min_loss)
         row = {}
         for name, metric in self.measures.metrics.items():
             if metric.of_model is not None:
-                with blamed(name):
+                with wrap_metric_errors(name):
                     row[name] = float(metric.of_model(view))
         return row
 
@@ -202,12 +210,12 @@ class Evaluator:
         expected = self.model.facts.expected_loss
         if expected is not None and len(inputs) * _num_values(params) > MAX_VALUES:
             return [np.asarray(leaf, float) for leaf in jax.tree.leaves(jax.grad(expected)(params))]
-        batches = self._gradient_batches(params, self._ids(inputs).astype(np.int32))
+        batches = self._gradient_batches(params, self._evaluated_ids(inputs).astype(np.int32))
         total: list[np.ndarray] = []
-        whole = sum(map(len, batches))
+        num_samples = sum(map(len, batches))
         for part in batches:
             leaves = self._batch_gradient(params, inputs[part], targets[part], part)
-            shares = [np.asarray(leaf, float) * (len(part) / whole) for leaf in leaves]
+            shares = [np.asarray(leaf, float) * (len(part) / num_samples) for leaf in leaves]
             total = [np.add(*pair) for pair in zip(total, shares, strict=True)] if total else shares
         return total
 
@@ -223,13 +231,13 @@ class Evaluator:
             gradient = jax.grad(model.train_loss)(params, inputs, targets, ids)
             return jax.tree.leaves(split_state(gradient)[0] if model.has_shared_state else gradient)
 
-        return jit_of(model, batch_gradient)
+        return cached_jit(model, batch_gradient)
 
     @cached_property
     def _min_loss(self) -> float:
         if self.model.facts.min_loss is None:
             raise ValueError("the model has no min_loss")
-        ids = self._ids(self.dataset.train_inputs)
+        ids = self._evaluated_ids(self.dataset.train_inputs)
         return float(self.model.facts.min_loss(self.dataset.train_inputs[ids], self.dataset.train_targets[ids]))
 
     # --- metrics of the predictions ---------------------------------------------------------------------------
@@ -242,7 +250,7 @@ class Evaluator:
         inputs, targets = self.dataset.test_inputs[:2], self.dataset.test_targets[:2]
         outputs = jax.eval_shape(self._predict_batch, params, inputs, targets)[0]
         are_logits = outputs.shape[:-1] == targets.shape or outputs.shape == targets.shape
-        num_outputs = outputs.size // len(targets) * len(self._ids(self.dataset.test_inputs))
+        num_outputs = outputs.size // len(targets) * len(self._evaluated_ids(self.dataset.test_inputs))
         for name, metric in scored.items():
             if metric.needs_classes and not (are_logits and (targets.dtype.kind in "iu" or self.model.is_correct)):
                 got = f"outputs of shape {outputs.shape} for targets {targets.dtype}{list(targets.shape)}"
@@ -253,46 +261,48 @@ class Evaluator:
                     "evaluate.max_rows, or give the metric a per_sample"
                 )
 
-    def _measure_predictions(self, params: Params, replicas: Mapping[int, Params]) -> Row:
+    def _measure_predictions(self, params: Params, replicas: Mapping[int, Params]) -> EvaluationRow:
         measures = self.measures
         scored = [name for name, metric in measures.metrics.items() if metric.score is not None]
         if not (scored or measures.of_workers):
             return {}
-        ids = self._ids(self.dataset.test_inputs)
-        found = self._predict(params, ids)
-        row = {name: measures.score(name, found) for name in scored}
+        ids = self._evaluated_ids(self.dataset.test_inputs)
+        predictions = self._predict(params, ids)
+        row = {name: measures.score(name, predictions) for name in scored}
         if not measures.of_workers:
             return row
 
-        def share(worker: int, own: np.ndarray) -> Predictions | None:
-            if not len(own) or (replicas and worker not in replicas):
+        def predict_shard(worker: int, shard: np.ndarray) -> SamplePredictions | None:
+            if not len(shard) or (replicas and worker not in replicas):
                 return None
             if replicas:
-                return self._predict(self.with_state(replicas[worker]), own)
-            return self._share(found, ids, own)
+                return self._predict(self.with_state(replicas[worker]), shard)
+            return self._select_predictions(predictions, ids, shard)
 
-        return row | measures.score_workers([share(*each) for each in enumerate(self._evaluated_shards)])
+        return row | measures.score_workers([predict_shard(*pair) for pair in enumerate(self._evaluated_shards)])
 
-    def _share(self, found: Predictions, ids: np.ndarray, own: np.ndarray, /) -> Predictions:
-        """Return the predictions for `own` among those for `ids`."""
-        return found.of(np.searchsorted(ids, own))
+    def _select_predictions(
+        self, predictions: SamplePredictions, ids: np.ndarray, shard: np.ndarray, /
+    ) -> SamplePredictions:
+        """Return the predictions for `shard` among those for `ids`."""
+        return predictions.select(np.searchsorted(ids, shard))
 
     @cached_property
     def _evaluated_shards(self) -> list[np.ndarray]:
         is_evaluated = np.zeros(len(self.dataset.test_inputs), bool)
-        is_evaluated[self._ids(self.dataset.test_inputs)] = True
+        is_evaluated[self._evaluated_ids(self.dataset.test_inputs)] = True
         return [shard[is_evaluated[shard]] for shard in self.measures.test_shards]
 
-    def _predict(self, params: Params, ids: np.ndarray) -> Predictions:
+    def _predict(self, params: Params, ids: np.ndarray) -> SamplePredictions:
         """Return the predictions for the test samples `ids`, which must not be empty."""
         inputs, targets = self.dataset.test_inputs, self.dataset.test_targets
         batches = []
-        for part, padded in in_parts(ids, self._rows_per_call(params, inputs, targets)):
-            found = self._predict_batch(params, inputs[padded], targets[padded])
-            outputs, columns = jax.tree.map(itemgetter(slice(len(part))), jax.device_get(found))
+        for part, padded in padded_batches(ids, self._rows_per_call(params, inputs, targets)):
+            result = self._predict_batch(params, inputs[padded], targets[padded])
+            outputs, columns = jax.tree.map(itemgetter(slice(len(part))), jax.device_get(result))
             batches.append(columns | self.measures.reduce(outputs, targets[part]))
-        return Predictions(
-            targets[ids], {name: np.concatenate([each[name] for each in batches]) for name in batches[0]}
+        return SamplePredictions(
+            targets[ids], {name: np.concatenate([batch[name] for batch in batches]) for name in batches[0]}
         )
 
     @cached_property
@@ -307,13 +317,13 @@ class Evaluator:
             first = outputs[0] if isinstance(outputs, tuple) else outputs
             return first.astype(jnp.promote_types(first.dtype, jnp.float32)), columns
 
-        return jit_of(model, predict)
+        return cached_jit(model, predict)
 
 
-def in_parts(ids: np.ndarray, num: int) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+def padded_batches(ids: np.ndarray, num: int) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Yield the samples of each call, and the same repeated up to a power of two, so that few sizes are compiled."""
-    for at in range(0, len(ids), num):
-        part = ids[at : at + num]
+    for start in range(0, len(ids), num):
+        part = ids[start : start + num]
         yield part, np.resize(part, min(num, 1 << (len(part) - 1).bit_length()))
 
 

@@ -26,30 +26,30 @@ class EvaluationLog:
 
     def __init__(self, schedule: Schedule, file: RowFile | None, earlier: Sequence[Row] = ()) -> None:
         self._schedule = schedule
-        self.rows = RowSeries.of(file, earlier)
+        self.rows = RowSeries.from_rows(file, earlier)
         self.since_best = schedule.since_best(self.rows)
 
     def add(self, rows: Sequence[Row]) -> None:
         """Insert the rows of one evaluation in step order; later evaluations may have arrived first."""
         if not rows:
             return
-        if later := self.rows[self._num_until(rows[0]["step"]) :]:
+        if later := self.rows[self._num_rows_until(rows[0]["step"]) :]:
             self.rewind(rows[0]["step"])
         self.rows.extend([*rows, *later])
         self.since_best = self._schedule.since_best([*self.since_best, *rows, *later])
 
     def rewind(self, step: int) -> None:
         """Drop the rows after a step."""
-        self.rows = self.until(step)
+        self.rows = self.rows_until(step)
         self.since_best = self._schedule.since_best(self.rows)
 
-    def until(self, step: int) -> RowSeries:
+    def rows_until(self, step: int) -> RowSeries:
         """Return a copy with the rows up to a step."""
         rows = self.rows.copy()
-        rows.truncate(self._num_until(step))
+        rows.truncate(self._num_rows_until(step))
         return rows
 
-    def _num_until(self, step: int) -> int:
+    def _num_rows_until(self, step: int) -> int:
         if not self.rows or self.rows[-1]["step"] <= step:
             return len(self.rows)
         return bisect_right(self.rows, step, key=itemgetter("step"))

@@ -11,7 +11,7 @@ from psgdsim.base.types import Payload
 T = TypeVar("T")
 
 
-class Pattern(enum.Enum):
+class CollectivePattern(enum.Enum):
     """The messages and the result of a collective; most are named after their function in `core.collectives`."""
 
     RING_ALL_REDUCE = enum.auto()
@@ -36,7 +36,7 @@ class Pattern(enum.Enum):
         return self.name.startswith("RING_")
 
 
-class Exchange(NamedTuple):
+class CollectiveSpec(NamedTuple):
     """One collective of a group.
 
     Attributes:
@@ -48,7 +48,7 @@ class Exchange(NamedTuple):
         is_gossip: whether its members are drawn anew each time, so that no process group pays off.
     """
 
-    pattern: Pattern
+    pattern: CollectivePattern
     ranks: Sequence[int]
     chunk: float | None = None
     group_size: int = 1
@@ -58,7 +58,7 @@ class Exchange(NamedTuple):
     @property
     def num_phases(self) -> int:
         """The number of parts that each member of a ring sends."""
-        num_passes = 2 if self.pattern is Pattern.RING_ALL_REDUCE else 1
+        num_passes = 2 if self.pattern is CollectivePattern.RING_ALL_REDUCE else 1
         return num_passes * (len(self.ranks) - 1)
 
 
@@ -71,7 +71,7 @@ class FastPaths:
 
     fuses_steps: bool = True
 
-    def shortcut(self, _exchange: Exchange, _value: Payload, _tag: str, /) -> Coroutine[Any, Any, Any] | None:
+    def shortcut(self, _exchange: CollectiveSpec, _value: Payload, _tag: str, /) -> Coroutine[Any, Any, Any] | None:
         """Return a collective as one event of its group; None if the caller must send its messages.
 
         All members get the same kind of answer, and must await it at once.

@@ -11,7 +11,7 @@ from psgdsim.core.node import ANY, Message
 
 
 @dataclass(eq=False, slots=True)
-class Waiter:
+class PendingReceive:
     """A pending receive: the expected sender and tag, and the callback that wakes the receiver."""
 
     src: int | None
@@ -23,7 +23,7 @@ class Waiter:
         return f"recv(tag={self.tag!r}) from {source}"
 
 
-class Loss(NamedTuple):
+class PeerLoss(NamedTuple):
     """A lost peer and the cause of the loss."""
 
     peer: int
@@ -38,22 +38,22 @@ class Mailbox:
     """
 
     def __init__(self) -> None:
-        self._kept: dict[str, OrderedDict[int, Message]] = {}  # by tag, then by arrival number
-        self._numbers: dict[tuple[int, str], deque[int]] = {}  # by sender and tag
-        self._waiters: list[Waiter] = []
-        self._handed: dict[Waiter, tuple[int, Message]] = {}
-        self._losses: deque[tuple[int, Loss]] = deque()
+        self._queued: dict[str, OrderedDict[int, Message]] = {}  # by tag, then by arrival number
+        self._arrival_numbers: dict[tuple[int, str], deque[int]] = {}  # by sender and tag
+        self._waiters: list[PendingReceive] = []
+        self._delivered: dict[PendingReceive, tuple[int, Message]] = {}
+        self._losses: deque[tuple[int, PeerLoss]] = deque()
         self._arrivals = 0
 
     @property
-    def waiters(self) -> tuple[Waiter, ...]:
+    def waiters(self) -> tuple[PendingReceive, ...]:
         """The pending receives, oldest first."""
         return tuple(self._waiters)
 
     @property
     def unread(self) -> list[Message]:
         """The messages that no receive has taken, oldest first."""
-        pairs = (pair for kept in self._kept.values() for pair in kept.items())
+        pairs = (pair for queued in self._queued.values() for pair in queued.items())
         return [message for _, message in sorted(pairs, key=lambda pair: pair[0])]
 
     # --- messages ---------------------------------------------------------------------------------------------
@@ -61,79 +61,79 @@ class Mailbox:
     def put(self, message: Message) -> None:
         """Deliver a message: wake the oldest matching receive, or queue the message."""
         self._arrivals += 1
-        if not self._hand(self._arrivals, message):
-            self._kept.setdefault(message.tag, OrderedDict())[self._arrivals] = message
-            self._numbers.setdefault((message.src, message.tag), deque()).append(self._arrivals)
+        if not self._wake_receiver(self._arrivals, message):
+            self._queued.setdefault(message.tag, OrderedDict())[self._arrivals] = message
+            self._arrival_numbers.setdefault((message.src, message.tag), deque()).append(self._arrivals)
 
     def put_back(self, message: Message) -> None:
         """Requeue a message that woke a receive but was never consumed; call this before `cancel` for that receive.
 
         The message keeps its arrival number: it goes to another receive, or is queued ahead of all later messages.
         """
-        numbers = (number for number, handed in self._handed.values() if handed is message)
+        numbers = (number for number, handed in self._delivered.values() if handed is message)
         number = next(numbers, 0)
-        if self._hand(number, message):
+        if self._wake_receiver(number, message):
             return
         slot = message.src, message.tag
-        kept = {**self._kept.get(message.tag, {}), number: message}
-        self._kept[message.tag] = OrderedDict(sorted(kept.items(), key=lambda pair: pair[0]))
-        self._numbers[slot] = deque(sorted([*self._numbers.get(slot, ()), number]))
+        queued = {**self._queued.get(message.tag, {}), number: message}
+        self._queued[message.tag] = OrderedDict(sorted(queued.items(), key=lambda pair: pair[0]))
+        self._arrival_numbers[slot] = deque(sorted([*self._arrival_numbers.get(slot, ()), number]))
 
-    def _hand(self, number: int, message: Message) -> bool:
+    def _wake_receiver(self, number: int, message: Message) -> bool:
         """Wake the oldest receive that matches a message; return False if there is none."""
         for waiter in self._waiters:
             if waiter.tag == message.tag and waiter.src in (ANY, message.src):
                 self._waiters.remove(waiter)
-                self._handed[waiter] = number, message
+                self._delivered[waiter] = number, message
                 waiter.wake(message)
                 return True
         return False
 
     def take(self, src: int | None, tag: str) -> Message | None:
         """Remove and return the oldest matching queued message, or None."""
-        kept: Mapping[int, Message] = self._kept.get(tag, {})
-        numbers: Iterable[int] = kept if src is ANY else self._numbers.get((src, tag), ())
+        queued: Mapping[int, Message] = self._queued.get(tag, {})
+        numbers: Iterable[int] = queued if src is ANY else self._arrival_numbers.get((src, tag), ())
         number = next(iter(numbers), None)
-        return None if number is None else self._remove(number, kept[number])
+        return None if number is None else self._remove(number, queued[number])
 
     def _remove(self, number: int, message: Message) -> Message:
         """Remove the oldest message of its sender and tag."""
-        kept, numbers = self._kept[message.tag], self._numbers[message.src, message.tag]
-        del kept[number]
+        queued, numbers = self._queued[message.tag], self._arrival_numbers[message.src, message.tag]
+        del queued[number]
         numbers.popleft()
-        if not kept:
-            del self._kept[message.tag]
+        if not queued:
+            del self._queued[message.tag]
         if not numbers:
-            del self._numbers[message.src, message.tag]
+            del self._arrival_numbers[message.src, message.tag]
         return message
 
-    def drop(self, is_stale: Callable[[str], bool]) -> None:
+    def drop_stale(self, is_stale: Callable[[str], bool]) -> None:
         """Discard the queued losses, and the queued messages whose tags are stale."""
         self._losses.clear()
-        for tag in [tag for tag in self._kept if is_stale(tag)]:
-            for message in self._kept.pop(tag).values():
-                self._numbers.pop((message.src, tag), None)
+        for tag in [tag for tag in self._queued if is_stale(tag)]:
+            for message in self._queued.pop(tag).values():
+                self._arrival_numbers.pop((message.src, tag), None)
 
-    def wait(self, waiter: Waiter) -> None:
+    def wait(self, waiter: PendingReceive) -> None:
         """Add a pending receive."""
         self._waiters.append(waiter)
 
-    def cancel(self, waiter: Waiter) -> None:
+    def cancel(self, waiter: PendingReceive) -> None:
         """Remove a pending or woken receive when it ends, so that it cannot consume a later message."""
-        self._handed.pop(waiter, None)
+        self._delivered.pop(waiter, None)
         if waiter in self._waiters:
             self._waiters.remove(waiter)
 
     # --- losses -----------------------------------------------------------------------------------------------
 
-    def lose(self, loss: Loss) -> list[Waiter]:
+    def record_loss(self, loss: PeerLoss) -> list[PendingReceive]:
         """Record the loss of a peer; return the receives that fail: all from that peer, and one from any rank."""
         failing = [waiter for waiter in self._waiters if waiter.src == loss.peer]
         for waiter in failing:
             self._waiters.remove(waiter)
-        return [*failing, *self.tell(loss)]
+        return [*failing, *self.deliver_loss(loss)]
 
-    def tell(self, loss: Loss) -> list[Waiter]:
+    def deliver_loss(self, loss: PeerLoss) -> list[PendingReceive]:
         """Return the oldest receive from any rank, which fails; if there is none, queue the loss after the messages."""
         waiting = [waiter for waiter in self._waiters if waiter.src is ANY][:1]
         for waiter in waiting:
@@ -143,12 +143,12 @@ class Mailbox:
             self._losses.append((self._arrivals, loss))
         return waiting
 
-    def take_loss(self, tag: str) -> Loss | None:
+    def take_loss(self, tag: str) -> PeerLoss | None:
         """Remove and return the oldest queued loss, unless a message with this tag arrived before it."""
         if not self._losses:
             return None
         number, loss = self._losses[0]
-        if next(iter(self._kept.get(tag, ())), number) < number:
+        if next(iter(self._queued.get(tag, ())), number) < number:
             return None
         self._losses.popleft()
         return loss

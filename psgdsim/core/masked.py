@@ -9,13 +9,13 @@ from typing import Any, Final
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params
-from psgdsim.base.xla.jit import jit_of
-from psgdsim.core.evaluation import Evaluator, in_parts
-from psgdsim.core.metrics.base import WORKERS, Row
-from psgdsim.core.metrics.measures import Predictions
+from psgdsim.base.xla.jit import cached_jit
+from psgdsim.core.evaluation import Evaluator, padded_batches
+from psgdsim.core.metrics.base import WORKERS_KEY, EvaluationRow
+from psgdsim.core.metrics.measures import SamplePredictions
 from psgdsim.models import layers
 
-_SAMPLE: Final = ".sample"
+_SAMPLE_COLUMN: Final = ".sample"
 """The column with the sample of each token."""
 
 
@@ -26,40 +26,48 @@ class MaskedEvaluator(Evaluator):
     def _mean_metrics(self, params: Params, inputs: Array, targets: np.ndarray) -> tuple[float | None, float | None]:
         if len(inputs) == 0:
             return None, None
-        found = self._tokens(params, inputs, targets, self._ids(inputs), has_metrics=False).columns
-        return float(found["test_loss"].mean(dtype=float)), float(found["test_accuracy"].mean(dtype=float))
+        columns = self._predict_tokens(params, inputs, targets, self._evaluated_ids(inputs), has_metrics=False).columns
+        return float(columns["test_loss"].mean(dtype=float)), float(columns["test_accuracy"].mean(dtype=float))
 
-    def _predict(self, params: Params, ids: np.ndarray) -> Predictions:
+    def _predict(self, params: Params, ids: np.ndarray) -> SamplePredictions:
         has_metrics = any(metric.score is not None for metric in self.measures.metrics.values())
-        return self._tokens(params, self.dataset.test_inputs, self.dataset.test_targets, ids, has_metrics=has_metrics)
+        return self._predict_tokens(
+            params, self.dataset.test_inputs, self.dataset.test_targets, ids, has_metrics=has_metrics
+        )
 
-    def _share(self, found: Predictions, _ids: np.ndarray, own: np.ndarray) -> Predictions:
-        starts, ends = (np.searchsorted(found.columns[_SAMPLE], own, side) for side in ("left", "right"))
-        return found.of(np.concatenate([np.arange(*each) for each in zip(starts, ends, strict=True)]))
+    def _select_predictions(
+        self, predictions: SamplePredictions, _ids: np.ndarray, shard: np.ndarray
+    ) -> SamplePredictions:
+        starts, ends = (np.searchsorted(predictions.columns[_SAMPLE_COLUMN], shard, side) for side in ("left", "right"))
+        return predictions.select(np.concatenate([np.arange(*span) for span in zip(starts, ends, strict=True)]))
 
-    def _measure_predictions(self, params: Params, replicas: Mapping[int, Params]) -> Row:
+    def _measure_predictions(self, params: Params, replicas: Mapping[int, Params]) -> EvaluationRow:
         row = super()._measure_predictions(params, replicas)
-        if WORKERS in row:
-            pairs = zip(row[WORKERS]["samples"], self._evaluated_shards, strict=True)
-            row[WORKERS]["samples"] = [len(own) if num_tokens else 0 for num_tokens, own in pairs]
+        if WORKERS_KEY in row:
+            pairs = zip(row[WORKERS_KEY]["samples"], self._evaluated_shards, strict=True)
+            row[WORKERS_KEY]["samples"] = [len(shard) if num_tokens else 0 for num_tokens, shard in pairs]
         return row
 
-    def _tokens(
+    def _predict_tokens(
         self, params: Params, inputs: Array, targets: np.ndarray, ids: np.ndarray, *, has_metrics: bool
-    ) -> Predictions:
+    ) -> SamplePredictions:
         batches, truths = [], []
-        for part, padded in in_parts(ids, self._rows_per_call(params, inputs, targets)):
-            rows, places = np.nonzero(targets[part] >= 0)
+        for part, padded in padded_batches(ids, self._rows_per_call(params, inputs, targets)):
+            rows, positions = np.nonzero(targets[part] >= 0)
             losses, hits = jax.device_get(self._token_scores(params, inputs[padded], targets[padded]))
-            truths.append(targets[part][rows, places])
+            truths.append(targets[part][rows, positions])
             batches.append(
-                {"test_loss": losses[rows, places], "test_accuracy": hits[rows, places], _SAMPLE: part[rows]}
+                {
+                    "test_loss": losses[rows, positions],
+                    "test_accuracy": hits[rows, positions],
+                    _SAMPLE_COLUMN: part[rows],
+                }
             )
             if has_metrics:
                 outputs = np.asarray(self._predict_batch(params, inputs[padded], targets[padded])[0])
-                batches[-1] |= self.measures.reduce(outputs[rows, places], truths[-1])
-        columns = {name: np.concatenate([each[name] for each in batches]) for name in batches[0]}
-        return Predictions(np.concatenate(truths), columns)
+                batches[-1] |= self.measures.reduce(outputs[rows, positions], truths[-1])
+        columns = {name: np.concatenate([batch[name] for batch in batches]) for name in batches[0]}
+        return SamplePredictions(np.concatenate(truths), columns)
 
     @cached_property
     def _token_scores(self) -> Any:
@@ -71,4 +79,4 @@ class MaskedEvaluator(Evaluator):
             outputs = model.apply(params, inputs)
             return layers.cross_entropy(outputs, targets), layers.is_argmax(outputs, targets)
 
-        return jit_of(model, token_scores)
+        return cached_jit(model, token_scores)

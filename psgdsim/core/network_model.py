@@ -10,42 +10,42 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import BeforeValidator, Field, model_validator
 
-from psgdsim.base.errors import nearest, shown
+from psgdsim.base.errors import format_value, name_hint
 from psgdsim.base.settings import Section, Share
 from psgdsim.base.units import SIZE, Duration, Size
 
 
-def _read_bytes(value: object) -> object:
+def _parse_nbytes(value: object) -> object:
     """Parse a size string into bytes; a plain number is already in bytes, as in SimGrid."""
     return SIZE.parse(value) if isinstance(value, str) else value
 
 
-def _read_share(value: object) -> object:
+def _parse_cross_traffic(value: object) -> object:
     """Convert an on/off value to a coefficient; true and 1 mean SimGrid's 5 %."""
     if isinstance(value, bool) or value in (0, 1):
-        return ACKNOWLEDGEMENTS if value else 0.0
+        return ACK_SHARE if value else 0.0
     return value
 
 
-ACKNOWLEDGEMENTS: Final = 0.05
+ACK_SHARE: Final = 0.05
 """The fraction of a flow's rate that its acknowledgements use on the reverse route, as in SimGrid."""
 
-FIRST_SEGMENTS: Final = 10
+INITIAL_SEGMENTS: Final = 10
 """The initial congestion window in segments (RFC 6928)."""
 
 LINUX_WINDOW: Final = 3 * 2**20
 """The largest window with the Linux defaults [byte]."""
 
-ETHERNET: Final = 1500.0
+ETHERNET_MTU: Final = 1500.0
 """The default packet size [byte]."""
 
-HEADERS: Final = 52
+TCP_HEADER_NBYTES: Final = 52
 """The headers of a packet: IP, TCP and TCP timestamps [byte]."""
 
-FRAME: Final = 14
+ETHERNET_OVERHEAD: Final = 14
 """The Ethernet overhead per packet [byte]."""
 
-_Bytes = Annotated[float, BeforeValidator(_read_bytes)]
+_Bytes = Annotated[float, BeforeValidator(_parse_nbytes)]
 
 
 class TcpModel(Section):
@@ -89,7 +89,7 @@ class TcpModel(Section):
     gamma: Annotated[_Bytes, Field(gt=0)] | None = Field(
         default=None, description="the largest window [byte]; null for none"
     )
-    cross_traffic: Annotated[float, BeforeValidator(_read_share), Field(ge=0, lt=1)] = Field(
+    cross_traffic: Annotated[float, BeforeValidator(_parse_cross_traffic), Field(ge=0, lt=1)] = Field(
         default=0.0,
         description="fraction of the rate that acknowledgements use on the reverse route; true for 0.05",
     )
@@ -118,15 +118,19 @@ class TcpModel(Section):
     @property
     def first_window(self) -> float:
         """The initial window of an idle connection, summed over all streams [byte]."""
-        return FIRST_SEGMENTS * ((self.mtu or ETHERNET) - HEADERS) * self.streams
+        return INITIAL_SEGMENTS * ((self.mtu or ETHERNET_MTU) - TCP_HEADER_NBYTES) * self.streams
 
     @property
     def goodput(self) -> float:
         """Payload per byte on the wire."""
-        return self.bandwidth_factor if self.mtu is None else (self.mtu - HEADERS) / (self.mtu + FRAME)
+        return (
+            self.bandwidth_factor
+            if self.mtu is None
+            else (self.mtu - TCP_HEADER_NBYTES) / (self.mtu + ETHERNET_OVERHEAD)
+        )
 
     @model_validator(mode="after")
-    def _says_it_once(self) -> TcpModel:
+    def _check_exclusive_keys(self) -> TcpModel:
         for new, old in (("window", "gamma"), ("slow_start", "latency_factor"), ("mtu", "bandwidth_factor")):
             value = getattr(self, old)
             if getattr(self, new) and value != type(self).model_fields[old].default:
@@ -141,17 +145,17 @@ class TcpModel(Section):
 TCP_PRESETS: Final[Mapping[str, TcpModel | None]] = {
     "none": None,
     "unlimited": None,
-    "cm02": TcpModel(gamma=4194304, cross_traffic=ACKNOWLEDGEMENTS),
+    "cm02": TcpModel(gamma=4194304, cross_traffic=ACK_SHARE),
     "lv08": TcpModel(
         bandwidth_factor=0.97,
         latency_factor=13.01,
         weight_s=20537,
         gamma=4194304,
-        cross_traffic=ACKNOWLEDGEMENTS,
+        cross_traffic=ACK_SHARE,
     ),
-    "linux": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET),
-    "nccl": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET, streams=16, chunks_in_flight=2),
-    "gloo": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET, pause_every=2.7 * 2**20),
+    "linux": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET_MTU),
+    "nccl": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET_MTU, streams=16, chunks_in_flight=2),
+    "gloo": TcpModel(window=LINUX_WINDOW, slow_start=True, mtu=ETHERNET_MTU, pause_every=2.7 * 2**20),
 }
 """The TCP presets by name.
 
@@ -161,7 +165,7 @@ a run then does not warn about long links.
 """
 
 
-def _read_tcp(value: object) -> object:
+def _parse_tcp(value: object) -> object:
     """Validate a mapping as settings and anything else as a preset name, so that errors mention only that form."""
     if isinstance(value, Mapping):
         return TcpModel.model_validate(value)
@@ -169,7 +173,7 @@ def _read_tcp(value: object) -> object:
         return value
     raise ValueError(
         f"expected none, linux, nccl, gloo, cm02, lv08, unlimited or a mapping such as {{gamma: 4194304}}; "
-        f"got {shown(value)}; {nearest(value, TCP_PRESETS)}"
+        f"got {format_value(value)}; {name_hint(value, TCP_PRESETS)}"
     )
 
 
@@ -208,7 +212,7 @@ class NetworkModel(Section):
         description="fluid: max-min fair flows; fifo: whole messages, one after the other; ideal: no contention",
     )
     tcp: Annotated[
-        Literal["none", "unlimited", "linux", "nccl", "gloo", "cm02", "lv08"] | TcpModel, BeforeValidator(_read_tcp)
+        Literal["none", "unlimited", "linux", "nccl", "gloo", "cm02", "lv08"] | TcpModel, BeforeValidator(_parse_tcp)
     ] = Field(
         default="none",
         description="TCP's corrections to fair sharing: a preset (linux, nccl, gloo, cm02, lv08) or settings; "
@@ -241,7 +245,7 @@ class NetworkModel(Section):
         return max(1.0, part / (limit * chunk)) if limit else 1.0
 
     @model_validator(mode="after")
-    def _fits_together(self) -> NetworkModel:
+    def _check_fluid_only_keys(self) -> NetworkModel:
         if self.model != "fluid" and self.tcp_model is not None:
             raise ValueError(f"tcp: expected none with model {self.model}, because it only applies to the fluid model")
         if self.model != "fluid" and self.burst is not None:
@@ -249,11 +253,11 @@ class NetworkModel(Section):
         return self
 
 
-def staggered(src: int, dsts: Iterable[int]) -> list[int]:
+def staggered_receivers(src: int, dsts: Iterable[int]) -> list[int]:
     """Return the receivers of a multicast from the sender's next rank on, so that not all senders begin with rank 0.
 
     Example:
-        >>> staggered(2, [0, 1, 3])
+        >>> staggered_receivers(2, [0, 1, 3])
         [3, 0, 1]
     """
     return sorted(dsts, key=lambda dst: (dst < src, dst))

@@ -23,7 +23,7 @@ from psgdsim.base.errors import StrategyError
 from psgdsim.base.sources import is_built_in
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.fast_paths import FastPaths
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.protocol import MembershipRequest, View
 
 ANY: Final = None
 """Receive from whichever rank comes first."""
@@ -177,7 +177,7 @@ class Node(FastPaths, ABC):
         """
         return View(0, tuple(range(self.world_size)))
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: MembershipRequest) -> Any:
         """Return the coordinator's answer to a request; `psgdsim.strategies.elastic` does this for a program."""
         raise StrategyError(f"{request.kind}: expected a strategy with `elasticity`; this one has no coordinator")
 
@@ -434,6 +434,6 @@ def check_together(arrived: Mapping[int, int], ended: Collection[int] = ()) -> N
         StrategyError: the steps differ, or a rank has ended and will never arrive.
     """
     if ended or len(set(arrived.values())) > 1:
-        places = [f"rank {rank} at the end of step {step}" for rank, step in sorted(arrived.items())]
-        places += [f"rank {rank} has ended" for rank in sorted(ended)]
-        raise StrategyError(f"the ranks do not end the same steps: {', '.join(places)}")
+        states = [f"rank {rank} at the end of step {step}" for rank, step in sorted(arrived.items())]
+        states += [f"rank {rank} has ended" for rank in sorted(ended)]
+        raise StrategyError(f"the ranks do not end the same steps: {', '.join(states)}")

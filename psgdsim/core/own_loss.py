@@ -8,62 +8,62 @@ from typing import Any
 
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
-from psgdsim.base.xla.jit import jit_of
-from psgdsim.core.evaluation import MAX_STREAMED, Evaluator
-from psgdsim.core.metrics.base import Row
-from psgdsim.core.metrics.measures import Predictions
-from psgdsim.models.base import OwnLoss, key_of
+from psgdsim.base.xla.jit import cached_jit
+from psgdsim.core.evaluation import MAX_STREAMED_EVAL_ROWS, Evaluator
+from psgdsim.core.metrics.base import EvaluationRow
+from psgdsim.core.metrics.measures import SamplePredictions
+from psgdsim.models.base import UserLoss, batch_key
 
 
 @dataclass(frozen=True)
-class OwnLossEvaluator(Evaluator):
+class CustomLossEvaluator(Evaluator):
     """An evaluator that averages over consecutive batches of the training's size, weighted by size."""
 
     @property
-    def _loss(self) -> OwnLoss:
+    def _loss(self) -> UserLoss:
         assert self.model.own_loss is not None
         return self.model.own_loss
 
-    def _means(self, params: Params) -> Row:
+    def _standard_metrics(self, params: Params) -> EvaluationRow:
         data, row = self.dataset, dict.fromkeys(["train_loss", "test_loss", "test_accuracy"])
         splits = ("train", data.train_inputs, data.train_targets), ("test", data.test_inputs, data.test_targets)
         for split, inputs, targets in splits:
-            for name, values in self._scores(params, inputs, targets, self._ids(inputs)).items():
+            for name, values in self._scores(params, inputs, targets, self._evaluated_ids(inputs)).items():
                 row[f"{split}_{name}"] = float(values.mean()) if len(values) else None
         return row
 
     def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
-        ids = self._usable(ids)
+        ids = self._usable_ids(ids)
         return self._loss.scores(params, inputs[ids], targets[ids], self._num_samples(inputs, ids))
 
     def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:  # noqa: ARG002
         return len(ids)
 
-    def _usable(self, ids: np.ndarray) -> np.ndarray:
+    def _usable_ids(self, ids: np.ndarray) -> np.ndarray:
         return ids[: len(ids) - len(ids) % self._loss.rows] if self._loss.needs_full_batches else ids
 
-    def _most_rows(self, inputs: Array) -> int:
-        return super()._most_rows(inputs) if self._loss.is_whole else self.max_rows or MAX_STREAMED
+    def _sample_limit(self, inputs: Array) -> int:
+        return super()._sample_limit(inputs) if self._loss.is_whole else self.max_rows or MAX_STREAMED_EVAL_ROWS
 
     def _gradient_batches(self, _params: Params, ids: np.ndarray) -> list[np.ndarray]:
-        ids, rows = self._usable(ids), self._loss.rows
-        batches = [ids[at : at + rows] for at in range(0, len(ids), rows)]
+        ids, rows = self._usable_ids(ids), self._loss.rows
+        batches = [ids[start : start + rows] for start in range(0, len(ids), rows)]
         return batches[:-1] if len(batches[-1]) == 1 < rows and batches[:-1] else batches  # it cannot be normalised
 
-    def _measure_predictions(self, params: Params, replicas: Any) -> Row:
-        def share(worker: int, own: np.ndarray) -> Any:
+    def _measure_predictions(self, params: Params, replicas: Any) -> EvaluationRow:
+        def predict_shard(worker: int, shard: np.ndarray) -> Any:
             if replicas and worker not in replicas:
                 return None
-            return self._predict(self.with_state(replicas[worker]) if replicas else params, own)
+            return self._predict(self.with_state(replicas[worker]) if replicas else params, shard)
 
         if not self.measures.of_workers:
             return {}
-        return self.measures.score_workers([share(*each) for each in enumerate(self._evaluated_shards)])
+        return self.measures.score_workers([predict_shard(*pair) for pair in enumerate(self._evaluated_shards)])
 
     def _predict(self, params: Params, ids: np.ndarray) -> Any:
-        data, ids = self.dataset, self._usable(ids)
+        data, ids = self.dataset, self._usable_ids(ids)
         scores = self._scores(params, data.test_inputs, data.test_targets, ids)
-        return Predictions(ids, {f"test_{name}": each for name, each in scores.items()}) if len(ids) else None
+        return SamplePredictions(ids, {f"test_{name}": values for name, values in scores.items()}) if len(ids) else None
 
     @property
     def _state_rows(self) -> int:
@@ -77,6 +77,6 @@ class OwnLossEvaluator(Evaluator):
         prepared: Any = self.model.setup.prepared
 
         def next_state(params: Params, inputs: Array, targets: Array, ids: Array) -> Any:
-            return prepared.mean_loss(params, inputs, targets, ids, key_of(ids))[1]
+            return prepared.mean_loss(params, inputs, targets, ids, batch_key(ids))[1]
 
-        return jit_of(self.model, next_state)
+        return cached_jit(self.model, next_state)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from psgdsim.base import trees
-from psgdsim.base.errors import CodecError, shown, told
+from psgdsim.base.errors import CodecError, format_error, format_value
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Key, PyTree
 
@@ -44,7 +44,7 @@ class Postprocessor:
 
     def __post_init__(self) -> None:
         if not (isinstance(self.name, str) and callable(self.apply)):
-            got = f"{shown(self.name)} and {shown(self.apply)}"
+            got = f"{format_value(self.name)} and {format_value(self.apply)}"
             raise ValueError(f"Postprocessor: expected a name and a function of (update, context); got {got}")
 
     def __call__(self, update: PyTree, context: UpdateContext) -> PyTree:
@@ -53,8 +53,8 @@ class Postprocessor:
             changed = self.apply(update, context)
             got = jax.tree.structure(changed), trees.shapes(changed)
         except (TypeError, AttributeError) as error:
-            what = f"the postprocessor {self.name!r} must be a function (update, context) -> update"
-            raise CodecError(f"{what}; it led to {told(error)}") from error
+            requirement = f"the postprocessor {self.name!r} must be a function (update, context) -> update"
+            raise CodecError(f"{requirement}; it led to {format_error(error)}") from error
         if got != (expected := (jax.tree.structure(update), trees.shapes(update))):
             raise CodecError(f"the postprocessor {self.name!r} returns {got}; expected the update's form, {expected}")
         return changed

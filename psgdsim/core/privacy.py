@@ -13,16 +13,16 @@ from typing import Any, Final
 
 from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import Stage
+from psgdsim.base.meaning import TrainingStage
 
-EPSILON: Final = "epsilon"
+EPSILON_COLUMN: Final = "epsilon"
 """The column of `evals.csv`."""
 
 MAX_ROUNDS: Final = 10**9
 
 
 @dataclass(frozen=True)
-class Accountant:
+class PrivacyAccountant:
     """The Renyi accountant of the Poisson-sampled Gaussian mechanism, for adding or removing one client.
 
     Source: Mironov, Talwar and Zhang, "Renyi Differential Privacy of the Sampled Gaussian Mechanism", arXiv 1908.10530.
@@ -37,18 +37,18 @@ class Accountant:
     sampling_rate: float
     noise: float
     delta: float
-    earlier: tuple[Stage, ...] = ()
+    earlier: tuple[TrainingStage, ...] = ()
 
     def epsilon(self, rounds: int) -> float:
         """Return the epsilon after `rounds` rounds; infinity without noise."""
         if rounds and not self.noise:
             return math.inf
-        stages = private_stages([*self.earlier, Stage(rounds, self.sampling_rate, self.noise)])
+        stages = private_stages([*self.earlier, TrainingStage(rounds, self.sampling_rate, self.noise)])
         if not stages:
             return 0.0
-        orders = _one_round(stages[0].sampling_rate, stages[0].noise)[0]
-        divergences = sum(each.rounds * _one_round(each.sampling_rate, each.noise)[1] for each in stages)
-        with _library() as library:
+        orders = _rdp_of_round(stages[0].sampling_rate, stages[0].noise)[0]
+        divergences = sum(stage.rounds * _rdp_of_round(stage.sampling_rate, stage.noise)[1] for stage in stages)
+        with _quiet_dp_accounting() as library:
             return float(library.rdp.compute_epsilon(orders, divergences, self.delta)[0])
 
     def rounds_within(self, epsilon: float) -> int:
@@ -57,69 +57,69 @@ class Accountant:
 
 
 @dataclass(frozen=True)
-class Budget:
-    """The privacy that a strategy declares: the fields of `Accountant`, with either `noise` or the final `epsilon`."""
+class PrivacyBudget:
+    """The privacy that a strategy declares: the fields of `PrivacyAccountant`, with either `noise` or the final `epsilon`."""
 
     sampling_rate: float
     delta: float
     noise: float | None = None
     epsilon: float | None = None
 
-    def accountant(self, last_step: float, earlier: Iterable[Stage] = ()) -> Accountant:
+    def accountant(self, last_step: float, earlier: Iterable[TrainingStage] = ()) -> PrivacyAccountant:
         """Return the accountant of a run that follows the `earlier` runs, or raise `ValueError`."""
         spent = private_stages(earlier)
         if self.noise is not None:
-            accountant = Accountant(self.sampling_rate, self.noise, self.delta, spent)
+            accountant = PrivacyAccountant(self.sampling_rate, self.noise, self.delta, spent)
             accountant.epsilon(1)  # the library loads now, and not while a clock runs
             return accountant
         if math.isinf(last_step):
             raise ValueError("epsilon: needs max_steps, the number of rounds that it is spent on")
-        if (before := Accountant(self.sampling_rate, 0.0, self.delta, spent).epsilon(0)) >= (self.epsilon or 0):
+        if (before := PrivacyAccountant(self.sampling_rate, 0.0, self.delta, spent).epsilon(0)) >= (self.epsilon or 0):
             raise ValueError(
                 f"epsilon: expected more than the {before:.4g} that the weights have spent; got {self.epsilon:g}"
             )
-        return _calibrated(self, max(1, int(last_step)), spent)
+        return _calibrate_noise(self, max(1, int(last_step)), spent)
 
 
-def private_stages(stages: Iterable[Stage]) -> tuple[Stage, ...]:
+def private_stages(stages: Iterable[TrainingStage]) -> tuple[TrainingStage, ...]:
     """Return the runs that have added noise."""
-    return tuple(each for each in stages if each.rounds and each.noise)
+    return tuple(stage for stage in stages if stage.rounds and stage.noise)
 
 
 @functools.cache
-def _calibrated(budget: Budget, rounds: int, earlier: tuple[Stage, ...]) -> Accountant:
+def _calibrate_noise(budget: PrivacyBudget, rounds: int, earlier: tuple[TrainingStage, ...]) -> PrivacyAccountant:
     """Return the accountant with the least noise, rounded up to four digits, that keeps to a budget."""
-    with _library() as library:
+    with _quiet_dp_accounting() as library:
 
         def event(noise: float) -> Any:
-            stages = *earlier, Stage(rounds, budget.sampling_rate, noise)
+            stages = *earlier, TrainingStage(rounds, budget.sampling_rate, noise)
             return library.ComposedDpEvent(
-                [library.SelfComposedDpEvent(_round(library, x.sampling_rate, x.noise), x.rounds) for x in stages]
+                [library.SelfComposedDpEvent(_round_event(library, x.sampling_rate, x.noise), x.rounds) for x in stages]
             )
 
         try:
-            found = library.calibrate_dp_mechanism(library.rdp.RdpAccountant, event, budget.epsilon, budget.delta)
+            min_noise = library.calibrate_dp_mechanism(library.rdp.RdpAccountant, event, budget.epsilon, budget.delta)
         except (ValueError, library.mechanism_calibration.NoBracketIntervalFoundError):
             raise ValueError(f"epsilon: no noise gives {budget.epsilon:g} after {rounds} rounds") from None
-    digits = 3 - math.floor(math.log10(found))
-    noise = round(math.ceil(found * 10**digits) / 10**digits, digits)
-    return Accountant(budget.sampling_rate, noise, budget.delta, earlier)
+    digits = 3 - math.floor(math.log10(min_noise))
+    noise = round(math.ceil(min_noise * 10**digits) / 10**digits, digits)
+    return PrivacyAccountant(budget.sampling_rate, noise, budget.delta, earlier)
 
 
 @functools.cache
-def _one_round(sampling_rate: float, noise: float) -> tuple[np.ndarray, np.ndarray]:
+def _rdp_of_round(sampling_rate: float, noise: float) -> tuple[np.ndarray, np.ndarray]:
     """Return the orders, and the Renyi divergences of one round; those of several rounds add up."""
-    with _library() as library:
-        accountant = library.rdp.RdpAccountant().compose(_round(library, sampling_rate, noise))
+    with _quiet_dp_accounting() as library:
+        accountant = library.rdp.RdpAccountant().compose(_round_event(library, sampling_rate, noise))
     return accountant.orders, accountant.rdp
 
 
-def _round(library: Any, sampling_rate: float, noise: float) -> Any:
+def _round_event(library: Any, sampling_rate: float, noise: float) -> Any:
     return library.PoissonSampledDpEvent(sampling_rate, library.GaussianDpEvent(noise))
 
 
 @contextlib.contextmanager
-def _library() -> Iterator[Any]:
+def _quiet_dp_accounting() -> Iterator[Any]:
     """Yield `dp_accounting`, silenced: it reports each order that it leaves out, which only raises an epsilon."""
     try:
         import dp_accounting

@@ -1,6 +1,7 @@
 """Decisions about the processes of a real run, as pure functions of state and time: no clock and no I/O.
 
-The driver records what has happened in a `GroupState`, and acts on the results of `status` and `recovery`.
+The driver records what has happened in a `ProcessGroupState`, and acts on the results of `group_status` and
+`choose_recovery`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ SILENT_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True)
-class GroupState:
+class ProcessGroupState:
     """The facts about the members of a run, which are numbered from 0.
 
     Attributes:
@@ -67,12 +68,12 @@ class GroupStatus:
         return not self.missing
 
 
-def status(state: GroupState, now: float) -> GroupStatus:
+def group_status(state: ProcessGroupState, now: float) -> GroupStatus:
     """Return the membership at time `now` [s].
 
     Example:
-        >>> state = GroupState(3, last_heartbeat={0: 9.5, 2: 4.0}, waiting_since=4.0, join_timeout=60.0)
-        >>> status(state, now=10.0)
+        >>> state = ProcessGroupState(3, last_heartbeat={0: 9.5, 2: 4.0}, waiting_since=4.0, join_timeout=60.0)
+        >>> group_status(state, now=10.0)
         GroupStatus(present=(0, 2), missing=(1,), vacant=(1,), silent={2: 6.0}, deadline=64.0, is_timed_out=False)
     """
     heard = state.last_heartbeat
@@ -89,7 +90,7 @@ def status(state: GroupState, now: float) -> GroupStatus:
     )
 
 
-class Recovery(enum.Enum):
+class RecoveryAction(enum.Enum):
     """The response to the loss of a member."""
 
     FAIL = "end the run with an error"
@@ -99,12 +100,14 @@ class Recovery(enum.Enum):
     INVITE = "let a process that is started by others replace the member"
 
 
-def can_replace(state: GroupState) -> bool:
+def can_replace(state: ProcessGroupState) -> bool:
     """Return whether an expendable member could be replaced if it were lost now."""
     return state.allows_rejoin and (state.restarts_left is None or state.restarts_left > 0)
 
 
-def recovery(state: GroupState, number: int, *, is_needed: bool, is_cut_off: bool = False) -> Recovery:
+def choose_recovery(
+    state: ProcessGroupState, number: int, *, is_needed: bool, is_cut_off: bool = False
+) -> RecoveryAction:
     """Return the response to the loss of a member.
 
     Args:
@@ -114,9 +117,9 @@ def recovery(state: GroupState, number: int, *, is_needed: bool, is_cut_off: boo
         is_cut_off: whether the driver has started the member on another machine, and the network has failed.
     """
     if number not in state.expendable:
-        return Recovery.FAIL
+        return RecoveryAction.FAIL
     if is_cut_off and state.allows_rejoin:
-        return Recovery.RECONNECT
+        return RecoveryAction.RECONNECT
     if can_replace(state):
-        return Recovery.INVITE if state.restarts_left is None else Recovery.RESTART
-    return Recovery.FAIL if is_needed else Recovery.DROP
+        return RecoveryAction.INVITE if state.restarts_left is None else RecoveryAction.RESTART
+    return RecoveryAction.FAIL if is_needed else RecoveryAction.DROP

@@ -19,10 +19,10 @@ from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.row_file import RowFile
-from psgdsim.base.io.row_series import STORED, RowSeries
-from psgdsim.base.io.stored import Stored, stored
+from psgdsim.base.io.row_series import LINK_KEY, RowSeries
+from psgdsim.base.io.stored import StoredArray, to_stored_array
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.state.serialiser import filled, outline
+from psgdsim.base.state.serialiser import from_outline, outline
 from psgdsim.compat.checkpoints import FORMER_FORMAT, with_present_keys
 
 FOLDER: Final = "checkpoints"
@@ -33,16 +33,16 @@ ROW_INDEX: Final = Path(FOLDER, "rows.index")
 ROW_TAIL: Final = Path(FOLDER, "rows.tail")
 """The rows that have arrived since that index was written."""
 
-EARLIER: Final = "earlier"
+EARLIER_KEY: Final = "earlier"
 """The key of the link to the older numbers that a resumed simulation replays."""
 
-LOGS: Final = "logs"
+LOGS_KEY: Final = "logs"
 """The key, in the first rank's state, of the rows that a simulation has moved to disk, by rank."""
 
 FORMAT: Final = 3
 """The format version of a run's checkpoint."""
 
-_NAME: Final = re.compile(r"step-(\d+)\.safetensors")
+_FILE_NAME: Final = re.compile(r"step-(\d+)\.safetensors")
 
 
 class RunState(NamedTuple):
@@ -64,7 +64,7 @@ class RunState(NamedTuple):
         return float(max(rank["log"]["rows"][-1]["time"] for rank in self.ranks.values()))
 
 
-class Packed(NamedTuple):
+class PackedTree(NamedTuple):
     """A tree whose arrays are named after their content, so that equal ones are saved and sent only once.
 
     Attributes:
@@ -79,21 +79,23 @@ class Packed(NamedTuple):
 
     def tree(self) -> Any:
         """Return the tree."""
-        return filled(self.outline, [self.arrays[name] for name in self.names])
+        return from_outline(self.outline, [self.arrays[name] for name in self.names])
 
 
-def pack(tree: Any) -> Packed:
-    """Return a tree with its arrays as `Stored`; raise `CheckpointError` if it cannot be saved."""
-    plain, arrays = outline(tree)
+def pack(tree: Any) -> PackedTree:
+    """Return a tree with its arrays as `StoredArray`; raise `CheckpointError` if it cannot be saved."""
+    structure, arrays = outline(tree)
     distinct = {id(array): array for array in arrays}  # the same array often occurs many times
-    named = {place: _named(stored("checkpoint", array)) for place, array in distinct.items()}
-    return Packed(plain, [named[id(array)].name for array in arrays], {each.name: each for each in named.values()})
+    named = {array_id: _name_by_digest(to_stored_array("checkpoint", array)) for array_id, array in distinct.items()}
+    return PackedTree(
+        structure, [named[id(array)].name for array in arrays], {entry.name: entry for entry in named.values()}
+    )
 
 
-def _named(array: Stored) -> Stored:
+def _name_by_digest(array: StoredArray) -> StoredArray:
     if array.name:
         return array
-    digest = trees.digest(array.numbers())
+    digest = trees.digest(array.to_numpy())
     return replace(array, name=digest if array.key_kind is None else f"key-{digest}")
 
 
@@ -124,33 +126,33 @@ def save(
     Raises:
         CheckpointError: the state cannot be serialized, or the disk is full; earlier checkpoints are kept.
     """
-    path = _path(folder, state.step)
+    path = _checkpoint_path(folder, state.step)
     file = file or row_file(folder)
-    evals = RowSeries.of(file, state.evals).saved()
+    evals = RowSeries.from_rows(file, state.evals).to_state()
     try:
         file.sync()
     except OSError as error:
         raise CheckpointError(f"{path}: its rows cannot be written: {error.strerror or error}") from None
-    write(path, (state.step, state.ranks, evals if STORED in evals else evals["rows"]))
+    write(path, (state.step, state.ranks, evals if LINK_KEY in evals else evals["rows"]))
     prune(folder, state.step, num_kept, {*spared} - {state.step})
 
 
 def prune(folder: Path, last: int, num_kept: int, spared: Collection[int] = ()) -> None:
     """Remove all but the last `num_kept` checkpoints up to step `last`; `spared` ones stay and do not count."""
     for step in [step for step in saved_steps(folder) if step <= last and step not in spared][:-num_kept]:
-        _path(folder, step).unlink(missing_ok=True)
+        _checkpoint_path(folder, step).unlink(missing_ok=True)
 
 
-def prune_whole(folder: Path, last: int, num_kept: int, suspects: Collection[int]) -> None:
+def prune_intact(folder: Path, last: int, num_kept: int, suspects: Collection[int]) -> None:
     """Like `prune`, but spare the damaged `suspects`, so that `num_kept` intact checkpoints stay."""
-    prune(folder, last, num_kept, [step for step in suspects if not is_whole(folder, step)])
+    prune(folder, last, num_kept, [step for step in suspects if not is_intact(folder, step)])
 
 
 def remove_after(folder: Path, last: int, spared: Collection[int] = ()) -> None:
     """Remove the checkpoints after step `last`, except the `spared` ones."""
     for step in saved_steps(folder):
         if step > last and step not in spared:
-            _path(folder, step).unlink(missing_ok=True)
+            _checkpoint_path(folder, step).unlink(missing_ok=True)
 
 
 def write(path: Path, tree: Any) -> None:
@@ -169,7 +171,7 @@ def dumps(tree: Any) -> bytes:
     return checkpoint.dumps("checkpoint", packed.arrays, _metadata(packed))
 
 
-def _metadata(packed: Packed) -> dict[str, str]:
+def _metadata(packed: PackedTree) -> dict[str, str]:
     return {"run": msgspec.json.encode([packed.outline, packed.names]).decode(), "run format": str(FORMAT)}
 
 
@@ -179,37 +181,37 @@ def loads(name: object, data: bytes) -> Any:
     Raises:
         CheckpointError: the data is damaged.
     """
-    return _tree_of(name, *checkpoint.loads(str(name), data))
+    return _unpack_tree(name, *checkpoint.loads(str(name), data))
 
 
-def _tree_of(name: object, arrays: Mapping[str, Any], metadata: Mapping[str, str]) -> Any:
+def _unpack_tree(name: object, arrays: Mapping[str, Any], metadata: Mapping[str, str]) -> Any:
     if metadata.get("run format") not in [str(number) for number in range(FORMER_FORMAT, FORMAT + 1)]:
-        found = metadata.get("run format", "no run at all")
+        version = metadata.get("run format", "no run at all")
         raise CheckpointError(
-            f"{name}: expected a run in format {FORMER_FORMAT} to {FORMAT}; got {found}: use the psgdsim that wrote it"
+            f"{name}: expected a run in format {FORMER_FORMAT} to {FORMAT}; got {version}: use the psgdsim that wrote it"
         )
     try:
-        plain, names = msgspec.json.decode(metadata["run"])
-        return Packed(plain, names, arrays).tree()
+        structure, names = msgspec.json.decode(metadata["run"])
+        return PackedTree(structure, names, arrays).tree()
     except (KeyError, TypeError, ValueError, msgspec.MsgspecError) as error:
         raise CheckpointError(f"{name}: expected the checkpoint of a run: {error!r:.80}") from None
 
 
-def in_memory(tree: Any) -> Any:
-    """Return a tree with the value of each `Stored`, and with plain tuples for named ones."""
-    plain, arrays = outline(tree)
-    distinct = {id(array): array for array in arrays if isinstance(array, Stored)}
-    values = {place: array.value() for place, array in distinct.items()}
-    return filled(plain, [values.get(id(array), array) for array in arrays])
+def load_arrays(tree: Any) -> Any:
+    """Return a tree with the value of each `StoredArray`, and with plain tuples for named ones."""
+    structure, arrays = outline(tree)
+    distinct = {id(array): array for array in arrays if isinstance(array, StoredArray)}
+    values = {array_id: array.value() for array_id, array in distinct.items()}
+    return from_outline(structure, [values.get(id(array), array) for array in arrays])
 
 
-def restored(saved: Any, like: Any) -> Any:
+def to_program_state(saved: Any, like: Any) -> Any:
     """Convert a loaded state back to the program's types, using its initial state `like` as the template."""
-    plain, arrays = outline(saved)
-    return with_present_keys(filled(plain, list(map(_for_program, arrays))), like)
+    structure, arrays = outline(saved)
+    return with_present_keys(from_outline(structure, list(map(_to_program_array, arrays))), like)
 
 
-def _for_program(array: Any) -> Any:
+def _to_program_array(array: Any) -> Any:
     """Return an array as jax's, unless that would narrow it: a program's numpy array may have 64 bits."""
     is_wide = isinstance(array, np.ndarray) and jax.dtypes.canonicalize_dtype(array.dtype) != array.dtype
     return array if is_wide else jax.device_put(array)  # on a CPU, in the same memory
@@ -221,35 +223,35 @@ def load(folder: Path, step: int) -> RunState:
     Raises:
         CheckpointError: the file cannot be read, or is damaged.
     """
-    path = _path(folder, step)
-    return _with_rows(folder, *_tree_of(path, *checkpoint.read(path)))
+    path = _checkpoint_path(folder, step)
+    return _state_with_rows(folder, *_unpack_tree(path, *checkpoint.read(path)))
 
 
-def _with_rows(folder: Path, step: int, ranks: dict[int, Any], evals: Any) -> RunState:
+def _state_with_rows(folder: Path, step: int, ranks: dict[int, Any], evals: Any) -> RunState:
     """Return a state with all its evaluations; raise `CheckpointError` if any rows that it refers to are damaged."""
     file = row_file(folder)
     for rank in (rank for rank in ranks.values() if isinstance(rank, dict)):
-        replayed = rank.get("updates", rank).get(EARLIER, {})
-        for log in (rank.get("log", {}), replayed, *rank.get(LOGS, {}).values()):
-            if STORED in log:
-                RowSeries.restored(file, log)
-    return RunState(step, ranks, RowSeries.restored(file, evals) if isinstance(evals, dict) else evals)
+        replayed = rank.get("updates", rank).get(EARLIER_KEY, {})
+        for log in (rank.get("log", {}), replayed, *rank.get(LOGS_KEY, {}).values()):
+            if LINK_KEY in log:
+                RowSeries.from_state(file, log)
+    return RunState(step, ranks, RowSeries.from_state(file, evals) if isinstance(evals, dict) else evals)
 
 
-def skim(path: Path) -> Any:
-    """Return the tree in a file, whose arrays stay there as `Stored`; raise `CheckpointError` as `load` does."""
-    return _tree_of(path, *checkpoint.skim(path))
+def read_lazily(path: Path) -> Any:
+    """Return the tree in a file, whose arrays stay there as `StoredArray`; raise `CheckpointError` as `load` does."""
+    return _unpack_tree(path, *checkpoint.read_lazily(path))
 
 
-def skim_step(folder: Path, step: int) -> RunState:
+def load_lazily(folder: Path, step: int) -> RunState:
     """Like `load`, but leave the arrays in the file."""
-    return _with_rows(folder, *skim(_path(folder, step)))
+    return _state_with_rows(folder, *read_lazily(_checkpoint_path(folder, step)))
 
 
-def is_whole(folder: Path, step: int) -> bool:
+def is_intact(folder: Path, step: int) -> bool:
     """Whether the checkpoint of a step can be loaded."""
     try:
-        skim_step(folder, step)
+        load_lazily(folder, step)
     except CheckpointError:
         return False
     return True
@@ -257,9 +259,9 @@ def is_whole(folder: Path, step: int) -> bool:
 
 def saved_steps(folder: Path) -> list[int]:
     """Return the steps after which a run was saved, ascending."""
-    names = [_NAME.fullmatch(path.name) for path in (folder / FOLDER).glob("step-*")]
+    names = [_FILE_NAME.fullmatch(path.name) for path in (folder / FOLDER).glob("step-*")]
     return sorted(int(name[1]) for name in names if name)
 
 
-def _path(folder: Path, step: int) -> Path:
+def _checkpoint_path(folder: Path, step: int) -> Path:
     return folder / FOLDER / f"step-{step}.safetensors"

@@ -10,16 +10,16 @@ from operator import itemgetter
 from typing import Any, Literal, NamedTuple
 
 from psgdsim.base.units import horizon
-from psgdsim.core.metrics.base import Criterion
+from psgdsim.core.metrics.base import MetricCriterion
 
-Score = float | Literal["stalled"] | None
+TargetScore = float | Literal["stalled"] | None
 """The result of `Schedule.score`."""
 
 
-class Target(NamedTuple):
+class StopTarget(NamedTuple):
     """Early stopping: the metric's `value` that ends a run, and the `patience` in evaluations."""
 
-    criterion: Criterion
+    criterion: MetricCriterion
     value: float | None
     patience: int | None = None
 
@@ -63,17 +63,17 @@ class Schedule:
     max_time: float | None = None
     checkpoint_every: int | None = None
     checkpoint_seconds: float | None = None
-    target: Target | None = None
+    target: StopTarget | None = None
     evaluates_start: bool = False
-    keep_best: Criterion | None = None
+    keep_best: MetricCriterion | None = None
     former_ends: tuple[int, ...] = ()
     evaluate_seconds: float | None = None
     last_ended: Callable[[], int] | None = None
 
     @property
-    def _target(self) -> Target | None:
+    def _target(self) -> StopTarget | None:
         accuracy = self.target_accuracy
-        return self.target if accuracy is None else Target(Criterion("test_accuracy", "max"), accuracy)
+        return self.target if accuracy is None else StopTarget(MetricCriterion("test_accuracy", "max"), accuracy)
 
     @property
     def has_target(self) -> bool:
@@ -104,7 +104,7 @@ class Schedule:
         seconds = self.evaluate_seconds
         return seconds is None or math.floor(horizon(now) / seconds) > math.floor(horizon(since) / seconds)
 
-    def is_end(self, step: int, time: float, score: Score) -> bool:
+    def is_end(self, step: int, time: float, score: TargetScore) -> bool:
         """Whether the run ends after this step.
 
         Args:
@@ -115,7 +115,7 @@ class Schedule:
         is_late = self.max_time is not None and horizon(time) >= self.max_time
         return step >= self.last_step or self.is_reached(score) or is_late
 
-    def score(self, rows: Iterable[Mapping[str, Any]], so_far: Iterable[Mapping[str, Any]] = ()) -> Score:
+    def score(self, rows: Iterable[Mapping[str, Any]], so_far: Iterable[Mapping[str, Any]] = ()) -> TargetScore:
         """Return the best value of the target's metric in an evaluation's rows; None without a target or a value.
 
         It is `stalled` if the patience has run out in `so_far`: all rows including these, or their `since_best`.
@@ -124,7 +124,7 @@ class Schedule:
             return "stalled"
         return None if self._target is None else self._target.criterion.best(rows)
 
-    def is_reached(self, score: Score) -> bool:
+    def is_reached(self, score: TargetScore) -> bool:
         """Whether a result of `score` reaches the target, or the end of its patience."""
         target = self._target
         if score == "stalled" or target is None or target.value is None:
@@ -136,14 +136,14 @@ class Schedule:
         if (target := self.target) is None or target.patience is None:
             return []
         metric, merit = target.criterion.metric, target.criterion.merit
-        kept: list[dict[str, Any]] = []
+        streak: list[dict[str, Any]] = []
         for step, rows in groupby(evaluations, itemgetter("step")):
-            if step and self.is_evaluation(step) and len(kept) <= target.patience:
+            if step and self.is_evaluation(step) and len(streak) <= target.patience:
                 row = {"step": step, metric: target.criterion.best(rows)}
-                if not (kept and merit(row[metric]) <= merit(kept[0][metric])):
-                    kept.clear()
-                kept.append(row)
-        return kept
+                if not (streak and merit(row[metric]) <= merit(streak[0][metric])):
+                    streak.clear()
+                streak.append(row)
+        return streak
 
     def is_stalled(self, evaluations: Iterable[Mapping[str, Any]]) -> bool:
         """Whether `patience` evaluations in a row were no better than the best one before them."""
@@ -171,7 +171,7 @@ class EvaluationTimer:
         self._schedule = schedule
         self._evaluated_at = start
         self._last_decided = 0
-        self._chosen: set[int] = set()
+        self._due_steps: set[int] = set()
 
     def is_due(self, step: int, now: float) -> bool:
         """Return whether to evaluate after a step that ends at `now` [s]; the first rank to ask decides for all."""
@@ -184,5 +184,5 @@ class EvaluationTimer:
             self._last_decided = step
             if schedule.is_interval_over(self._evaluated_at, now):
                 self._evaluated_at = now
-                self._chosen.add(step)
-        return step in self._chosen
+                self._due_steps.add(step)
+        return step in self._due_steps

@@ -7,21 +7,21 @@ from typing import Any
 
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
-from psgdsim.core.own_loss import OwnLossEvaluator
+from psgdsim.core.own_loss import CustomLossEvaluator
 
 
 @dataclass(frozen=True)
-class StreamEvaluator(OwnLossEvaluator):
+class StreamEvaluator(CustomLossEvaluator):
     """An evaluator that weights batches by their samples; in `BatchSlots` all have equally many ids."""
 
     def _scores(self, params: Params, inputs: Array, targets: Array, ids: np.ndarray) -> dict[str, np.ndarray]:
         scores = super()._scores(params, inputs, targets, ids)
-        return {name: values[:: inputs.width].repeat(inputs.sizes_of(ids)) for name, values in scores.items()}
+        return {name: values[:: inputs.width].repeat(inputs.batch_sizes(ids)) for name, values in scores.items()}
 
     def _num_samples(self, inputs: Array, ids: np.ndarray) -> int:
-        return int(inputs.sizes_of(ids).sum())
+        return int(inputs.batch_sizes(ids).sum())
 
     def _predict(self, params: Params, ids: np.ndarray) -> Any:
-        found = super()._predict(params, ids)
+        predictions = super()._predict(params, ids)
         slots: Any = self.dataset.test_inputs
-        return found and found._replace(targets=np.zeros(slots.sizes_of(ids).sum(), np.int32))
+        return predictions and predictions._replace(targets=np.zeros(slots.batch_sizes(ids).sum(), np.int32))

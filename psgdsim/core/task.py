@@ -14,32 +14,32 @@ from typing import Any, Final, NamedTuple, TypeVar, cast
 from psgdsim.base import rng, trees
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp, np
-from psgdsim.base.meaning import Meaning
+from psgdsim.base.meaning import ModelMetadata
 from psgdsim.base.types import Array, Key, Params, PyTree
 from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jaxprs import equations
-from psgdsim.base.xla.jit import Held, jit_of, lazy_jit
+from psgdsim.base.xla.jit import HeldArrays, cached_jit, lazy_jit
 from psgdsim.codecs.base import Codec
-from psgdsim.codecs.oriented import for_layout
+from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.compat.arguments import with_last_ended
-from psgdsim.core.accumulation import accumulating
-from psgdsim.core.backward import Backward
-from psgdsim.core.codec_kernels import UPLINK, Coding, OnNonfinite
+from psgdsim.core.accumulation import with_accumulation
+from psgdsim.core.backward import BackwardKernels
+from psgdsim.core.codec_kernels import UPLINK, CodecKernels, OnNonfinite
 from psgdsim.core.direct import direct_gradient
-from psgdsim.core.evaluation import Evaluator, Measures
+from psgdsim.core.evaluation import Evaluator, MetricSet
 from psgdsim.core.masked import MaskedEvaluator
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
-from psgdsim.core.own_loss import OwnLossEvaluator
+from psgdsim.core.own_loss import CustomLossEvaluator
 from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.stream_evaluation import StreamEvaluator
-from psgdsim.core.wrong_models import blaming_params
+from psgdsim.core.wrong_models import explain_param_mismatch
 from psgdsim.data.base import Dataset, Partition
-from psgdsim.data.blocks.order import SampleOrder, share_rows, split_rows
+from psgdsim.data.blocks.order import SampleOrder, apportion_rows, split_rows
 from psgdsim.data.blocks.stream_order import StreamDataset
-from psgdsim.data.streams import Drawn, for_kernels
-from psgdsim.models.base import Direct, Model, split_state
+from psgdsim.data.streams import RedrawnRows, as_kernel_argument
+from psgdsim.models.base import DirectCalls, Model, split_state
 
 
 class TrainState(NamedTuple):
@@ -60,16 +60,16 @@ class TrainState(NamedTuple):
 
 T = TypeVar("T")
 
-_OUTSIDE_KERNELS: Final = frozenset({"schedule", "first_step", "has_former_views", "postprocessors", "origin"})
+_NON_KERNEL_FIELDS: Final = frozenset({"schedule", "first_step", "has_former_views", "postprocessors", "origin"})
 """The fields in which tasks may differ and still share their kernels."""
 
 
-def _shared(make: Callable[[Task], T]) -> cached_property[T]:
+def _shared_property(make: Callable[[Task], T]) -> cached_property[T]:
     """Like `cached_property`, but a derived task takes the value of its origin if it would be the same."""
 
     @wraps(make)
     def get(task: Task) -> T:
-        inputs = (each.name for each in fields(task) if each.name not in _OUTSIDE_KERNELS)
+        inputs = (entry.name for entry in fields(task) if entry.name not in _NON_KERNEL_FIELDS)
         if task.origin is not None and all(getattr(task, name) is getattr(task.origin, name) for name in inputs):
             return cast(T, getattr(task.origin, make.__name__))
         return make(task)
@@ -114,11 +114,11 @@ class Task:
     first_step: int = 1
     has_former_views: bool = field(default=False, kw_only=True)
     evaluated_rows: int | None = None
-    measures: Measures = field(default_factory=Measures)
+    measures: MetricSet = field(default_factory=MetricSet)
     postprocessors: tuple[Postprocessor, ...] = ()
     origin: Task | None = field(default=None, repr=False, compare=False)
     accumulation: int = 1
-    inherited: Meaning = field(default_factory=Meaning, kw_only=True)
+    inherited: ModelMetadata = field(default_factory=ModelMetadata, kw_only=True)
 
     def derived(self, **changes: Any) -> Task:
         """Return a changed task with the same blocks of samples; it shares all kernels that do not change."""
@@ -142,7 +142,7 @@ class Task:
         return self.schedule.step_after(step)
 
     @property
-    def direct(self) -> Direct | None:
+    def direct(self) -> DirectCalls | None:
         """The model's calls without jax. They read the run's own data, so a task with wrong labels has none."""
         return self.model.direct if self.origin is None or self.dataset is self.origin.dataset else None
 
@@ -160,7 +160,7 @@ class Task:
         if num_blocks > self.global_rows:
             raise ValueError(f"{num_blocks} blocks need at least {num_blocks} rows per step; got {self.global_rows}")
         if num_blocks not in self._orders:
-            self._orders[num_blocks] = self._deal(num_blocks)
+            self._orders[num_blocks] = self._partition_samples(num_blocks)
         return self._orders[num_blocks]
 
     @cached_property
@@ -168,7 +168,7 @@ class Task:
         """The sample orders by number of blocks, shared by the ranks of one process."""
         return {}
 
-    def _deal(self, num_blocks: int) -> SampleOrder:
+    def _partition_samples(self, num_blocks: int) -> SampleOrder:
         if isinstance(self.dataset, StreamDataset):
             if (num := len(self.dataset.order.rows)) != num_blocks:
                 raise ValueError(
@@ -180,11 +180,11 @@ class Task:
         labels = self.dataset.train_groups
         if labels is None:
             labels = self.dataset.train_targets
-        if isinstance(labels, Drawn) and self.partition.needs_labels:
+        if isinstance(labels, RedrawnRows) and self.partition.needs_labels:
             labels = labels[:]  # streamed labels are read only for a partition that looks at them
         shards = self.partition.split(labels, num_blocks, generator)
         if self.partition.has_rates:
-            rows = share_rows(self.global_rows, [len(shard) for shard in shards])
+            rows = apportion_rows(self.global_rows, [len(shard) for shard in shards])
         else:
             rows = split_rows(self.global_rows, num_blocks)
         return SampleOrder(shards, rows, self.seed)
@@ -199,7 +199,7 @@ class Task:
 
     # --- kernels ----------------------------------------------------------------------------------------------
 
-    @_shared
+    @_shared_property
     def init(self) -> Kernel:
         """`(seed_offset, learning_rate or None) -> TrainState`: a new model; None: the optimizer's learning rate."""
         model = self.model
@@ -210,26 +210,26 @@ class Task:
             return model.init(key, shape, num_outputs)
 
         # A prepared model compiles its own random part; its loaded weights must not become constants of a program.
-        draw = jit_of(model, new, shape, num_outputs) if model.setup.prepared is None else new
+        draw = cached_jit(model, new, shape, num_outputs) if model.setup.prepared is None else new
 
         def init(seed_offset: int, learning_rate: float | None) -> TrainState:
             rate = self.optimizer.learning_rate if learning_rate is None else learning_rate
-            state: TrainState = self._start(draw(rng.key(self.seed, "init", seed_offset)), np.float32(rate))
+            state: TrainState = self._initial_state(draw(rng.key(self.seed, "init", seed_offset)), np.float32(rate))
             return state
 
         return Kernel("init", init)
 
-    @_shared
+    @_shared_property
     def start(self) -> Kernel:
         """`(params) -> TrainState`: a model, or a part of one, that begins at these parameters."""
 
         def start_at(params: Params) -> TrainState:
-            state: TrainState = self._start(params, np.float32(self.optimizer.learning_rate))
+            state: TrainState = self._initial_state(params, np.float32(self.optimizer.learning_rate))
             return state
 
         return Kernel("start", start_at)
 
-    @_shared
+    @_shared_property
     def gradients(self) -> Kernel:
         """`([params, ...], [ids, ...]) -> (losses, gradients)`: one of each per block, a model and its sample ids.
 
@@ -238,30 +238,30 @@ class Task:
         """
 
         def gradient(params: Params, *batch: Any) -> Any:
-            with blaming_params("task.gradients", params, self.model, self.dataset):
+            with explain_param_mismatch("task.gradients", params, self.model, self.dataset):
                 return self._gradient(params, *self._train_rows, *batch)
 
         def gradients(
             models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any
         ) -> tuple[list[Array], list[Params]]:
-            pairs = [gradient(*each) for each in zip(models, blocks, *draws, strict=True)]
+            pairs = [gradient(*block) for block in zip(models, blocks, *draws, strict=True)]
             return [loss for loss, _ in pairs], [gradient for _, gradient in pairs]
 
         def rows(_models: Sequence[Params], blocks: Sequence[np.ndarray], *_draws: Any) -> int:
             return sum(len(ids) for ids in blocks)
 
         def losses(models: Sequence[Params], blocks: Sequence[np.ndarray], *draws: Any) -> list[Array]:
-            each = zip(models, blocks, *draws, strict=True)
-            return [self._mean_loss(params, *self._train_rows, *batch) for params, *batch in each]
+            per_block = zip(models, blocks, *draws, strict=True)
+            return [self._mean_loss(params, *self._train_rows, *batch) for params, *batch in per_block]
 
         # A callback yields each block's gradient anyway, so the gradient of a sum would keep all of them in memory.
         # Likewise, it would keep the activations of all micro-batches.
         objective = None if self.model.is_opaque or self.accumulation > 1 else losses
         return Kernel("gradients", gradients, "gradient", rows, is_mapped=True, objective=objective)
 
-    @_shared
+    @_shared_property
     def early_gradients(self) -> Kernel:
-        """`gradients` in the simulated time before the last backward pass, which `Backward.ready` takes."""
+        """`gradients` in the simulated time before the last backward pass, which `BackwardKernels.ready` takes."""
         share = self.backward.early_share
         return replace(self.gradients, share=lambda *_: share)
 
@@ -290,12 +290,12 @@ class Task:
             def train(data: tuple[Array, Array], *arguments: Any) -> Any:
                 return function(lambda params, *batch: gradient(params, *data, *batch), apply, *facts, *arguments)
 
-            compiled = jit_of(self.model, train, self.optimizer, self.accumulation, *key)
+            compiled = cached_jit(self.model, train, self.optimizer, self.accumulation, *key)
             kernel = Kernel("gradients", lambda *arguments: compiled(self._train_rows, *arguments), "gradient", rows)
             self._training_kernels[key] = wrap(kernel)
         return self._training_kernels[key]
 
-    @_shared
+    @_shared_property
     def has_convolutions(self) -> bool:
         """Whether jax computes convolutions for the model; their gradients are far slower in a compiled loop."""
         if not self.model.facts.has_values or self.model.is_opaque:
@@ -304,14 +304,14 @@ class Task:
         like: Any = jax.ShapeDtypeStruct
         batch = [like((2, *rows.shape[1:]), rows.dtype) for rows in data]
         traced = jax.make_jaxpr(self.model.train_loss)(self.backward.shapes, *batch)
-        return any(each.primitive is jax.lax.conv_general_dilated_p for each in equations(traced.jaxpr))
+        return any(equation.primitive is jax.lax.conv_general_dilated_p for equation in equations(traced.jaxpr))
 
-    @_shared
+    @_shared_property
     def gains_from_loops(self) -> bool:
         """Whether several steps take less time in one compiled loop than in separate calls."""
         return self.model.facts.has_values and not (self.model.is_opaque or self.has_convolutions)
 
-    @_shared
+    @_shared_property
     def _training_kernels(self) -> dict[Hashable, Kernel]:
         return {}
 
@@ -328,16 +328,16 @@ class Task:
             return ()
         return ([self._first_draw + step] * num_blocks,)
 
-    @_shared
+    @_shared_property
     def _first_draw(self) -> int:
         return int(rng.stream(self.seed, "dropout").integers(2**30))
 
-    @_shared
-    def backward(self) -> Backward:
+    @_shared_property
+    def backward(self) -> BackwardKernels:
         """The backward pass of one block, split into several kernels."""
-        return Backward(self.model, self.dataset, lambda: self._train_rows, self.accumulation)
+        return BackwardKernels(self.model, self.dataset, lambda: self._train_rows, self.accumulation)
 
-    @_shared
+    @_shared_property
     def apply(self) -> Kernel:
         """`(TrainState, gradient) -> TrainState`: one optimizer step."""
         transform = self._transform
@@ -345,21 +345,21 @@ class Task:
         has_state = self.model.has_shared_state
 
         def apply(state: TrainState, gradient: Params) -> TrainState:
-            trained, kept = _split(state.params, has_state=has_state)
-            slopes, changes = _split(gradient, has_state=has_state)
-            direction, opt_state = transform.update(slopes, state.opt_state, trained)
+            trained, model_state = _split_trainable(state.params, has_state=has_state)
+            grads, changes = _split_trainable(gradient, has_state=has_state)
+            direction, opt_state = transform.update(grads, state.opt_state, trained)
             factor = 1.0 if schedule is None else schedule.factor(state.step + 1)
             if schedule is not None and schedule.per_array is not None:
                 direction = schedule.per_array(state.step + 1, direction)
-            params = _moved(trained, state.learning_rate * factor, direction)
+            params = _add_scaled(trained, state.learning_rate * factor, direction)
             if has_state:
                 # The gradient of model state is its change with the opposite sign, and no learning rate applies.
-                params |= _moved(kept, -1.0, changes)
+                params |= _add_scaled(model_state, -1.0, changes)
             return TrainState(params, opt_state, state.step + 1, state.learning_rate)
 
-        return Kernel("apply", jit_of(self.optimizer, apply, has_state, self.model.layout))
+        return Kernel("apply", cached_jit(self.optimizer, apply, has_state, self.model.layout))
 
-    @_shared
+    @_shared_property
     def apply_sum(self) -> Kernel:
         """`(TrainState, total, weight) -> TrainState`: one optimizer step with the gradient `weight * total`.
 
@@ -374,7 +374,7 @@ class Task:
             # The parameters are not donated, because a run that fails during the step saves them.
             return lambda state, *others: compiled(state._replace(opt_state=None), state.opt_state, *others)
 
-        plain = jit_of(self.optimizer, apply_sum, self.model.has_shared_state, self.model.layout)
+        plain = cached_jit(self.optimizer, apply_sum, self.model.has_shared_state, self.model.layout)
         with_total = of_state(lazy_jit(apply_sum, donated=("opt_state", "total")))
         without_total = of_state(lazy_jit(apply_sum, donated=("opt_state",)))
 
@@ -395,16 +395,16 @@ class Task:
             return state.params
         return await node.compute(self._average, state)
 
-    @_shared
+    @_shared_property
     def _average(self) -> Kernel:
         to_average: Any = self.optimizer.to_average
 
         def average(state: TrainState) -> Params:
-            return _moved(state.params, state.learning_rate, to_average(state.opt_state))
+            return _add_scaled(state.params, state.learning_rate, to_average(state.opt_state))
 
-        return Kernel("average", jit_of(self.optimizer, average))
+        return Kernel("average", cached_jit(self.optimizer, average))
 
-    def coding(self, codec: Codec, purpose: str, layout: Layout | None = None) -> Coding:
+    def coding(self, codec: Codec, purpose: str, layout: Layout | None = None) -> CodecKernels:
         """Return the kernels of a codec; repeated calls return the same kernels.
 
         Args:
@@ -413,12 +413,14 @@ class Task:
             layout: the layout of the updates, if their arrays lack the model's names.
         """
         hooks = self.postprocessors if purpose.startswith(UPLINK) else ()
-        coding = Coding(for_layout(codec, layout or self.model.layout), self.seed, purpose, self.on_nonfinite, hooks)
+        coding = CodecKernels(
+            adapt_to_layout(codec, layout or self.model.layout), self.seed, purpose, self.on_nonfinite, hooks
+        )
         self._used_codecs.add(codec)
         return self._codings.setdefault(coding, coding)
 
     @cached_property
-    def _codings(self) -> dict[Coding, Coding]:
+    def _codings(self) -> dict[CodecKernels, CodecKernels]:
         """The codings in use, each with its kernels."""
         return {} if self.origin is None else self.origin._codings  # noqa: SLF001 (the same class)
 
@@ -432,7 +434,7 @@ class Task:
         return self.codec in self._used_codecs
 
     @cached_property
-    def uplink(self) -> Coding:
+    def uplink(self) -> CodecKernels:
         """The codec's kernels for gradients and anything else that workers send."""
         return self.coding(self.codec, UPLINK)
 
@@ -451,7 +453,7 @@ class Task:
         """`(payload, state, like) -> (update, state)`."""
         return self.uplink.decode
 
-    @_shared
+    @_shared_property
     def weighted_sum(self) -> Kernel:
         """`(weights, trees) -> tree`: the weighted sum of the trees, added in the given order, with their dtypes."""
 
@@ -464,7 +466,7 @@ class Task:
             if len(addends) != 1:  # jax may round a sum of products once
                 return NotImplemented
             leaves, structure = jax.tree.flatten(addends[0])
-            products = host_arrays.scaled(leaves, weights[0])
+            products = host_arrays.try_scale(leaves, weights[0])
             if products is NotImplemented:
                 return NotImplemented
             return jax.tree.unflatten(structure, products)
@@ -477,17 +479,17 @@ class Task:
         """Return `train_loss`, `test_loss` and `test_accuracy`; None where there are no samples or no classes."""
         return self.evaluator.evaluate(params)
 
-    @_shared
+    @_shared_property
     def evaluator(self) -> Evaluator:
         """The evaluator of this task's models."""
         kind = Evaluator
         if self.model.own_loss is not None:
-            kind = StreamEvaluator if isinstance(self.dataset, StreamDataset) else OwnLossEvaluator
+            kind = StreamEvaluator if isinstance(self.dataset, StreamDataset) else CustomLossEvaluator
         elif self.dataset.has_masks:
             kind = MaskedEvaluator
         return kind(self.model, self.dataset, self.evaluated_rows, self.measures)
 
-    @_shared
+    @_shared_property
     def _transform(self) -> Any:
         return self.optimizer.for_layout(self.model.layout)
 
@@ -495,24 +497,24 @@ class Task:
     def _train_rows(self) -> Any:
         return self._held_rows.get()
 
-    @_shared
-    def _held_rows(self) -> Held:
+    @_shared_property
+    def _held_rows(self) -> HeldArrays:
         both = (self.dataset.train_inputs, self.dataset.train_targets)
         is_redrawn = self.model.setup.redraw is not None
-        return Held(None, lambda: tuple(for_kernels(rows, is_redrawn=is_redrawn) for rows in both))
+        return HeldArrays(None, lambda: tuple(as_kernel_argument(rows, is_redrawn=is_redrawn) for rows in both))
 
-    @_shared
-    def _start(self) -> Callable[..., Any]:
+    @_shared_property
+    def _initial_state(self) -> Callable[..., Any]:
         transform = self._transform
         has_state = self.model.has_shared_state
 
         def start(params: Params, rate: Array) -> TrainState:
-            trained, _ = _split(params, has_state=has_state)
+            trained, _ = _split_trainable(params, has_state=has_state)
             return TrainState(params, transform.init(trained), jnp.int32(0), rate)
 
-        return jit_of(self.optimizer, start, has_state, self.model.layout)
+        return cached_jit(self.optimizer, start, has_state, self.model.layout)
 
-    @_shared
+    @_shared_property
     def _mean_loss(self) -> Callable[..., Array]:
         model = self.model
 
@@ -521,7 +523,7 @@ class Task:
 
         return mean_loss
 
-    @_shared
+    @_shared_property
     def _gradient(self) -> Callable[..., Any]:
         mean_loss = self._mean_loss
 
@@ -529,15 +531,15 @@ class Task:
             return jax.value_and_grad(mean_loss)(params, inputs, targets, ids, *draw)
 
         if self.accumulation == 1 or not self.model.facts.has_values:
-            compiled = jit_of(self.model, gradient)
+            compiled = cached_jit(self.model, gradient)
             return compiled if self.direct is None else direct_gradient(self.direct, compiled)
-        return accumulating(self.model, gradient, self.accumulation, is_loop=not self.has_convolutions)
+        return with_accumulation(self.model, gradient, self.accumulation, is_loop=not self.has_convolutions)
 
 
-def _split(params: Params, *, has_state: bool) -> tuple[Params, Params]:
+def _split_trainable(params: Params, *, has_state: bool) -> tuple[Params, Params]:
     """Split into trainable parameters and model state, which bypasses the optimizer (see `Model.train_loss`)."""
     return split_state(params) if has_state else (params, {})
 
 
-def _moved(params: Params, rate: Array, direction: Params) -> Params:
+def _add_scaled(params: Params, rate: Array, direction: Params) -> Params:
     return jax.tree.map(lambda p, d: (p + rate * d).astype(p.dtype), params, direction)

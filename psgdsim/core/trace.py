@@ -17,33 +17,33 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_ch
 
 from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.io.row_file import RowFile, RowLink
-from psgdsim.base.io.row_series import STORED, chained
-from psgdsim.core.columns import ACTIVITIES, Activity, Step, as_columns, row_of
+from psgdsim.base.io.row_series import LINK_KEY, chain_rows
+from psgdsim.core.columns import ACTIVITIES, Activity, StepMeasurements, recorded_columns, step_row
 from psgdsim.core.run_checkpoints import RunState
 
 if TYPE_CHECKING:
-    from psgdsim.base.types import Params, Personal
-    from psgdsim.core.metrics.base import Best
+    from psgdsim.base.types import Params, PersonalParams
+    from psgdsim.core.metrics.base import BestEvaluation
     from psgdsim.core.node import Kernel
-    from psgdsim.core.views.downtimes import Downtime
-    from psgdsim.core.views.history import History
+    from psgdsim.core.views.downtimes import WorkerDowntime
+    from psgdsim.core.views.history import ViewHistory
 
-_COUNTS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
+_SAVED_COUNTERS = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
 
-_NO_SHARE = 1e-9
+_SHARE_TOLERANCE = 1e-9
 """The share of a computation that rounding may leave after all its kernels have finished."""
 
-_PLAIN = frozenset({int, float, bool})
-_PLACES = {activity: place for place, activity in enumerate(ACTIVITIES)}
-_IDLE = _PLACES["wait"]
+_NUMBER_TYPES = frozenset({int, float, bool})
+_ACTIVITY_INDEX = {activity: index for index, activity in enumerate(ACTIVITIES)}
+_IDLE = _ACTIVITY_INDEX["wait"]
 
-Engine = Literal["event-driven", "vectorized", "arrivals first", "time only"]
+EngineName = Literal["event-driven", "vectorized", "arrivals first", "time only"]
 """A simulation's engine (see docs/execution.md)."""
 
-Level = Literal["off", "steps", "full"]
+TraceLevel = Literal["off", "steps", "full"]
 """The trace level: `full` keeps events and step rows; `steps` only rows; `off` only the last row of most ranks."""
 
-VOTE, WRITING, READING, HOPS = "vote", "write checkpoint", "read checkpoint", "latency"
+VOTE_EVENT, WRITE_EVENT, READ_EVENT, LATENCY_EVENT = "vote", "write checkpoint", "read checkpoint", "latency"
 """The names of the events of kind `pause`."""
 
 MAX_EVENTS = 2_000_000
@@ -54,7 +54,7 @@ LONG_RUN_EVENTS = 10_000
 """By default, a run that may have more than `LONG_RUN_STEPS` steps keeps only this many events of each rank."""
 
 
-class Event(NamedTuple):
+class TraceEvent(NamedTuple):
     """One thing that took time on one rank, or happened to the network.
 
     A collective without single messages has two events on each member, which begin at the last entry: a `send` of all
@@ -79,7 +79,7 @@ class Event(NamedTuple):
     nbytes: int = 0
 
 
-class Moment(NamedTuple):
+class RankLogSnapshot(NamedTuple):
     """A snapshot of a rank's counters: the time [s], bytes sent, seconds by activity, and samples."""
 
     time: float
@@ -88,7 +88,7 @@ class Moment(NamedTuple):
     samples: int = 0
 
 
-class Counts(NamedTuple):
+class StepTotals(NamedTuple):
     """The totals of a rank's steps: the three byte counts of `RankLog`, samples, and seconds by activity."""
 
     sent_nbytes: int
@@ -97,17 +97,17 @@ class Counts(NamedTuple):
     samples: int
     seconds: Sequence[float]
 
-    def since(self, before: Counts) -> Counts:
+    def since(self, before: StepTotals) -> StepTotals:
         """Return the growth since earlier counts."""
         seconds = list(map(operator.sub, self.seconds, before.seconds))
-        return Counts._make([*map(operator.sub, self[:-1], before[:-1]), seconds])
+        return StepTotals._make([*map(operator.sub, self[:-1], before[:-1]), seconds])
 
-    def times(self, num: int) -> Counts:
+    def times(self, num: int) -> StepTotals:
         """Return the counts of `num` repetitions."""
-        return Counts._make([*(num * count for count in self[:-1]), [num * each for each in self.seconds]])
+        return StepTotals._make([*(num * count for count in self[:-1]), [num * time for time in self.seconds]])
 
 
-class Mark(NamedTuple):
+class RewindPoint(NamedTuple):
     """The end of a rank's step: its samples and seconds by activity until then, and the step's row."""
 
     samples: int = 0
@@ -115,7 +115,7 @@ class Mark(NamedTuple):
     row: dict[str, Any] | None = None
 
 
-class Restart(NamedTuple):
+class RestartRecord(NamedTuple):
     """A restart from a checkpoint, as in `summary.json`.
 
     Attributes:
@@ -156,7 +156,7 @@ class RankLog:
     keeps_rows: bool = True
     timeline_steps: float = math.inf
     step: int = 1
-    events: list[Event] = field(default_factory=list)
+    events: list[TraceEvent] = field(default_factory=list)
     dropped_events: int = 0
     rows: list[dict[str, Any]] = field(default_factory=list)
     staleness: Counter[int | float] = field(default_factory=Counter)
@@ -177,7 +177,7 @@ class RankLog:
         self._seconds = [0.0] * len(ACTIVITIES)
         self._active = [0] * len(ACTIVITIES)
         self._current = _IDLE
-        self._since = self.clock()
+        self._charged_until = self.clock()
         self._values: dict[str, Any] = {}
         self._at_step_start = self._seconds[:]
         self._samples_in_rows = 0
@@ -185,29 +185,29 @@ class RankLog:
         self._share_left = 0.0
         self.num_released = 0
         self.stored = RowLink()
-        self._num_told = 0  # rows already returned by `new_rows`, including released ones
+        self._num_reported = 0  # rows already returned by `new_rows`, including released ones
 
-    def _settle(self) -> None:
+    def _charge_elapsed(self) -> None:
         """Charge the time since the last change to the activity that takes precedence; idle time is waiting."""
         now = self.clock()
         seconds = self._seconds
-        seconds[self._current] = seconds[self._current] + (now - self._since)  # arrays are not changed in place
-        self._since = now
+        seconds[self._current] = seconds[self._current] + (now - self._charged_until)  # arrays are not changed in place
+        self._charged_until = now
 
     def enter(self, activity: Activity) -> None:
         """Begin an activity; activities nest and overlap."""
-        place = _PLACES[activity]
-        self._active[place] += 1
-        if place < self._current:
-            self._settle()
-            self._current = place
+        index = _ACTIVITY_INDEX[activity]
+        self._active[index] += 1
+        if index < self._current:
+            self._charge_elapsed()
+            self._current = index
 
     def leave(self, activity: Activity) -> None:
         """End an activity."""
-        place = _PLACES[activity]
-        self._active[place] -= 1
-        if place == self._current and not self._active[place]:
-            self._settle()
+        index = _ACTIVITY_INDEX[activity]
+        self._active[index] -= 1
+        if index == self._current and not self._active[index]:
+            self._charge_elapsed()
             while self._current < _IDLE and not self._active[self._current]:
                 self._current += 1
 
@@ -234,12 +234,12 @@ class RankLog:
     @property
     def waited(self) -> float:
         """The time that has counted as waiting so far [s]."""
-        self._settle()
+        self._charge_elapsed()
         return self._seconds[_IDLE]
 
     def charge_wait(self, activity: Activity, seconds: float) -> None:
         """Charge time that was counted as waiting to another activity."""
-        self._seconds[_PLACES[activity]] = self._seconds[_PLACES[activity]] + seconds
+        self._seconds[_ACTIVITY_INDEX[activity]] = self._seconds[_ACTIVITY_INDEX[activity]] + seconds
         self._seconds[_IDLE] = self._seconds[_IDLE] - seconds
 
     @contextmanager
@@ -257,7 +257,9 @@ class RankLog:
         """Record an event; `end` defaults to now."""
         if len(self.events) < self.max_events and (self.step <= self.timeline_steps or kind == "fault"):
             fields = kind, name, start, self.clock() if end is None else end, self.step, peer, nbytes
-            self.events.append(tuple.__new__(Event, fields))  # skips the named tuple's constructor, which is Python
+            self.events.append(
+                tuple.__new__(TraceEvent, fields)
+            )  # skips the named tuple's constructor, which is Python
         elif self.max_events:
             self.dropped_events += 1
 
@@ -282,7 +284,7 @@ class RankLog:
             self._share_left = 1.0
             self.has_several_blocks |= kernel.is_mapped and len(arguments[0]) > 1
         self._share_left -= 1.0 if kernel.share is None else kernel.share(*arguments)
-        if self._share_left < _NO_SHARE:
+        if self._share_left < _SHARE_TOLERANCE:
             self._count_open_samples()
 
     def count_work(self, worker: int, received: int, used: int) -> None:
@@ -300,25 +302,25 @@ class RankLog:
         self._open_samples = 0
 
     def record(self, values: dict[str, Any]) -> None:
-        """Add named values to the row of the current step; see `as_columns`."""
-        self._values.update(as_columns(self.rank, values))
+        """Add named values to the row of the current step; see `recorded_columns`."""
+        self._values.update(recorded_columns(self.rank, values))
 
     def record_incarnation(self, incarnation: int) -> None:
         """Mark the row of the current step as that of a restarted rank."""
         self._values["incarnation"] = incarnation
 
-    def moment(self) -> Moment:
+    def moment(self) -> RankLogSnapshot:
         """Return a snapshot of the counters."""
-        self._settle()
-        return Moment(self.clock(), self.sent_nbytes, self._seconds[:], self.samples)
+        self._charge_elapsed()
+        return RankLogSnapshot(self.clock(), self.sent_nbytes, self._seconds[:], self.samples)
 
-    def close_step(self, step: int, moment: Moment | None = None) -> dict[str, Any]:
+    def close_step(self, step: int, moment: RankLogSnapshot | None = None) -> dict[str, Any]:
         """End the current step, now or at an earlier `moment` within it, and return its row."""
         self._count_open_samples()  # the shares of a user's kernels need not add up to 1
         end = moment or self.moment()
         seconds = list(map(operator.sub, end.seconds, self._at_step_start))
         samples, self._samples_in_rows = end.samples - self._samples_in_rows, end.samples
-        row = row_of(Step(self.rank, step, end.time, end.sent_nbytes, seconds, samples))
+        row = step_row(StepMeasurements(self.rank, step, end.time, end.sent_nbytes, seconds, samples))
         row.update(self._values)
         self.staleness[row["staleness"]] += 1
         if not self.keeps_rows and self.rows and self.rows[-1]["step"] < step:
@@ -332,17 +334,17 @@ class RankLog:
         self.step = step + 1
         return row
 
-    def mark(self) -> Mark:
+    def mark(self) -> RewindPoint:
         """Return the end of the last step, for `rewind`."""
-        return Mark(self._samples_in_rows, self._at_step_start, self.rows[-1] if self.rows else None)
+        return RewindPoint(self._samples_in_rows, self._at_step_start, self.rows[-1] if self.rows else None)
 
-    def counts(self) -> Counts:
+    def counts(self) -> StepTotals:
         """Return the counts so far."""
-        return Counts(self.sent_nbytes, self.payload_nbytes, self.relay_nbytes, self.samples, self.moment().seconds)
+        return StepTotals(self.sent_nbytes, self.payload_nbytes, self.relay_nbytes, self.samples, self.moment().seconds)
 
-    def add_steps(self, num: int, counts: Counts, rows: Sequence[dict[str, Any]]) -> None:
+    def add_steps(self, num: int, counts: StepTotals, rows: Sequence[dict[str, Any]]) -> None:
         """Record steps that were skipped since the last one ended, given their counts and the rows to keep."""
-        self._settle()
+        self._charge_elapsed()
         self._seconds = list(map(operator.add, self._at_step_start, counts.seconds))
         self._at_step_start = self._seconds[:]
         self.count_sent(counts.sent_nbytes, counts.payload_nbytes)
@@ -351,7 +353,7 @@ class RankLog:
         self.staleness[rows[-1]["staleness"]] += num
         self.rows[len(self.rows) if self.keeps_rows else -1 :] = rows
 
-    def rewind(self, step: int, mark: Mark) -> None:
+    def rewind(self, step: int, mark: RewindPoint) -> None:
         """Drop the steps after `step`, which ended at the given point; their time goes to the next row."""
         while self.rows and self.rows[-1]["step"] > step:
             self.staleness -= Counter([self.rows.pop()["staleness"]])
@@ -389,42 +391,42 @@ class RankLog:
             "staleness": dict(self.staleness),
             "seconds": self._seconds[:],
             **({"work": dict(self.work)} if self.work else {}),
-            **{name: getattr(self, name) for name in _COUNTS},
+            **{name: getattr(self, name) for name in _SAVED_COUNTERS},
         }
 
     def restore(self, snapshot: dict[str, Any]) -> None:
-        """Resume from another process's `counters` and rows (see `RowSeries.saved_until`), which are not sent again."""
+        """Resume from another process's `counters` and rows (see `RowSeries.state_until`), which are not sent again."""
         self.step, self.rows = snapshot["step"], snapshot["rows"]
-        self.stored = RowLink(*snapshot.get(STORED, ()))
+        self.stored = RowLink(*snapshot.get(LINK_KEY, ()))
         self.num_released = self.stored.num_rows
-        self._num_told = self.num_rows
+        self._num_reported = self.num_rows
         self.staleness = Counter(snapshot["staleness"])
         self.work = dict(snapshot.get("work", {}))
         self._seconds, self._at_step_start = snapshot["seconds"][:], snapshot["seconds"][:]
-        for name in _COUNTS:
+        for name in _SAVED_COUNTERS:
             setattr(self, name, snapshot.get(name, 0))  # checkpoints of release bba5c55 have no samples
         self._samples_in_rows = self.samples
         self.nbytes_before = self.sent_nbytes
         # The clock will jump to the checkpoint's time or beyond, and only the part beyond it is a wait.
-        self._since = self.rows[-1]["time"] if self.rows else self.clock()
+        self._charged_until = self.rows[-1]["time"] if self.rows else self.clock()
 
     @property
     def num_new_rows(self) -> int:
         """The number of rows that `new_rows` has yet to return."""
-        return self.num_rows - self._num_told if self.keeps_rows else 0
+        return self.num_rows - self._num_reported if self.keeps_rows else 0
 
     def new_rows(self, at_most: int) -> list[dict[str, Any]]:
         """Return the rows of the steps that ended since the last call; none if only the last row is kept."""
         if not self.keeps_rows:
             return []
-        start = self._num_told - self.num_released
+        start = self._num_reported - self.num_released
         rows = self.rows[start : start + at_most]
-        self._num_told += len(rows)
+        self._num_reported += len(rows)
         return rows
 
     def report(self, read: Callable[[Any], Any], digest: str, unread: int) -> RankReport:
         """Return the log as plain data, using `read` to convert values to numbers; see `RankReport` for the rest."""
-        self._settle()
+        self._charge_elapsed()
         return RankReport(
             rank=self.rank,
             rows=plain_rows(self.rows, read),
@@ -448,12 +450,12 @@ class RankLog:
 
 def plain_rows(rows: Iterable[dict[str, Any]], read: Callable[[Any], Any]) -> list[dict[str, Any]]:
     """Return step rows with their recorded values converted to numbers by `read`."""
-    return [{name: _plain(value, read) for name, value in row.items()} for row in rows]
+    return [{name: _to_number(value, read) for name, value in row.items()} for row in rows]
 
 
-def _plain(value: Any, read: Callable[[Any], Any]) -> Any:
+def _to_number(value: Any, read: Callable[[Any], Any]) -> Any:
     """Convert a value to a Python number; return non-numbers unchanged."""
-    number = value if type(value) in _PLAIN else read(value)
+    number = value if type(value) in _NUMBER_TYPES else read(value)
     return number.item() if hasattr(number, "item") else number
 
 
@@ -477,7 +479,7 @@ class RankReport:
 
     rank: int
     rows: Sequence[dict[str, Any]]
-    events: list[Event]
+    events: list[TraceEvent]
     dropped_events: int
     seconds: dict[str, float]
     sent_nbytes: int
@@ -582,8 +584,8 @@ class Outcome:
     error: Exception | None = None
     links: list[LinkReport] = field(default_factory=list)
     link_bins: list[LinkBin] = field(default_factory=list)
-    network_events: list[Event] = field(default_factory=list)
-    engine: Engine | None = None
+    network_events: list[TraceEvent] = field(default_factory=list)
+    engine: EngineName | None = None
     ways: list[str] = field(default_factory=list)
     warnings: list[Diagnostic] = field(default_factory=list)
     machines: list[str] = field(default_factory=list)
@@ -592,24 +594,24 @@ class Outcome:
     lost_nbytes: dict[int, int] = field(default_factory=dict)
     devices: list[str] = field(default_factory=list)
     values_from: str = ""
-    membership: History | None = None
-    personal: Personal = field(default_factory=dict)
-    restarts: list[Restart] | None = None
+    membership: ViewHistory | None = None
+    personal: PersonalParams = field(default_factory=dict)
+    restarts: list[RestartRecord] | None = None
     calm: Outcome | None = None
     drift: float = 0.0
     lost_samples: int = 0
     lost_control_nbytes: int = 0
     relay: str | None = None
-    downtimes: list[Downtime] = field(default_factory=list)
+    downtimes: list[WorkerDowntime] = field(default_factory=list)
     earlier_rows: Sequence[Sequence[dict[str, Any]]] = ()
 
     @property
     def rows(self) -> Sequence[dict[str, Any]]:
         """The rows of all steps that are known, except `earlier_rows`; those of a long run are read from disk."""
-        return chained([*(report.rows for report in self.reports), self.lost_rows])
+        return chain_rows([*(report.rows for report in self.reports), self.lost_rows])
 
 
-class Progress(Protocol):
+class ProgressCallback(Protocol):
     """A callback for the progress of a run."""
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
@@ -621,14 +623,14 @@ class Progress(Protocol):
 
 
 @runtime_checkable
-class Watcher(Progress, Protocol):
-    """A `Progress` that also receives the run's status about once a second."""
+class StatusWatcher(ProgressCallback, Protocol):
+    """A `ProgressCallback` that also receives the run's status about once a second."""
 
     def note(self, state: Mapping[str, Any]) -> None:
         """Receive the current content of `live/status.json`."""
 
 
-class Findings(Protocol):
+class PartialResults(Protocol):
     """The partial results that a driver provides during a run."""
 
     def state(self) -> dict[str, Any]:
@@ -644,7 +646,7 @@ class Findings(Protocol):
         """Return the new rows of one step in `every`; rows with deferred values are returned by a later call."""
 
 
-class Journal(Protocol):
+class RunJournal(Protocol):
     """The writer of a run's progress, partial results and checkpoints."""
 
     @property
@@ -659,21 +661,21 @@ class Journal(Protocol):
     def scratch_folder(self) -> Path:
         """A folder for files that are not needed once the run has its results."""
 
-    def enter(self, stage: str) -> None:
+    def enter_stage(self, stage: str) -> None:
         """Record the run's current stage."""
 
     @property
     def is_due(self) -> bool:
         """Whether it is time to write; cheap to check."""
 
-    def write(self, findings: Findings) -> None:
+    def write(self, findings: PartialResults) -> None:
         """Write the results that are new since the last call."""
 
     def save(self, state: RunState) -> None:
         """Save a checkpoint from which the run can resume."""
 
-    def keep_best(self, best: Best, params: Params) -> None:
+    def keep_best(self, best: BestEvaluation, params: Params) -> None:
         """Save a model if it is the best one so far."""
 
-    def begin_again(self) -> None:
+    def discard_results(self) -> None:
         """Discard all results because the run restarts from the beginning."""

@@ -6,9 +6,9 @@ from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any, TypeVar
 
 from psgdsim.base.types import Array, Params, Payload, PyTree
-from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, Node, Take
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.protocol import MembershipRequest, View
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ class WrappedNode(Node):
     def view(self) -> View:
         return self._node.view
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: MembershipRequest) -> Any:
         return await self._node.consult(request)
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
@@ -109,7 +109,7 @@ class WrappedNode(Node):
 
     # --- fast paths -------------------------------------------------------------------------------------------
 
-    def shortcut(self, exchange: Exchange, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
+    def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
         return self._node.shortcut(exchange, value, tag)
 
     @property

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from psgdsim.base import trees
-from psgdsim.base.errors import ProgramError, listed
+from psgdsim.base.errors import ProgramError, format_list
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Params
 from psgdsim.data.base import Dataset
@@ -15,20 +15,20 @@ from psgdsim.models.base import Model
 
 
 @contextmanager
-def blaming_params(where: str, params: Params, model: Model, data: Dataset) -> Iterator[None]:
+def explain_param_mismatch(where: str, params: Params, model: Model, data: Dataset) -> Iterator[None]:
     """Raise `ProgramError` in place of a block's error, if its parameters have other names or shapes than the model."""
     try:
         yield
     except Exception:
         like = jax.eval_shape(lambda: model.init(jax.random.key(0), data.input_shape, data.num_outputs))
-        expected, got = _arrays(like), _arrays(params)
+        expected, got = _describe_arrays(like), _describe_arrays(params)
         if got == expected:
             raise
         raise ProgramError(
-            f"{where}: expected parameters in the structure of task.init's, with the arrays {listed(expected, 3)}; "
-            f"got a {type(params).__name__} with {listed(got, 3) or 'none'}"
+            f"{where}: expected parameters in the structure of task.init's, with the arrays {format_list(expected, 3)}; "
+            f"got a {type(params).__name__} with {format_list(got, 3) or 'none'}"
         ) from None
 
 
-def _arrays(tree: Any) -> list[str]:
+def _describe_arrays(tree: Any) -> list[str]:
     return [f"{name} {list(np.shape(leaf))}".lstrip() for name, leaf in trees.named_leaves(tree)]

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import Scale
-from psgdsim.base.registry import Family
-from psgdsim.base.types import Array, Key, Reader
+from psgdsim.base.meaning import ColumnScale
+from psgdsim.base.registry import PartRegistry
+from psgdsim.base.types import Array, Key, TorchSampleReader
 from psgdsim.data.other_names import DATASET_NAMES, PARTITION_NAMES
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 
 
 @dataclass(frozen=True)
@@ -50,21 +50,21 @@ class Dataset:
     test_targets: np.ndarray
     num_outputs: int
     train_groups: np.ndarray | None = None
-    source: Source | None = None
+    source: DataProvenance | None = None
     augment: Callable[[Array, Array, Key], Array] | None = None
     has_images: bool = False
     test_groups: np.ndarray | None = None
     drop_last: bool = False
     has_worker_groups: bool = False
-    reader: Reader | None = None
+    reader: TorchSampleReader | None = None
     tokenizer: str | None = None
     pixel_moments: tuple[np.ndarray | float, np.ndarray | float] = (0.0, 1.0)
     has_masks: bool = False
     ignores_template: bool = False
     answer_length: float | None = None
     stop_tokens: tuple[int, ...] = ()
-    input_scale: Scale | None = None
-    target_scale: Scale | None = None
+    input_scale: ColumnScale | None = None
+    target_scale: ColumnScale | None = None
 
     @property
     def class_names(self) -> tuple[str, ...]:
@@ -99,7 +99,7 @@ class Known(NamedTuple):
     num_samples: int
 
 
-class Demand(NamedTuple):
+class DataDemand(NamedTuple):
     """How a scenario will read its data.
 
     Attributes:
@@ -121,7 +121,7 @@ class DatasetPart:
 
     Args:
         load: seed -> the data; reads files or generates, and downloads only if the scenario asks for it. If it has a
-            parameter `demand`, it also gets the scenario's `Demand`, and so does `load_batches`.
+            parameter `demand`, it also gets the scenario's `DataDemand`, and so does `load_batches`.
         known: the facts that are known without loading the data, if any; `psgdsim check` then need not load it.
         load_batches: `(seed, needs_labels=)`, replaces `load` for a PyTorch model with its own loss.
     """
@@ -151,8 +151,8 @@ class Partition:
     keeps_groups: bool = False
 
 
-datasets = Family("dataset", product=DatasetPart, names=DATASET_NAMES)
+datasets = PartRegistry("dataset", product=DatasetPart, names=DATASET_NAMES)
 register_dataset = datasets.register
 
-partitions = Family("partition", product=Partition, names=PARTITION_NAMES)
+partitions = PartRegistry("partition", product=Partition, names=PARTITION_NAMES)
 register_partition = partitions.register

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from psgdsim.base.lazy import np
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.data.base import Dataset, DatasetPart, Known, register_dataset
-from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
+from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
 from psgdsim.data.reading.files import DataFile
 from psgdsim.data.splits import split_rows_at
 
@@ -19,8 +19,10 @@ FILE = DataFile("digits.csv", 264_712, "6ebb3d2fee246a4e99363262ddf8a00a3c41bee6
 
 
 @register_dataset("digits")
-@also_called(keys={"test_share test_size": Differs("its test samples are fixed; remove it")})
-def digits(scale: Scale = "unit", *, standardize: bool = False, crop: Crop = 0, flip: bool = False) -> DatasetPart:
+@also_called(keys={"test_share test_size": RejectedAlias("its test samples are fixed; remove it")})
+def digits(
+    scale: PixelScale = "unit", *, standardize: bool = False, crop: CropPadding = 0, flip: bool = False
+) -> DatasetPart:
     """Load 1,797 handwritten digits of 8 x 8 pixels; they come with psgdsim.
 
     10 classes; a fixed permutation selects 1,437 samples for training and 360 for testing.
@@ -40,6 +42,6 @@ def digits(scale: Scale = "unit", *, standardize: bool = False, crop: Crop = 0, 
         rows = np.loadtxt(content.decode("ascii").splitlines(), delimiter=",", dtype=np.uint8)
         images = scale_pixels(rows[:, :-1].reshape(-1, 8, 8), LARGEST_PIXEL, scale)
         data = split_rows_at(images, rows[:, -1].astype(np.int32), NUM_TRAIN, num_outputs=10)
-        return prepared(data, standardize=standardize, crop=crop, flip=flip)
+        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load, Known("classes", NUM_TRAIN))

@@ -19,5 +19,7 @@ def within_memory(place: str) -> Iterator[None]:
         if isinstance(error, OSError) and error.errno != errno.ENOMEM:
             raise DatasetError(f"{place}: {error}") from None
         limit = address_limit()
-        room = "memory" if limit is None else f"the memory limit of {limit / 1e9:.1f} GB (ulimit -v)"
-        raise DatasetError(f"{place}: the data does not fit into {room}: set stream: true, or allow more") from None
+        available = "memory" if limit is None else f"the memory limit of {limit / 1e9:.1f} GB (ulimit -v)"
+        raise DatasetError(
+            f"{place}: the data does not fit into {available}: set stream: true, or allow more"
+        ) from None

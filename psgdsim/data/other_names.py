@@ -4,37 +4,37 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.names import Differs, FamilyNames, Given, Refusal, only
+from psgdsim.base.names import AliasError, AliasInput, FamilyAliases, RejectedAlias, accept_only
 
-_TABLE: Final = "{kind: table, path: data.csv, target: label}"
-_SKEWED: Final = "{kind: dirichlet_per_class, alpha: 0.5}"
-_SHARDS: Final = "{kind: label_shards, shards_per_block: 2}"
-_WHICH_SKEW: Final = "data can be skewed in several ways"
+_TABLE_EXAMPLE: Final = "{kind: table, path: data.csv, target: label}"
+_DIRICHLET_EXAMPLE: Final = "{kind: dirichlet_per_class, alpha: 0.5}"
+_SHARDS_EXAMPLE: Final = "{kind: label_shards, shards_per_block: 2}"
+_SKEW_ADVICE: Final = "data can be skewed in several ways"
 
 
-def _iid(given: Given) -> dict[str, Any]:
+def _translate_iid(setting: AliasInput) -> dict[str, Any]:
     """Translate `iid: true` to the partition `iid`; for any other value, ask for a partition."""
-    if given.value is not True:
-        raise Refusal(Differs(_WHICH_SKEW, f"partition: {_SKEWED}"))
+    if setting.value is not True:
+        raise AliasError(RejectedAlias(_SKEW_ADVICE, f"partition: {_DIRICHLET_EXAMPLE}"))
     return {"partition.kind": "iid"}
 
 
-DATASET_NAMES: Final = FamilyNames(
+DATASET_NAMES: Final = FamilyAliases(
     {
-        "synthetic random blobs": Differs(
+        "synthetic random blobs": RejectedAlias(
             "choose synthetic_classification or synthetic_linear", "{kind: synthetic_classification}"
         ),
-        "quadratic": Differs("it is a model that needs no data", "none", "model: {kind: quadratic, dim: 100}"),
-        "cifar100 imagenet tiny_imagenet svhn emnist kmnist celeba": Differs(
+        "quadratic": RejectedAlias("it is a model that needs no data", "none", "model: {kind: quadratic, dim: 100}"),
+        "cifar100 imagenet tiny_imagenet svhn emnist kmnist celeba": RejectedAlias(
             "it is not built in; psgdsim reads a folder of images for each class", "{kind: images, path: images}"
         ),
-        "femnist leaf iris wine breast_cancer adult covtype": Differs(
-            "it is not built in; psgdsim reads it from CSV, LIBSVM, LEAF or Parquet files", _TABLE
+        "femnist leaf iris wine breast_cancer adult covtype": RejectedAlias(
+            "it is not built in; psgdsim reads it from CSV, LIBSVM, LEAF or Parquet files", _TABLE_EXAMPLE
         ),
-        "shakespeare tiny_shakespeare wikitext wikitext2 openwebtext c4": Differs(
+        "shakespeare tiny_shakespeare wikitext wikitext2 openwebtext c4": RejectedAlias(
             "it is not built in; psgdsim reads it from a file", "{kind: text, path: input.txt}"
         ),
-        "hugging_face hf datasets imdb sst2 glue": Differs(
+        "hugging_face hf datasets imdb sst2 glue": RejectedAlias(
             "psgdsim downloads no data sets from the hub, but reads their Parquet and Arrow files",
             "{kind: table, path: train.parquet, text: text, target: label}",
         ),
@@ -42,42 +42,48 @@ DATASET_NAMES: Final = FamilyNames(
     {
         "partitioner partitioning": "partition",
         "alpha dirichlet_alpha": "partition.alpha",
-        "iid": _iid,
-        "non_iid heterogeneity skew": Differs(_WHICH_SKEW, f"partition: {_SKEWED}"),
+        "iid": _translate_iid,
+        "non_iid heterogeneity skew": RejectedAlias(_SKEW_ADVICE, f"partition: {_DIRICHLET_EXAMPLE}"),
         "file data_files root data_dir": "path",
         "test_size test_fraction test_split test_ratio": "test_share",
-        "val_split validation_split val_size val_fraction": Differs(
+        "val_split validation_split val_size val_fraction": RejectedAlias(
             "there are only training and test samples", "test_share: $value"
         ),
         "n_samples": "num_samples",
         "n_features dim": "num_features",
         "n_classes classes": "num_classes",
         "max_length max_seq_length seq_len": "length",
-        "shuffle": only(True, Differs("every epoch is shuffled; only a stream keeps its order (docs/data.md)")),
-        "drop_last": only(True, Differs("an epoch has only full batches, except in fedavg (strategy.drop_last)")),
-        "augment augmentation transform transforms": Differs(
+        "shuffle": accept_only(
+            True, RejectedAlias("every epoch is shuffled; only a stream keeps its order (docs/data.md)")
+        ),
+        "drop_last": accept_only(
+            True, RejectedAlias("an epoch has only full batches, except in fedavg (strategy.drop_last)")
+        ),
+        "augment augmentation transform transforms": RejectedAlias(
             "images can be cropped and flipped", "crop: 4, flip: true"
         ),
-        "normalize normalise": Differs("inputs can be scaled to mean 0 and variance 1", "standardize: true"),
-        "num_workers pin_memory": Differs("psgdsim has no DataLoader; remove it"),
+        "normalize normalise": RejectedAlias("inputs can be scaled to mean 0 and variance 1", "standardize: true"),
+        "num_workers pin_memory": RejectedAlias("psgdsim has no DataLoader; remove it"),
     },
-    line="data: $value",
-    others=f"a file of your own is {_TABLE}",
+    usage_line="data: $value",
+    unknown_advice=f"a file of your own is {_TABLE_EXAMPLE}",
 )
 
-PARTITION_NAMES: Final = FamilyNames(
+PARTITION_NAMES: Final = FamilyAliases(
     {
-        "non_iid label_skew heterogeneous": Differs(_WHICH_SKEW, _SKEWED),
-        "pathological PathologicalPartitioner": Differs(
-            "each worker gets shards of the sorted samples, and so about as many classes", _SHARDS
+        "non_iid label_skew heterogeneous": RejectedAlias(_SKEW_ADVICE, _DIRICHLET_EXAMPLE),
+        "pathological PathologicalPartitioner": RejectedAlias(
+            "each worker gets shards of the sorted samples, and so about as many classes", _SHARDS_EXAMPLE
         ),
     },
     {
         "concentration beta": "alpha",
         "shards_per_client shards_per_worker num_shards_per_partition": "shards_per_block",
         "classes_per_client classes_per_worker": "classes_per_block",
-        "partition_by": only("label", Differs("skew follows the labels; to divide by a column,", "kind: by_group")),
-        "num_partitions num_clients": Differs("there is one for each worker", at_top="world_size: $value"),
+        "partition_by": accept_only(
+            "label", RejectedAlias("skew follows the labels; to divide by a column,", "kind: by_group")
+        ),
+        "num_partitions num_clients": RejectedAlias("there is one for each worker", top_level="world_size: $value"),
     },
-    line="data.partition: $value",
+    usage_line="data.partition: $value",
 )

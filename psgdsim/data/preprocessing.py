@@ -12,16 +12,16 @@ from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Key
 from psgdsim.data.base import Dataset
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import Streamed, stretches
+from psgdsim.data.streams import StreamedRows, row_chunks
 
-Scale = Literal["unit", "centered"]
-Crop = Annotated[int, Field(ge=0, le=4096)]
+PixelScale = Literal["unit", "centered"]
+CropPadding = Annotated[int, Field(ge=0, le=4096)]
 
-MAX_MEASURED: Final = 2**26
+MAX_MEASURED_VALUES: Final = 2**26
 """Mean and standard deviation are those of a fixed subset of the images if all have more values than this."""
 
 
-def scale_pixels(pixels: np.ndarray, largest: int, scale: Scale) -> np.ndarray:
+def scale_pixels(pixels: np.ndarray, largest: int, scale: PixelScale) -> np.ndarray:
     """Return integers from 0 to `largest` as float32: from 0 to 1, or `centered` from -0.5 to 0.5."""
     scaled = pixels.astype("float32")
     scaled /= largest
@@ -30,7 +30,7 @@ def scale_pixels(pixels: np.ndarray, largest: int, scale: Scale) -> np.ndarray:
     return scaled
 
 
-def prepared(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Dataset:
+def preprocess_images(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Dataset:
     """Apply the standardization and augmentation options that all image data sets share.
 
     Args:
@@ -42,38 +42,38 @@ def prepared(data: Dataset, *, standardize: bool, crop: int, flip: bool) -> Data
     data = replace(data, has_images=True)
     if not (standardize or crop or flip):
         return data
-    mean, spread, black = _statistics(data.train_inputs)
+    mean, std, black = _channel_statistics(data.train_inputs)
     if standardize:
-        train, test = (_standardized(each, mean, spread) for each in (data.train_inputs, data.test_inputs))
-        data = replace(data, train_inputs=train, test_inputs=test, pixel_moments=(mean, spread))
-        black = (black - mean) / spread
-    return replace(data, augment=functools.partial(_augmented, crop, flip, black)) if crop or flip else data
+        train, test = (_standardize(images, mean, std) for images in (data.train_inputs, data.test_inputs))
+        data = replace(data, train_inputs=train, test_inputs=test, pixel_moments=(mean, std))
+        black = (black - mean) / std
+    return replace(data, augment=functools.partial(_crop_and_flip, crop, flip, black)) if crop or flip else data
 
 
-def _statistics(images: Any) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _channel_statistics(images: Any) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return mean, standard deviation and minimum of each channel."""
     size = max(1, images[:1].size)
-    ids = np.sort(fixed_permutation(len(images))[: max(1, MAX_MEASURED // size)])
+    ids = np.sort(fixed_permutation(len(images))[: max(1, MAX_MEASURED_VALUES // size)])
     channels = images.shape[3] if len(images.shape) == 4 else 1
-    sums, least = np.zeros((2, channels)), np.inf
-    for some in stretches(len(ids), 8 * size):
-        pixels = images[ids[some]].reshape(-1, channels).astype(float)
+    sums, minimum = np.zeros((2, channels)), np.inf
+    for chunk in row_chunks(len(ids), 8 * size):
+        pixels = images[ids[chunk]].reshape(-1, channels).astype(float)
         sums += [pixels.sum(axis=0), (pixels * pixels).sum(axis=0)]
-        least = min(least, pixels.min())
+        minimum = min(minimum, pixels.min())
     mean, square = sums / (len(ids) * size // channels)
-    spread = np.sqrt(np.where(square - mean**2 > 1e-12, square - mean**2, 1.0))
-    return mean.astype(np.float32), spread.astype(np.float32), np.full(channels, min(least, 0.0), np.float32)
+    std = np.sqrt(np.where(square - mean**2 > 1e-12, square - mean**2, 1.0))
+    return mean.astype(np.float32), std.astype(np.float32), np.full(channels, min(minimum, 0.0), np.float32)
 
 
-def _standardized(images: Any, mean: np.ndarray, spread: np.ndarray) -> Any:
-    if isinstance(images, Streamed):
-        return Streamed(lambda ids: (images[ids] - mean) / spread, np.arange(len(images)))
+def _standardize(images: Any, mean: np.ndarray, std: np.ndarray) -> Any:
+    if isinstance(images, StreamedRows):
+        return StreamedRows(lambda ids: (images[ids] - mean) / std, np.arange(len(images)))
     images -= mean
-    images /= spread
+    images /= std
     return images
 
 
-def _augmented(crop: int, flip: bool, black: np.ndarray, images: Array, _ids: Array, key: Key) -> Any:  # noqa: FBT001
+def _crop_and_flip(crop: int, flip: bool, black: np.ndarray, images: Array, _ids: Array, key: Key) -> Any:  # noqa: FBT001
     num, height, width = images.shape[:3]
     shifts, flips = jax.random.split(key)
     down, right = jax.random.randint(shifts, (2, num, 1), -crop, crop + 1)

@@ -6,59 +6,59 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.errors import MAX_NAME, listed
+from psgdsim.base.errors import MAX_NAME_LENGTH, format_list
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
-from psgdsim.data.streams import BatchSlots, Streamed
+from psgdsim.data.streams import BatchSlots, StreamedRows
 
-MAX_KEPT: Final = 100
+MAX_STORED_NAMES: Final = 100
 """The most names of one list in `summary.json`."""
 
 
-def describe(dataset: Dataset) -> dict[str, Any]:
+def describe_dataset(dataset: Dataset) -> dict[str, Any]:
     """Return the `data` entry of `summary.json`; only `samples` unless the data comes from the user's files."""
-    samples = {"samples": _counts(dataset)}
+    samples = {"samples": _sample_counts(dataset)}
     if (source := dataset.source) is None:
         return samples
     return {
         **samples,
-        "files": {split: _kept(names) for split, names in source.files.items()},
-        "skipped": {reason: _kept(names) for reason, names in source.skipped.items()},
+        "files": {split: _summarize_names(names) for split, names in source.files.items()},
+        "skipped": {reason: _summarize_names(names) for reason, names in source.skipped.items()},
         "dropped": dict(source.dropped),
-        "inputs": {"shape": list(dataset.input_shape), "columns": _kept(source.inputs)},
+        "inputs": {"shape": list(dataset.input_shape), "columns": _summarize_names(source.inputs)},
         "target": source.target,
-        "classes": _kept(source.classes),
-        "guesses": _distinct(source.guesses),
-        "warnings": list(map(str, warnings(dataset))),
+        "classes": _summarize_names(source.classes),
+        "guesses": _unique_sentences(source.guesses),
+        "warnings": list(map(str, dataset_warnings(dataset))),
     }
 
 
-def lines(dataset: Dataset) -> list[str]:
+def summary_lines(dataset: Dataset) -> list[str]:
     """Return the lines to print before the first step; none unless the data comes from the user's files."""
     if (source := dataset.source) is None:
         return []
-    train, test = (listed(source.files.get(split, ()), 3) for split in ("train", "test"))
-    columns = f" from {listed(source.inputs)}" if source.inputs else ""
-    classes = f"; {len(source.classes)} classes: {listed(source.classes)}" if source.classes else ""
-    streamed = "; read batch by batch" if isinstance(dataset.train_inputs, Streamed) else ""
+    train, test = (format_list(source.files.get(split, ()), 3) for split in ("train", "test"))
+    columns = f" from {format_list(source.inputs)}" if source.inputs else ""
+    classes = f"; {len(source.classes)} classes: {format_list(source.classes)}" if source.classes else ""
+    streamed = "; read batch by batch" if isinstance(dataset.train_inputs, StreamedRows) else ""
     arrays = (
         f"inputs: {' x '.join(map(str, dataset.input_shape))}{columns}{streamed}",
         f"target: {source.target}{classes}",
     )
-    counts = _counts(dataset)
+    counts = _sample_counts(dataset)
     is_open_ended = isinstance(dataset, StreamDataset) and dataset.order.num_samples is None
     bound = "at least " if is_open_ended else ""
-    found = [
+    entries = [
         f"train: {bound}{counts['train']:,} samples from {train}",
         f"test: {counts['test']:,} samples from {test or 'the same data'}",
         *(() if dataset.has_batches else arrays),
-        *(f"skipped, {reason}: {listed(names, 3)}" for reason, names in source.skipped.items()),
+        *(f"skipped, {reason}: {format_list(names, 3)}" for reason, names in source.skipped.items()),
         *(f"dropped, {reason}: {num:,}" for reason, num in source.dropped.items()),
     ]
-    description = [f"data: {line}" for line in found]
+    description = [f"data: {line}" for line in entries]
     if source.guesses:
-        description.append(Diagnostic("data-guess", f"data: guessed: {'; '.join(_distinct(source.guesses))}"))
+        description.append(Diagnostic("data-guess", f"data: guessed: {'; '.join(_unique_sentences(source.guesses))}"))
     return description
 
 
@@ -68,33 +68,36 @@ def example_lines(dataset: Dataset) -> list[str]:
     return [f"data: the first sample, of which «this» is learnt: {example}"] if example else []
 
 
-def warnings(dataset: Dataset) -> list[Diagnostic]:
+def dataset_warnings(dataset: Dataset) -> list[Diagnostic]:
     """Return the signs that the user's files were not read as meant, one sentence each."""
     if (source := dataset.source) is None:
         return []
-    found = [Diagnostic(source.warning_codes.get(text, "suspect-data"), text) for text in _distinct(source.warnings)]
+    messages = [
+        Diagnostic(source.warning_codes.get(text, "suspect-data"), text) for text in _unique_sentences(source.warnings)
+    ]
     if source.classes and len(unseen := np.setdiff1d(dataset.test_targets, dataset.train_targets)):
         num = int(np.isin(dataset.test_targets, unseen).sum())
-        names = listed([source.classes[each] for each in unseen])
+        names = format_list([source.classes[label] for label in unseen])
         text = f"{num:,} of {len(dataset.test_targets):,} test samples have classes that training lacks: {names}"
-        found.append(Diagnostic("unseen-classes", text))
-    return [warning.prefixed("data: ") for warning in found]
+        messages.append(Diagnostic("unseen-classes", text))
+    return [warning.prefixed("data: ") for warning in messages]
 
 
-def _counts(dataset: Dataset) -> dict[str, int]:
+def _sample_counts(dataset: Dataset) -> dict[str, int]:
     """Return the number of samples in each split; for a stream without a length, the number that evaluations use."""
     splits = {"train": dataset.train_inputs, "test": dataset.test_inputs}
     counts = {
-        name: int(each.sizes.sum()) if isinstance(each, BatchSlots) else len(each) for name, each in splits.items()
+        name: int(inputs.sizes.sum()) if isinstance(inputs, BatchSlots) else len(inputs)
+        for name, inputs in splits.items()
     }
     if isinstance(dataset, StreamDataset) and dataset.order.num_samples is not None:
         counts["train"] = dataset.order.num_samples
     return counts
 
 
-def _kept(names: Sequence[str]) -> dict[str, Any]:
-    return {"count": len(names), "names": [name[:MAX_NAME] for name in names[:MAX_KEPT]]}
+def _summarize_names(names: Sequence[str]) -> dict[str, Any]:
+    return {"count": len(names), "names": [name[:MAX_NAME_LENGTH] for name in names[:MAX_STORED_NAMES]]}
 
 
-def _distinct(sentences: Sequence[str]) -> list[str]:
-    return list(dict.fromkeys(sentences))[:MAX_KEPT]
+def _unique_sentences(sentences: Sequence[str]) -> list[str]:
+    return list(dict.fromkeys(sentences))[:MAX_STORED_NAMES]

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass
-class Source:
+class DataProvenance:
     """Where a data set came from; `report` turns it into text.
 
     Args:

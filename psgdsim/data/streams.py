@@ -8,46 +8,46 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from psgdsim.base.home_thread import at_home
+from psgdsim.base.home_thread import call_in_home_thread
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import cells
 
-MAX_LOADED: Final = 2**30
+MAX_LOADED_NBYTES: Final = 2**30
 """Larger data is streamed, unless the scenario says otherwise [byte]."""
 
-MAX_STREAMED: Final = 16384
+MAX_STREAMED_EVAL_ROWS: Final = 16384
 """The maximum number of streamed samples to evaluate, unless the scenario sets a limit."""
 
 _RUNTIME_NBYTES: Final = 2**31
 """About the address space that jax and its threads take."""
 
 
-class Streamed:
+class StreamedRows:
     """An array-like object that reads rows on demand; see `some_rows` for the arguments."""
 
-    def __init__(self, read: Callable[[np.ndarray], np.ndarray], places: np.ndarray) -> None:
-        first = read(places[:1])
-        self._read, self._places = read, places
-        self.shape: tuple[int, ...] = (len(places), *first.shape[1:])
-        self.dtype, self.nbytes = first.dtype, len(places) * first.nbytes
+    def __init__(self, read: Callable[[np.ndarray], np.ndarray], indices: np.ndarray) -> None:
+        first = read(indices[:1])
+        self._read, self._indices = read, indices
+        self.shape: tuple[int, ...] = (len(indices), *first.shape[1:])
+        self.dtype, self.nbytes = first.dtype, len(indices) * first.nbytes
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._indices)
 
     def __getitem__(self, ids: Any) -> np.ndarray:
-        places = self._places[ids]
-        return self._read(places.reshape(-1)).reshape((*places.shape, *self.shape[1:]))
+        indices = self._indices[ids]
+        return self._read(indices.reshape(-1)).reshape((*indices.shape, *self.shape[1:]))
 
 
-class Drawn(Streamed):
+class RedrawnRows(StreamedRows):
     """Streamed rows for evaluations. Training draws its rows anew, so its kernels get None (see `Model.train_loss`).
 
     Any array operation other than indexing reads all rows.
     """
 
     def __getitem__(self, ids: Any) -> np.ndarray:
-        return at_home(functools.partial(super().__getitem__, ids))
+        return call_in_home_thread(functools.partial(super().__getitem__, ids))
 
     def __array__(self, dtype: Any = None, copy: bool | None = None) -> np.ndarray:  # noqa: FBT001 (numpy's protocol)
         return np.asarray(self[:], dtype)
@@ -63,7 +63,7 @@ class Drawn(Streamed):
     def __ne__(self, other: object) -> Any:
         return self[:] != other
 
-    __hash__ = Streamed.__hash__
+    __hash__ = StreamedRows.__hash__
 
 
 class BatchSlots:
@@ -87,7 +87,7 @@ class BatchSlots:
             ids = np.arange(*ids.indices(len(self)))
         return (ids if hasattr(ids, "dtype") else np.asarray(ids)).astype(self.dtype) + self._offset
 
-    def sizes_of(self, ids: np.ndarray) -> Any:
+    def batch_sizes(self, ids: np.ndarray) -> Any:
         """Return the number of samples in each of the whole batches that `ids` name."""
         return self.sizes[ids[:: self.width] // self.width]
 
@@ -101,41 +101,43 @@ def some_rows(read: Callable[[np.ndarray], np.ndarray], places: np.ndarray, *, s
         stream: whether to read them only when they are needed; None if they take more than 1 GiB, or too much
             for `ulimit -v`.
     """
-    rows = Streamed(read, places)
-    if stream or (stream is None and rows.nbytes > _max_loaded()):
+    rows = StreamedRows(read, places)
+    if stream or (stream is None and rows.nbytes > _max_loaded_nbytes()):
         return rows
     loaded = np.empty(rows.shape, rows.dtype)
-    for some in stretches(len(rows), loaded[:1].nbytes):  # reading may take several times the size of its result
-        loaded[some] = rows[some]
+    for chunk in row_chunks(len(rows), loaded[:1].nbytes):  # reading may take several times the size of its result
+        loaded[chunk] = rows[chunk]
     return loaded
 
 
-def _max_loaded() -> int:
+def _max_loaded_nbytes() -> int:
     """Return the maximum size of rows to load [byte]; jax copies the inputs and targets of both splits."""
     limit = address_limit()
-    return MAX_LOADED if limit is None else min(MAX_LOADED, max(2**25, (limit - _RUNTIME_NBYTES) // 8))
+    return MAX_LOADED_NBYTES if limit is None else min(MAX_LOADED_NBYTES, max(2**25, (limit - _RUNTIME_NBYTES) // 8))
 
 
-def stretches(num_rows: int, row_nbytes: int) -> Iterator[slice]:
+def row_chunks(num_rows: int, row_nbytes: int) -> Iterator[slice]:
     """Yield slices of rows that are small enough to compute with."""
-    num = 1 + cells.PIECE_NBYTES // max(1, row_nbytes)
+    num = 1 + cells.CHUNK_NBYTES // max(1, row_nbytes)
     return (slice(first, first + num) for first in range(0, num_rows, num))
 
 
-def for_kernels(rows: np.ndarray | Streamed | BatchSlots, *, is_redrawn: bool = False) -> Any:
-    """Return an argument for compiled functions that they can index with sample ids; `is_redrawn` is for `Drawn`."""
+def as_kernel_argument(rows: np.ndarray | StreamedRows | BatchSlots, *, is_redrawn: bool = False) -> Any:
+    """Return an argument for compiled functions that they can index with sample ids; `is_redrawn` is for `RedrawnRows`."""
     if isinstance(rows, BatchSlots):
-        return _static(_Ids)()
-    if not isinstance(rows, Streamed):
+        return _register_static(_IdentityRows)()
+    if not isinstance(rows, StreamedRows):
         return jnp.asarray(rows)
-    return _static(_Fetcher)(None if is_redrawn and isinstance(rows, Drawn) else weakref.proxy(rows))
+    return _register_static(_HostRowFetcher)(
+        None if is_redrawn and isinstance(rows, RedrawnRows) else weakref.proxy(rows)
+    )
 
 
 @dataclass(frozen=True, eq=False)
-class _Fetcher:
+class _HostRowFetcher:
     """Fetches rows from the host. The reference is weak, because jax keeps compiled functions after their run."""
 
-    rows: Streamed | None
+    rows: StreamedRows | None
 
     def __getitem__(self, ids: Any) -> Any:
         if (rows := self.rows) is None:
@@ -146,7 +148,7 @@ class _Fetcher:
 
 
 @dataclass(frozen=True)
-class _Ids:
+class _IdentityRows:
     """The training inputs of `BatchSlots`, which are their ids."""
 
     def __getitem__(self, ids: Any) -> Any:
@@ -154,5 +156,5 @@ class _Ids:
 
 
 @functools.cache
-def _static(kind: type) -> Any:
+def _register_static(kind: type) -> Any:
     return jax.tree_util.register_static(kind)

@@ -16,7 +16,7 @@ MAX_SAMPLES = 10_000_000
 NUM_IDS = 100_000
 
 Count = Annotated[int, Field(ge=1, le=MAX_SAMPLES)]
-CountOrNone = Annotated[int, Field(ge=0, le=MAX_SAMPLES)]
+CountOrZero = Annotated[int, Field(ge=0, le=MAX_SAMPLES)]
 
 MAX_VALUES = 2**28
 """The maximum number of values in one synthetic array: 1 GiB of float32."""
@@ -29,7 +29,7 @@ def synthetic_linear(
     num_features: Count = 10,
     noise: NonNegative = 0.1,
     num_outputs: Annotated[int, Field(ge=1, le=65536)] = 1,
-    num_test_samples: CountOrNone = 200,
+    num_test_samples: CountOrZero = 200,
 ) -> DatasetPart:
     """Draw a linear regression problem, y = x W + noise z with x, z and W standard normal.
 
@@ -55,7 +55,7 @@ def synthetic_linear(
         # Not a matrix product: BLAS sums in another order on each kind of machine, and ranks must agree.
         for feature in range(num_features):
             targets += inputs[:, feature, None] * weights[feature]
-        return _split(inputs, targets, num_samples, num_outputs)
+        return _split_train_test(inputs, targets, num_samples, num_outputs)
 
     return DatasetPart(load, Known("numbers", num_samples))
 
@@ -66,7 +66,7 @@ def synthetic_classification(
     num_features: Count = 20,
     num_classes: Annotated[int, Field(ge=2, le=65536)] = 10,
     separation: NonNegative = 1.0,
-    num_test_samples: CountOrNone = 200,
+    num_test_samples: CountOrZero = 200,
 ) -> DatasetPart:
     """Draw a classification problem in which each class is a normal distribution around its own centre.
 
@@ -89,7 +89,7 @@ def synthetic_classification(
         centres = np.float32(separation) * generator.standard_normal((num_classes, num_features), np.float32)
         targets = generator.integers(num_classes, size=total, dtype=np.int32)
         inputs = centres[targets] + generator.standard_normal((total, num_features), np.float32)
-        return _split(inputs, targets, num_samples, num_classes)
+        return _split_train_test(inputs, targets, num_samples, num_classes)
 
     return DatasetPart(load, Known("classes", num_samples))
 
@@ -116,6 +116,6 @@ def _check_size(rows: int, width: int) -> None:
         raise ValueError(f"{rows} rows of {width} numbers are too many: expected at most {MAX_VALUES} numbers")
 
 
-def _split(inputs: np.ndarray, targets: np.ndarray, num_train: int, num_outputs: int) -> Dataset:
+def _split_train_test(inputs: np.ndarray, targets: np.ndarray, num_train: int, num_outputs: int) -> Dataset:
     """Take the first rows to train on, the others to test with."""
     return Dataset(inputs[:num_train], targets[:num_train], inputs[num_train:], targets[num_train:], num_outputs)

@@ -8,27 +8,27 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, get_args
 
 from psgdsim.base.diagnostics import with_code
-from psgdsim.base.errors import nearest
+from psgdsim.base.errors import name_hint
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.meaning import Meaning, Scale
-from psgdsim.base.registry import Family
+from psgdsim.base.meaning import ColumnScale, ModelMetadata
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.settings import DataPath
-from psgdsim.base.types import Params, Reader
-from psgdsim.base.xla.jit import Held
+from psgdsim.base.types import Params, TorchSampleReader
+from psgdsim.base.xla.jit import HeldArrays
 from psgdsim.compat.arguments import MODEL_ARGUMENTS, with_flat_names
-from psgdsim.compat.keys import OldFlag
-from psgdsim.models.host import Host
+from psgdsim.compat.keys import LegacyFlag
+from psgdsim.models.host import HostExecutor
 from psgdsim.models.other_names import NAMES
 from psgdsim.models.tuning import Lora, Patterns, Tuning
 from psgdsim.models.weights import ZEROS, Translate, defining_files, weight_files
 
-StateKept = Literal["auto", "recomputed", "shared"]
+StateMode = Literal["auto", "recomputed", "shared"]
 
-STATE: Final = "state"
+STATE_KEY: Final = "state"
 """The key of a model's state among its parameters."""
 
-_AUGMENTATION: Final = 2**31
+_AUGMENTATION_SALT: Final = 2**31
 """Folded into a batch's key; models fold small numbers into the same key, one for each dropout layer."""
 
 
@@ -73,12 +73,12 @@ def compose(stages: Sequence[Stage]) -> Callable[[Params, jax.Array], jax.Array]
     return apply
 
 
-class Problem(NamedTuple):
+class ModelContext(NamedTuple):
     """The data that a model is built for: some training samples, facts as in `Dataset`, and the scenario's seed.
 
     A model with its own loss gets one batch of samples, and any other gets two. `is_binary()` says whether all
     targets are 0 or 1, and `read_tokenizer()` returns the data's `tokenizers.Tokenizer`, if it has one.
-    `train_rows` has all training inputs and targets. `between_steps` says why a worker's round cannot be one call of
+    `train_rows` has all training inputs and targets. `no_round_reason` says why a worker's round cannot be one call of
     the model's own code, and is None if it can. `is_divided` says whether workers or micro-batches share a step.
     `inherited` is the metadata of the initial weights.
     """
@@ -88,7 +88,7 @@ class Problem(NamedTuple):
     num_outputs: int
     has_images: bool = False
     seed: int = 0
-    reader: Reader | None = None
+    reader: TorchSampleReader | None = None
     drop_last: bool = False
     is_binary: Callable[[], bool] = bool
     class_names: tuple[str, ...] = ()
@@ -98,12 +98,12 @@ class Problem(NamedTuple):
     has_masks: bool = False
     ignores_template: bool = False
     train_rows: tuple[Any, Any] = (None, None)
-    between_steps: str | None = "the model is used without a strategy"
+    no_round_reason: str | None = "the model is used without a strategy"
     answer_length: float = 1.0
     is_divided: bool = False
     stop_tokens: tuple[int, ...] = ()
-    target_scale: Scale | None = None
-    inherited: Meaning = Meaning()
+    target_scale: ColumnScale | None = None
+    inherited: ModelMetadata = ModelMetadata()
 
     @property
     def has_batches(self) -> bool:
@@ -111,7 +111,7 @@ class Problem(NamedTuple):
         return self.reader is not None and self.reader.redraw is None
 
 
-class OwnLoss(NamedTuple):
+class UserLoss(NamedTuple):
     """A loss that the user's PyTorch code computes from whole batches.
 
     Attributes:
@@ -132,7 +132,7 @@ class OwnLoss(NamedTuple):
     has_loss: bool = True
 
 
-class Turn(NamedTuple):
+class RoundContext(NamedTuple):
     """The settings of one round of one worker.
 
     Attributes:
@@ -160,20 +160,20 @@ class Turn(NamedTuple):
     clip_norm: float | None = None
 
 
-class Report(NamedTuple):
+class RoundReport(NamedTuple):
     """The batches that a round has taken, as runs of `(size, number)`, and the numbers that it has returned."""
 
     taken: list[tuple[int, int]]
     values: dict[str, float]
 
 
-class OwnRound(NamedTuple):
+class UserRound(NamedTuple):
     """A worker's whole round, which the user's PyTorch code makes.
 
     Attributes:
         begin: announces the next call of `end`, with its arguments; it may then run in the background.
         end: `(params, state, [ids, ...], Turn) -> (params, state, report)`. The state is a vector of bytes, at first
-            empty, and the report is a `Report` in MessagePack.
+            empty, and the report is a `RoundReport` in MessagePack.
         is_optimizer: whether the code is only an optimizer: it then takes each batch once, and the state is the
             optimizer's.
     """
@@ -183,8 +183,8 @@ class OwnRound(NamedTuple):
     is_optimizer: bool
 
 
-class Direct(NamedTuple):
-    """Calls of a PyTorch model without jax, for plain arrays; the seeds are those of `seed_of`.
+class DirectCalls(NamedTuple):
+    """Calls of a PyTorch model without jax, for plain arrays; the seeds are those of `torch_seed`.
 
     Attributes:
         gradient: `(params, ids, seed) -> (loss, gradient)` of `Model.train_loss`.
@@ -197,7 +197,7 @@ class Direct(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Prepared:
+class PreparedModelInfo:
     """The additions to a model that has initial weights or frozen parameters, or that PyTorch computes.
 
     Args:
@@ -229,17 +229,17 @@ class Prepared:
     num_frozen: int
     notes: tuple[str, ...]
     writers: Mapping[str, Callable[[Params, Path], None]]
-    held: Held | None = None
+    held: HeldArrays | None = None
     is_opaque: bool = False
     mean_loss: Callable[..., tuple[jax.Array, Any]] | None = None
     module: Callable[[Params], Any] | None = None
-    own_loss: OwnLoss | None = None
-    host: Host | None = None
+    own_loss: UserLoss | None = None
+    host: HostExecutor | None = None
     work: Callable[[], Mapping[str, int]] | None = None
     frozen: Callable[[], Mapping[str, Any]] = dict
     token_scores: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, jax.Array]] | None = None
-    direct: Direct | None = None
-    own_round: OwnRound | None = None
+    direct: DirectCalls | None = None
+    own_round: UserRound | None = None
     optimizer: Callable[[float], tuple[Any, Any, Mapping[int, str]]] | None = None
     classes: tuple[str, ...] = ()
     formats_with_units: tuple[str, ...] = ()
@@ -262,7 +262,7 @@ class Facts:
             `expected_loss`, the minimum of that.
         translate: `(arrays, shapes, folder) -> arrays`, converts the arrays of a `weights` file that another library
             wrote to the model's names and shapes.
-        has_own_loss: whether it will have an `OwnLoss`, whose metrics are known only once it is built for its data.
+        has_own_loss: whether it will have an `UserLoss`, whose metrics are known only once it is built for its data.
         layout: the axis of the outputs in each array, if it is not the last, and which arrays are embeddings.
         classifies_texts: whether it computes on each token of a sample, as a language model does, to predict one class.
         blocks: the number and the width of its transformer blocks, from which the cost of attention follows.
@@ -293,7 +293,7 @@ class Setup:
 
     Args:
         augment: the data's `Dataset.augment`, which changes each training batch.
-        redraw: the data's `Reader.redraw`.
+        redraw: the data's `TorchSampleReader.redraw`.
         tuning: the scenario's `weights`, `trainable` and `lora`.
         sources: for each name in the scenario, a function that finds the files that the model reads.
         prepare: builds a model whose functions exist only once the data is known.
@@ -309,8 +309,8 @@ class Setup:
     redraw: Callable[[jax.Array, jax.Array], Any] | None = None
     tuning: Tuning = field(default_factory=Tuning)
     sources: Mapping[str, Callable[[], Sequence[Path]]] = field(default_factory=dict, hash=False)
-    prepare: Callable[[Model, Problem], Model] | None = None
-    prepared: Prepared | None = None
+    prepare: Callable[[Model, ModelContext], Model] | None = None
+    prepared: PreparedModelInfo | None = None
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
     is_outputs_last: bool = False
@@ -354,13 +354,13 @@ class Model:
     _: KW_ONLY
     noisy_apply: Callable[[Params, jax.Array, jax.Array], jax.Array] | None = None
     stateful_apply: Callable[[Params, jax.Array, jax.Array], tuple[jax.Array, Any]] | None = None
-    state: StateKept = "auto"
+    state: StateMode = "auto"
     facts: Facts = Facts()
     setup: Setup = Setup()
 
     def __post_init__(self) -> None:
-        if self.state not in get_args(StateKept):
-            raise ValueError(f"state: unknown value {self.state!r}; {nearest(self.state, get_args(StateKept))}")
+        if self.state not in get_args(StateMode):
+            raise ValueError(f"state: unknown value {self.state!r}; {name_hint(self.state, get_args(StateMode))}")
 
     @property
     def has_shared_state(self) -> bool:
@@ -378,8 +378,8 @@ class Model:
         return Layout() if self.setup.is_outputs_last else self.facts.layout
 
     @property
-    def held(self) -> Held | None:
-        """The frozen arrays, which `jit_of` passes to the model's compiled functions."""
+    def held(self) -> HeldArrays | None:
+        """The frozen arrays, which `cached_jit` passes to the model's compiled functions."""
         return None if self.setup.prepared is None else self.setup.prepared.held
 
     @property
@@ -388,22 +388,22 @@ class Model:
         return self.setup.prepared is not None and self.setup.prepared.is_opaque
 
     @property
-    def own_loss(self) -> OwnLoss | None:
+    def own_loss(self) -> UserLoss | None:
         """The user's loss, once the model is built for its data."""
         return None if self.setup.prepared is None else self.setup.prepared.own_loss
 
     @property
-    def direct(self) -> Direct | None:
+    def direct(self) -> DirectCalls | None:
         """The calls of a PyTorch model that need no jax, once it is built for its data."""
         return None if self.setup.prepared is None else self.setup.prepared.direct
 
     @property
-    def own_round(self) -> OwnRound | None:
+    def own_round(self) -> UserRound | None:
         """The user's code for a worker's local steps, once the model is built for its data and its strategy."""
         return None if self.setup.prepared is None else self.setup.prepared.own_round
 
     @property
-    def host(self) -> Host | None:
+    def host(self) -> HostExecutor | None:
         """The executor that computes the model outside jax, once the model is built for its data."""
         return None if self.setup.prepared is None else self.setup.prepared.host
 
@@ -437,17 +437,17 @@ class Model:
             inputs: `(samples, *input_shape)`; None for those that `Setup.redraw` draws.
             targets: the targets of the samples; likewise.
             ids: the sample ids, `(samples,)`.
-            draw: as in `key_of`.
+            draw: as in `batch_key`.
         """
         from jax.lax import stop_gradient
 
         mean_loss = None if self.setup.prepared is None else self.setup.prepared.mean_loss
         if mean_loss is None or self.setup.augment is not None:
-            inputs, targets = self._drawn(inputs, targets, ids, draw)
+            inputs, targets = self._transform_batch(inputs, targets, ids, draw)
         if self.stateful_apply is None and mean_loss is None:
             return self.loss(self.train_outputs(params, inputs, ids, draw), targets).mean()
         before = stop_gradient(split_state(params)[1])
-        loss, after = (mean_loss or self._mean_loss)({**params, **before}, inputs, targets, ids, key_of(ids, draw))
+        loss, after = (mean_loss or self._mean_loss)({**params, **before}, inputs, targets, ids, batch_key(ids, draw))
         zeros = [((params[name] - old) * stop_gradient(old - after[name])).sum() for name, old in before.items()]
         return loss + sum(zeros)
 
@@ -457,14 +457,14 @@ class Model:
             return len(some) / len(whole)
         return (targets[some] >= 0).sum() / (targets[whole] >= 0).sum()
 
-    def _drawn(self, inputs: Any, targets: Any, ids: jax.Array, draw: Any) -> tuple[jax.Array, jax.Array]:
+    def _transform_batch(self, inputs: Any, targets: Any, ids: jax.Array, draw: Any) -> tuple[jax.Array, jax.Array]:
         """Return a training batch after its random transforms."""
         redraw, augment = self.setup.redraw, self.setup.augment
         if redraw is not None and (inputs is None or targets is None):
-            drawn = redraw(ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION + 1))
+            drawn = redraw(ids, jax.random.fold_in(batch_key(ids, draw), _AUGMENTATION_SALT + 1))
             inputs, targets = (new if old is None else old for old, new in zip((inputs, targets), drawn, strict=True))
         if augment is not None:
-            inputs = augment(inputs, ids, jax.random.fold_in(key_of(ids, draw), _AUGMENTATION))
+            inputs = augment(inputs, ids, jax.random.fold_in(batch_key(ids, draw), _AUGMENTATION_SALT))
         return inputs, targets
 
     def _mean_loss(
@@ -483,22 +483,22 @@ class Model:
             params: the model's parameters.
             inputs: `(samples, *input_shape)`.
             ids: the sample ids, `(samples,)`.
-            draw: as in `key_of`.
+            draw: as in `batch_key`.
         """
         return (
             self.apply(params, inputs)
             if self.noisy_apply is None
-            else self.noisy_apply(params, inputs, key_of(ids, draw))
+            else self.noisy_apply(params, inputs, batch_key(ids, draw))
         )
 
 
 def split_state(arrays: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Split named arrays into the trainable ones and those of the state."""
-    state = {name: array for name, array in arrays.items() if name.partition("/")[0] == STATE}
+    state = {name: array for name, array in arrays.items() if name.partition("/")[0] == STATE_KEY}
     return {name: array for name, array in arrays.items() if name not in state}, state
 
 
-def key_of(ids: jax.Array, draw: Any = None) -> jax.Array:
+def batch_key(ids: jax.Array, draw: Any = None) -> jax.Array:
     """Derive a random key from sample ids and their order.
 
     Args:
@@ -510,7 +510,7 @@ def key_of(ids: jax.Array, draw: Any = None) -> jax.Array:
     return key if draw is None else jax.random.fold_in(key, draw)
 
 
-def seed_of(key: jax.Array) -> jax.Array:
+def torch_seed(key: jax.Array) -> jax.Array:
     """Return PyTorch's seed; the key's own bits serve, because drawing a number takes long to compile."""
     return (jax.random.key_data(key).sum() >> 1).astype(jnp.int32)
 
@@ -521,8 +521,8 @@ def with_tuning(
     trainable: Patterns | None = None,
     lora: Lora | None = None,
     *,
-    outputs_last: OldFlag = False,
-    legacy_loading: OldFlag = False,
+    outputs_last: LegacyFlag = False,
+    legacy_loading: LegacyFlag = False,
 ) -> Model:
     """Note the keys that every model has; they take effect when the model is built for its data.
 
@@ -556,5 +556,5 @@ def with_tuning(
     )
 
 
-models = Family("model", product=Model, finish=with_tuning, names=NAMES)
+models = PartRegistry("model", product=Model, finish=with_tuning, names=NAMES)
 register_model = models.register

@@ -54,12 +54,12 @@ def binary_linear(
         if targets.ndim > 1 or not jnp.issubdtype(targets.dtype, jnp.integer):
             raise ScenarioError("model 'binary_linear' needs one of two classes per sample; the data has other targets")
         scores, penalty = outputs
-        return _of_margins(loss, (2 * targets - 1) * scores) + penalty
+        return _margin_loss(loss, (2 * targets - 1) * scores) + penalty
 
     return Model(init, apply, losses, lambda outputs, targets: (outputs[0] > 0) == targets)
 
 
-def _of_margins(loss: str, margins: jax.Array) -> Any:
+def _margin_loss(loss: str, margins: jax.Array) -> Any:
     if loss == "logistic":
         return jax.nn.softplus(-margins)
     return jax.nn.relu(1 - margins) if loss == "hinge" else jax.nn.sigmoid(-margins) ** 2

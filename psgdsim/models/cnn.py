@@ -22,11 +22,11 @@ from psgdsim.models.layers import (
     Width,
     Widths,
     activation_function,
+    apply_dropout,
     convolve,
     cross_entropy,
     dense_stack,
     dense_with_dropout,
-    dropped,
     image_shape,
     init_dense_stack,
     init_layer,
@@ -108,7 +108,7 @@ def cnn(
 
     def noisy_apply(params: Params, inputs: jax.Array, key: jax.Array) -> jax.Array:
         conv_key, dense_key = jax.random.split(key)
-        features = dropped(pooled(compose(stages[:2])(params, inputs)), dropout[0], conv_key)
+        features = apply_dropout(pooled(compose(stages[:2])(params, inputs)), dropout[0], conv_key)
         return dense_with_dropout(params["dense"], features, activation, dropout[1], dense_key)
 
     bottom, *top = dense_stack("dense", len(hidden) + 1, activation)

@@ -15,22 +15,24 @@ from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Key, Params
 
-_TRUE: Final = "train training is_train is_training in_training train_mode training_mode enable_dropout"
-_FALSE: Final = (
+_TRUE_IN_TRAINING: Final = "train training is_train is_training in_training train_mode training_mode enable_dropout"
+_FALSE_IN_TRAINING: Final = (
     "deterministic is_deterministic use_running_average use_running_stats inference is_inference inference_mode "
     "eval is_eval eval_mode test is_test testing is_testing test_mode"
 )
-IN_TRAINING: Final = dict.fromkeys(_TRUE.split(), True) | dict.fromkeys(_FALSE.split(), False)
+TRAINING_FLAGS: Final = dict.fromkeys(_TRUE_IN_TRAINING.split(), True) | dict.fromkeys(
+    _FALSE_IN_TRAINING.split(), False
+)
 """The names that modules use for their training flag, and each flag's value in training."""
 
 _LIBRARIES: Final = ("flax.", "equinox.")
-_RATES: Final = ("rate", "p", "dropout_rate")
+_DROPOUT_ATTRIBUTES: Final = ("rate", "p", "dropout_rate")
 """The attributes in which the libraries' layers hold a dropout rate."""
 
 _ADVICE: Final = "call the module's training flag `train`, and pass it on to its layers"
 
 
-class Survey(NamedTuple):
+class ModuleDescription(NamedTuple):
     """The parts of a module that tell training from evaluation.
 
     Attributes:
@@ -46,7 +48,7 @@ class Survey(NamedTuple):
     layout: Layout = Layout()
 
 
-class Reviewed:
+class CheckedModuleCall:
     """The function that calls a module, with the lines to tell the user about it and the layout of its arrays."""
 
     def __init__(self, call: Callable[..., Any], notes: Iterable[str], warnings: Iterable[str], layout: Layout) -> None:
@@ -57,41 +59,46 @@ class Reviewed:
         return self._call(*arguments)
 
 
-def defaults(function: Callable[..., Any]) -> dict[str, Any]:
+def argument_defaults(function: Callable[..., Any]) -> dict[str, Any]:
     """Return the default of each of a function's arguments; None if it has none."""
-    taken = inspect.signature(function).parameters
-    return {name: None if each.default is each.empty else each.default for name, each in taken.items()}
+    parameters = inspect.signature(function).parameters
+    return {name: None if param.default is param.empty else param.default for name, param in parameters.items()}
 
 
-def flags(values: Mapping[str, Any], key: Key) -> dict[str, bool]:
+def flag_values(values: Mapping[str, Any], key: Key) -> dict[str, bool]:
     """Return the training flags among `values`, set for training, or for evaluation if `key` is None."""
-    names = (name for name, value in values.items() if name in IN_TRAINING and _may_be_flag(value))
-    return {name: IN_TRAINING[name] == (key is not None) for name in names}
+    names = (name for name, value in values.items() if name in TRAINING_FLAGS and _may_be_flag(value))
+    return {name: TRAINING_FLAGS[name] == (key is not None) for name in names}
 
 
 def _may_be_flag(value: Any) -> bool:
     return value is None or (isinstance(value, int) and value in (0, 1))
 
 
-def is_users(module: Any) -> bool:
+def is_user_defined(module: Any) -> bool:
     """Whether a module's class is the user's, not a library's."""
     return not type(module).__module__.startswith(_LIBRARIES)
 
 
-def own_fields(modules: Iterable[Any]) -> dict[str, Any]:
+def user_fields(modules: Iterable[Any]) -> dict[str, Any]:
     """Return the public attributes of the user's modules."""
-    return {name: value for each in filter(is_users, modules) for name, value in vars(each).items() if name[0] != "_"}
+    return {
+        name: value
+        for module in filter(is_user_defined, modules)
+        for name, value in vars(module).items()
+        if name[0] != "_"
+    }
 
 
-def set_fields(modules: Iterable[Any], key: Key) -> None:
+def set_flag_fields(modules: Iterable[Any], key: Key) -> None:
     """Set the training flags among the attributes of the user's modules, in place."""
-    for module in filter(is_users, modules):
-        vars(module).update(flags(vars(module), key))
+    for module in filter(is_user_defined, modules):
+        vars(module).update(flag_values(vars(module), key))
 
 
-def review(
-    call: Callable[..., Any], survey: Survey, params: Params, state: Any, inputs: Array, key: Key
-) -> tuple[Reviewed, Any]:
+def check_training_mode(
+    call: Callable[..., Any], survey: ModuleDescription, params: Params, state: Any, inputs: Array, key: Key
+) -> tuple[CheckedModuleCall, Any]:
     """Trace training and evaluation; return the call with its notes and warnings, and the shape of the outputs."""
     unchanged: list[str] = []
 
@@ -103,29 +110,32 @@ def review(
         return outputs
 
     traced, outputs = jax.make_jaxpr(step, return_shape=True)(params, state, inputs, key)
-    known = flags(survey.fields, key) | flags(survey.arguments, key)
+    guessed = flag_values(survey.fields, key) | flag_values(survey.arguments, key)
     notes = [
-        f"`{name}` is taken for a training flag: {value} in training, else {not value}" for name, value in known.items()
+        f"`{name}` is taken for a training flag: {value} in training, else {not value}"
+        for name, value in guessed.items()
     ]
-    warnings = [*(() if known else _unknown_flags(survey)), *_training_in_evaluation(call, params, state, inputs)]
+    warnings = [*(() if guessed else _unknown_flag_warnings(survey)), *_eval_mode_warnings(call, params, state, inputs)]
     if unchanged:
         arrays = f"{unchanged[0]} and {len(unchanged) - 1} more" if len(unchanged) > 1 else unchanged[0]
         warnings.append(f"training never changes the state {arrays}; unless it is meant to be constant, {_ADVICE}")
     if any(map(_has_dropout, survey.layers)) and not _is_random(traced):
         warnings.append(f"training never switches dropout on; {_ADVICE}")
-    return Reviewed(call, notes, with_code("training-flags", warnings), survey.layout), outputs
+    return CheckedModuleCall(call, notes, with_code("training-flags", warnings), survey.layout), outputs
 
 
-def _unknown_flags(survey: Survey) -> Iterator[str]:
+def _unknown_flag_warnings(survey: ModuleDescription) -> Iterator[str]:
     """Warn of the booleans that may be training flags; most fields, such as `use_bias`, only choose an architecture."""
     fields = {name: value for name, value in survey.fields.items() if not name.startswith(("use_", "has_"))}
     values = {**fields, **survey.arguments}
-    kept = [f"{name}={value}" for name, value in values.items() if isinstance(value, bool) and name not in IN_TRAINING]
-    if kept:
-        yield f"training and evaluation both use {', '.join(kept)}; if that is a training flag, call it `train`"
+    suspects = [
+        f"{name}={value}" for name, value in values.items() if isinstance(value, bool) and name not in TRAINING_FLAGS
+    ]
+    if suspects:
+        yield f"training and evaluation both use {', '.join(suspects)}; if that is a training flag, call it `train`"
 
 
-def _training_in_evaluation(call: Callable[..., Any], params: Params, state: Any, inputs: Array) -> Iterator[str]:
+def _eval_mode_warnings(call: Callable[..., Any], params: Params, state: Any, inputs: Array) -> Iterator[str]:
     """Warn if an evaluation computes state from its samples, or outputs from random numbers."""
     from jax.interpreters.partial_eval import dce_jaxpr
 
@@ -134,12 +144,12 @@ def _training_in_evaluation(call: Callable[..., Any], params: Params, state: Any
     is_state = [number > 0 for number in range(len(traced.outvars))]
     if dce_jaxpr(traced, is_state)[1][0]:
         yield f"evaluation updates the state too, as batch normalisation does in training mode; {_ADVICE}"
-    if _is_random(dce_jaxpr(traced, [not each for each in is_state])[0]):
+    if _is_random(dce_jaxpr(traced, [not flag for flag in is_state])[0]):
         yield f"evaluation draws random numbers, with a fixed key; if that is dropout, {_ADVICE}"
 
 
 def _has_dropout(layer: Any) -> bool:
-    rates = [] if is_users(layer) else [vars(layer).get(name) for name in _RATES]
+    rates = [] if is_user_defined(layer) else [vars(layer).get(name) for name in _DROPOUT_ATTRIBUTES]
     return any(isinstance(rate, float) and 0 < rate < 1 for rate in rates)
 
 

@@ -1,7 +1,7 @@
 """Give a jax model its initial weights, freeze parameters, and add LoRA adapters.
 
 Strategies, codecs and optimizers see only the trained arrays. The frozen ones are held once per process, and reach
-compiled functions as arguments (see `jit.Held`).
+compiled functions as arguments (see `jit.HeldArrays`).
 """
 
 from __future__ import annotations
@@ -17,31 +17,31 @@ from psgdsim.base import rng, trees
 from psgdsim.base.layout import Layout, from_matrix, matrix_shape
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Key, Params
-from psgdsim.base.xla.jit import Held, lazy_jit
+from psgdsim.base.xla.jit import HeldArrays, lazy_jit
 from psgdsim.models import weights
-from psgdsim.models.base import STATE, Model, Prepared, Problem, split_state
-from psgdsim.models.tuning import Lora, matching
+from psgdsim.models.base import STATE_KEY, Model, ModelContext, PreparedModelInfo, split_state
+from psgdsim.models.tuning import Lora, match_patterns
 
-FACTORS: Final = ("lora_a", "lora_b")
+LORA_FACTORS: Final = ("lora_a", "lora_b")
 
 
-def tuned(model: Model, problem: Problem) -> Model:
+def tuned(model: Model, problem: ModelContext) -> Model:
     """Return a model from `plain` with its `tuning` applied.
 
     Raises:
         ValueError: the weights or a pattern do not fit the model.
     """
-    parts = _Parts(model, problem)
-    start, notes = parts.start()
-    held = parts.held({name: start.pop(name) for name in parts.frozen if name in start})
-    draw = parts.drawing([name for name in parts.trained if name not in start])
+    parts = _ParameterSplit(model, problem)
+    start, notes = parts.load_weights()
+    held = parts.hold_frozen({name: start.pop(name) for name in parts.frozen if name in start})
+    draw = parts.make_initializer([name for name in parts.trained if name not in start])
 
     def whole(params: Params) -> Params:
-        return parts.whole(params, parts.zeros(parts.frozen) if held is None else held.get())
+        return parts.merge_params(params, parts.zeros(parts.frozen) if held is None else held.get())
 
     def init(key: Key, _input_shape: tuple[int, ...], _num_outputs: int) -> Params:
         arrays = draw(key) | start
-        return arrays if model.setup.tuning.freezes else parts.tree(arrays)
+        return arrays if model.setup.tuning.freezes else parts.to_tree(arrays)
 
     def save(params: Params, path: Path) -> None:
         weights.save(path, dict(trees.named_leaves(whole(params) if model.setup.tuning.freezes else params)))
@@ -56,7 +56,7 @@ def tuned(model: Model, problem: Problem) -> Model:
         sum(parts.shapes[name].size for name in names if name not in parts.state)
         for names in (parts.trained, parts.frozen)
     ]
-    prepared = Prepared(sizes[0], sizes[1], tuple(notes), {"safetensors": save}, held, frozen=frozen)
+    prepared = PreparedModelInfo(sizes[0], sizes[1], tuple(notes), {"safetensors": save}, held, frozen=frozen)
     if not model.setup.tuning.freezes:
         return replace(model, init=init, setup=replace(model.setup, prepared=prepared))
     return replace(
@@ -73,85 +73,93 @@ def tuned(model: Model, problem: Problem) -> Model:
     )
 
 
-class _Parts:
+class _ParameterSplit:
     """The arrays of a model by name, divided into trained and frozen ones; shared state counts as trained."""
 
-    def __init__(self, model: Model, problem: Problem) -> None:
+    def __init__(self, model: Model, problem: ModelContext) -> None:
         self._model = model
         self._problem = problem
         tuning = model.setup.tuning
         like = jax.eval_shape(lambda: self._init(jax.random.key(0)))
-        self._structure, self._own = jax.tree.structure(like), dict(trees.named_leaves(like))
-        params, self.state = (self._own, {}) if model.stateful_apply is None else split_state(self._own)
-        self._named = matching("trainable", tuning.trainable or (), params)
-        self.frozen = [name for name in params if tuning.freezes and name not in self._named]
-        self._targets = [] if tuning.lora is None else self._chosen(tuning.lora, params)
-        self._adapters = {name: leaf for target in self._targets for name, leaf in self._factors(target).items()}
-        self._random = [self._random_factor(target) for target in self._targets]
-        self.frozen += [name for name, _ in self._random if tuning.lora and tuning.lora.freeze_a]
-        self.shapes = self._own | self._adapters
+        self._structure, self._base_shapes = jax.tree.structure(like), dict(trees.named_leaves(like))
+        params, self.state = (self._base_shapes, {}) if model.stateful_apply is None else split_state(self._base_shapes)
+        self._listed_trainable = match_patterns("trainable", tuning.trainable or (), params)
+        self.frozen = [name for name in params if tuning.freezes and name not in self._listed_trainable]
+        self._targets = [] if tuning.lora is None else self._choose_targets(tuning.lora, params)
+        self._adapters = {name: leaf for target in self._targets for name, leaf in self._factor_shapes(target).items()}
+        self._random_factors = [self._random_factor(target) for target in self._targets]
+        self.frozen += [name for name, _ in self._random_factors if tuning.lora and tuning.lora.freeze_a]
+        self.shapes = self._base_shapes | self._adapters
         self.trained = [name for name in self.shapes if name not in self.frozen]
 
-    def _chosen(self, lora: Lora, params: Mapping[str, Any]) -> list[str]:
+    def _choose_targets(self, lora: Lora, params: Mapping[str, Any]) -> list[str]:
         lora.refuse_dropout()
         matrices = [name for name, leaf in params.items() if leaf.ndim >= 2]
         is_embedding = self._model.layout.is_embedding
-        return lora.chosen(matrices, [name for name in matrices if params[name].ndim == 2 and not is_embedding(name)])
+        return lora.select_targets(
+            matrices, [name for name in matrices if params[name].ndim == 2 and not is_embedding(name)]
+        )
 
     def _init(self, key: Key) -> Params:
         return self._model.init(key, self._problem.inputs.shape[1:], self._problem.num_outputs)
 
-    def _factors(self, target: str) -> dict[str, Any]:
+    def _factor_shapes(self, target: str) -> dict[str, Any]:
         """Return the shapes of a matrix's adapter: A has the outputs if the matrix has them first, else B."""
         like: Any = jax.ShapeDtypeStruct
         lora: Any = self._model.setup.tuning.lora
         axis = self._model.layout.axis(target)
-        inputs, outputs = matrix_shape(self._own[target].shape, axis)
+        inputs, outputs = matrix_shape(self._base_shapes[target].shape, axis)
         rows, columns = (outputs, inputs) if axis == 0 else (inputs, outputs)
         shapes = (rows, lora.rank), (lora.rank, columns)
         return {
-            f"{target}/{name}": like(shape, self._own[target].dtype)
-            for name, shape in zip(FACTORS, shapes, strict=True)
+            f"{target}/{name}": like(shape, self._base_shapes[target].dtype)
+            for name, shape in zip(LORA_FACTORS, shapes, strict=True)
         }
 
     def _random_factor(self, target: str) -> tuple[str, int]:
         """Return the factor that starts at random, and its fan-in; a frozen one is on the side of the inputs."""
         lora: Any = self._model.setup.tuning.lora
         side = int(lora.freeze_a and self._model.layout.axis(target) == 0)
-        name = f"{target}/{FACTORS[side]}"
+        name = f"{target}/{LORA_FACTORS[side]}"
         return name, self._adapters[name].shape[side]
 
     def layout(self) -> Layout:
         """Return the model's layout with its adapters."""
-        own = self._model.facts.layout
-        first = [f"{target}/{name}" for target in self._targets if own.axis(target) == 0 for name in FACTORS]
-        return Layout({**own.outputs, **dict.fromkeys(first, 0)}, own.embeddings)
+        base = self._model.facts.layout
+        outputs_first = [
+            f"{target}/{name}" for target in self._targets if base.axis(target) == 0 for name in LORA_FACTORS
+        ]
+        return Layout({**base.outputs, **dict.fromkeys(outputs_first, 0)}, base.embeddings)
 
-    def start(self) -> tuple[dict[str, Any], list[str]]:
+    def load_weights(self) -> tuple[dict[str, Any], list[str]]:
         """Return the numpy arrays that `weights` gives, and notes for the user."""
         tuning = self._model.setup.tuning
         if tuning.weights is None:
             return {}, []
         if tuning.weights == weights.ZEROS:
-            return {name: np.zeros(it.shape, it.dtype) for name, it in self._own.items() if name not in self.state}, []
+            return {
+                name: np.zeros(leaf.shape, leaf.dtype)
+                for name, leaf in self._base_shapes.items()
+                if name not in self.state
+            }, []
         shapes = {name: leaf.shape for name, leaf in self.shapes.items()}
-        optional = [*self._named, *self._adapters, *self.state]
+        optional = [*self._listed_trainable, *self._adapters, *self.state]
         arrays, notes = weights.load(tuning.weights, shapes, optional, self._translate, tuning.inherited)
         return {name: array.astype(self.shapes[name].dtype, copy=False) for name, array in arrays.items()}, notes
 
     def _translate(self, arrays: dict[str, Any], shapes: weights.Shapes, folder: Path) -> dict[str, Any]:
         if self._model.stateful_apply is not None and not self.state:  # it is recomputed
-            arrays = {name: array for name, array in arrays.items() if not name.startswith(f"{STATE}.")}
+            arrays = {name: array for name, array in arrays.items() if not name.startswith(f"{STATE_KEY}.")}
         return arrays if self._model.facts.translate is None else self._model.facts.translate(arrays, shapes, folder)
 
-    def drawing(self, names: Collection[str]) -> Callable[[Key], dict[str, Any]]:
+    def make_initializer(self, names: Collection[str]) -> Callable[[Key], dict[str, Any]]:
         """Return a function that initializes the arrays `names`; base arrays start as without tuning."""
 
         def draw(key: Key) -> dict[str, Any]:
             arrays = dict(trees.named_leaves(self._init(key))) | self.zeros(self._adapters)
-            for i, (name, fan_in) in enumerate(self._random):
-                like, own_key = self._adapters[name], jax.random.fold_in(key, 2**31 + i)
-                arrays[name] = jax.random.uniform(own_key, like.shape, like.dtype, -1, 1) / math.sqrt(fan_in)
+            for i, (name, fan_in) in enumerate(self._random_factors):
+                like, subkey = self._adapters[name], jax.random.fold_in(key, 2**31 + i)
+                arrays[name] = jax.random.uniform(subkey, like.shape, like.dtype, -1, 1) / math.sqrt(fan_in)
             return {name: arrays[name] for name in names}
 
         return lazy_jit(draw) if names else lambda _: {}
@@ -160,30 +168,30 @@ class _Parts:
         """Return the arrays `names`, filled with zeros."""
         return {name: jnp.zeros(self.shapes[name].shape, self.shapes[name].dtype) for name in names}
 
-    def held(self, loaded: dict[str, Any]) -> Held | None:
+    def hold_frozen(self, loaded: dict[str, Any]) -> HeldArrays | None:
         """Return the frozen arrays: those that were loaded, and random ones; None if there are none to hold."""
         if not self.frozen or not self._model.facts.has_values:
             return None
-        draw, seed = self.drawing([name for name in self.frozen if name not in loaded]), self._problem.seed
+        draw, seed = self.make_initializer([name for name in self.frozen if name not in loaded]), self._problem.seed
         shapes = {name: self.shapes[name] for name in self.frozen}
-        return Held(shapes, functools.partial(_with_drawn, loaded, draw, seed))
+        return HeldArrays(shapes, functools.partial(_add_random_arrays, loaded, draw, seed))
 
-    def tree(self, arrays: Mapping[str, Any]) -> Params:
+    def to_tree(self, arrays: Mapping[str, Any]) -> Params:
         """Return named arrays in the structure of the model's own parameters."""
-        return jax.tree.unflatten(self._structure, [arrays[name] for name in self._own])
+        return jax.tree.unflatten(self._structure, [arrays[name] for name in self._base_shapes])
 
-    def whole(self, params: Mapping[str, Any], frozen: Mapping[str, Any]) -> Params:
+    def merge_params(self, params: Mapping[str, Any], frozen: Mapping[str, Any]) -> Params:
         """Return the model's own parameters, with the adapters added to their matrices."""
         arrays = {**frozen, **params}
         lora: Any = self._model.setup.tuning.lora
         for target in self._targets:
-            a, b = (arrays.pop(f"{target}/{name}") for name in FACTORS)
+            a, b = (arrays.pop(f"{target}/{name}") for name in LORA_FACTORS)
             change = lora.scale * a @ b
             shape = arrays[target].shape
             axis = self._model.layout.axis(target)
             arrays[target] = arrays[target] + (change.reshape(shape) if axis == 0 else from_matrix(change, shape, axis))
-        return self.tree(arrays) if self._model.stateful_apply is None else arrays
+        return self.to_tree(arrays) if self._model.stateful_apply is None else arrays
 
 
-def _with_drawn(loaded: dict[str, Any], draw: Callable[[Key], dict[str, Any]], seed: int) -> dict[str, Any]:
+def _add_random_arrays(loaded: dict[str, Any], draw: Callable[[Key], dict[str, Any]], seed: int) -> dict[str, Any]:
     return loaded | draw(rng.key(seed, "init", 0))

@@ -11,7 +11,7 @@ from psgdsim.base.lazy import np
 from psgdsim.models.hub import CONFIG
 from psgdsim.models.weights import Shapes
 
-_NAMES: Final = {
+_PARAMETER_NAMES: Final = {
     "wte.weight": "tokens",
     "wpe.weight": "positions",
     "ln_f.weight": "norm.scale",
@@ -33,7 +33,7 @@ _NAMES: Final = {
 _MASKS: Final = (".attn.bias", ".attn.masked_bias")
 _HEAD: Final = "lm_head.weight"
 
-_FIXED: Final = {
+_FIXED_SETTINGS: Final = {
     "activation_function": "gelu_new",
     "layer_norm_epsilon": 1e-5,
     "scale_attn_weights": True,
@@ -54,28 +54,32 @@ def from_gpt2(settings: dict[str, int], arrays: dict[str, Any], shapes: Shapes, 
     Raises:
         ValueError: the checkpoint computes something else than the model.
     """
-    theirs = {name.removeprefix("transformer."): array for name, array in arrays.items()}
-    if "wte.weight" not in theirs:
+    saved = {name.removeprefix("transformer."): array for name, array in arrays.items()}
+    if "wte.weight" not in saved:
         return arrays
     if "blocks.0.attention.input_bias" not in shapes:
         raise ValueError("a GPT-2 checkpoint needs biases: true")
     _check_config(folder / CONFIG, settings)
-    if not np.array_equal(theirs.pop(_HEAD, theirs["wte.weight"]), theirs["wte.weight"]):
+    if not np.array_equal(saved.pop(_HEAD, saved["wte.weight"]), saved["wte.weight"]):
         raise ValueError(f"{_HEAD}: expected an output layer that is tied to the embedding; use model 'hugging_face'")
-    if len(theirs["wte.weight"]) != shapes["tokens"][0]:
+    if len(saved["wte.weight"]) != shapes["tokens"][0]:
         raise ValueError(
-            f"wte.weight: expected the model's shape {list(shapes['tokens'])}; got {list(theirs['wte.weight'].shape)}; "
+            f"wte.weight: expected the model's shape {list(shapes['tokens'])}; got {list(saved['wte.weight'].shape)}; "
             "does the data have the checkpoint's tokenizer?"
         )
-    ours = {_renamed(name): array for name, array in theirs.items() if not name.endswith(_MASKS)}
-    if "positions" in ours:
-        ours["positions"] = ours["positions"][: shapes["positions"][0]].copy()
-    return ours
+    converted = {_convert_name(name): array for name, array in saved.items() if not name.endswith(_MASKS)}
+    if "positions" in converted:
+        converted["positions"] = converted["positions"][: shapes["positions"][0]].copy()
+    return converted
 
 
-def _renamed(name: str) -> str:
+def _convert_name(name: str) -> str:
     block = re.fullmatch(r"h\.(\d+)\.(.+)", name)
-    return _NAMES.get(name, name) if block is None else f"blocks.{block[1]}.{_NAMES.get(block[2], block[2])}"
+    return (
+        _PARAMETER_NAMES.get(name, name)
+        if block is None
+        else f"blocks.{block[1]}.{_PARAMETER_NAMES.get(block[2], block[2])}"
+    )
 
 
 def _check_config(file: Path, settings: dict[str, int]) -> None:
@@ -86,10 +90,10 @@ def _check_config(file: Path, settings: dict[str, int]) -> None:
         config = dict(json.loads(file.read_bytes()))
     except (OSError, ValueError, TypeError) as error:
         raise ValueError(f"{file}: expected the checkpoint's settings as a JSON object: {error}") from None
-    theirs = {"width": config.get("n_embd"), "depth": config.get("n_layer"), "heads": config.get("n_head")}
-    for key, value in theirs.items():
+    saved = {"width": config.get("n_embd"), "depth": config.get("n_layer"), "heads": config.get("n_head")}
+    for key, value in saved.items():
         if value not in (None, settings[key]):
             raise ValueError(f"expected {key}: {value!r}, as its {CONFIG} says; got {settings[key]}")
-    for key, value in _FIXED.items():
+    for key, value in _FIXED_SETTINGS.items():
         if config.get(key, value) != value:
             raise ValueError(f"expected {key} {value!r} in its {CONFIG}; got {config[key]!r}: use model 'hugging_face'")

@@ -19,7 +19,7 @@ StartProcess = Callable[[int, Sequence[int]], Any]
 """Starts the process with this number, which makes calls that come through these files; returns its `Popen`."""
 
 
-class Call(NamedTuple):
+class HostCall(NamedTuple):
     """One call of a function, which reads some named arrays and fills others.
 
     It may change inputs that are writable. For an output that is None, it puts an array of any size there. `worker` is
@@ -32,18 +32,18 @@ class Call(NamedTuple):
     worker: int | None = None
 
 
-class Elsewhere(Protocol):
+class HostCallDispatcher(Protocol):
     """A driver's way to dispatch the calls of a `HostExecutor`, which documents the methods."""
 
-    def run(self, calls: Sequence[Call]) -> None: ...  # noqa: D102
+    def run(self, calls: Sequence[HostCall]) -> None: ...  # noqa: D102
 
-    def begin(self, call: Call) -> None: ...  # noqa: D102
+    def begin(self, call: HostCall) -> None: ...  # noqa: D102
 
-    def end(self, call: Call) -> Call: ...  # noqa: D102
+    def end(self, call: HostCall) -> HostCall: ...  # noqa: D102
 
 
 @dataclass(eq=False)
-class Host:
+class HostExecutor:
     """The executor of a model's functions outside jax, in this process or through a dispatcher.
 
     Args:
@@ -55,14 +55,14 @@ class Host:
         elsewhere: set by a driver, to run the calls elsewhere, such as in other processes.
     """
 
-    compute: Callable[[Call], None]
+    compute: Callable[[HostCall], None]
     device: str = "cpu"
     num_threads: int = 1
     can_fork: bool = False
     start_process: StartProcess | None = None
-    elsewhere: Elsewhere | None = None
+    elsewhere: HostCallDispatcher | None = None
 
-    def run(self, calls: Sequence[Call]) -> None:
+    def run(self, calls: Sequence[HostCall]) -> None:
         """Make calls that do not depend on each other, and return when all have ended."""
         if self.elsewhere is not None:
             self.elsewhere.run(calls)
@@ -70,12 +70,12 @@ class Host:
         for call in calls:
             self.compute(call)
 
-    def begin(self, call: Call) -> None:
+    def begin(self, call: HostCall) -> None:
         """Announce the next call of a worker, so that a driver may make it in the background."""
         if self.elsewhere is not None:
             self.elsewhere.begin(call)
 
-    def end(self, call: Call) -> dict[str, Any]:
+    def end(self, call: HostCall) -> dict[str, Any]:
         """Return the outputs of a worker's call, which `begin` may have announced."""
         if self.elsewhere is not None:
             return self.elsewhere.end(call).outputs

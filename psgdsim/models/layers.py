@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
-from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.errors import ScenarioError, name_hint
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Params
 from psgdsim.models.base import Model, Stage
@@ -48,7 +48,7 @@ def activation_function(name: Activation) -> Callable[[jax.Array], jax.Array]:
         "gelu": jax.nn.gelu,
     }
     if name not in functions:
-        raise ValueError(f"no activation is called {name!r}; {nearest(name, functions)}")
+        raise ValueError(f"no activation is called {name!r}; {name_hint(name, functions)}")
     return functions[name]
 
 
@@ -86,12 +86,12 @@ def glorot_uniform(key: jax.Array, shape: tuple[int, ...]) -> jax.Array:
     return jax.random.uniform(key, shape, "float32", -limit, limit)
 
 
-def init_layer(key: jax.Array, shape: tuple[int, ...], how: Initialization = "glorot") -> dict[str, jax.Array]:
+def init_layer(key: jax.Array, shape: tuple[int, ...], scheme: Initialization = "glorot") -> dict[str, jax.Array]:
     """Return a layer: a `weight`, `(*window, inputs, outputs)`, and a `bias`, `(outputs,)`.
 
     With `glorot` the bias is zero. With `pytorch` both are uniform within 1 / sqrt(fan_in), as in `torch.nn.Linear`.
     """
-    if how == "glorot":
+    if scheme == "glorot":
         return {"bias": jnp.zeros(shape[-1], "float32"), "weight": glorot_uniform(key, shape)}
     limit, (bias_key, weight_key) = math.prod(shape[:-1]) ** -0.5, jax.random.split(key)
     return {
@@ -100,10 +100,10 @@ def init_layer(key: jax.Array, shape: tuple[int, ...], how: Initialization = "gl
     }
 
 
-def init_dense_stack(key: jax.Array, widths: tuple[int, ...], how: Initialization) -> list[dict[str, jax.Array]]:
+def init_dense_stack(key: jax.Array, widths: tuple[int, ...], scheme: Initialization) -> list[dict[str, jax.Array]]:
     """Return dense layers from each width to the next; layer i's key is `fold_in(key, i)`."""
     shapes = list(itertools.pairwise(widths))
-    return [init_layer(jax.random.fold_in(key, i), shape, how) for i, shape in enumerate(shapes)]
+    return [init_layer(jax.random.fold_in(key, i), shape, scheme) for i, shape in enumerate(shapes)]
 
 
 def num_weights(widths: tuple[int, ...]) -> int:
@@ -137,7 +137,7 @@ def dense_with_dropout(
     """Apply the layers of `dense_stack` in training, with dropout after each activation."""
     values = first_dense(layers[0], inputs)
     for i, layer in enumerate(layers[1:]):
-        values = dense(layer, dropped(activation_function(activation)(values), rate, jax.random.fold_in(key, i)))
+        values = dense(layer, apply_dropout(activation_function(activation)(values), rate, jax.random.fold_in(key, i)))
     return values
 
 
@@ -223,13 +223,13 @@ class MaskedTokenLoss:
 
     def __call__(self, outputs: jax.Array, targets: jax.Array) -> jax.Array:
         """Return the terms, `(samples,)`."""
-        counts = targets >= 0
-        sums = jnp.where(counts, cross_entropy(outputs, targets), 0).sum(axis=-1)
+        mask = targets >= 0
+        sums = jnp.where(mask, cross_entropy(outputs, targets), 0).sum(axis=-1)
         fixed = jax.lax.stop_gradient(sums)
-        return fixed / counts.sum(axis=-1).mean() + (sums - fixed) / self.answer_length
+        return fixed / mask.sum(axis=-1).mean() + (sums - fixed) / self.answer_length
 
 
-def dropped(values: jax.Array, rate: float, key: jax.Array) -> jax.Array:
+def apply_dropout(values: jax.Array, rate: float, key: jax.Array) -> jax.Array:
     """Apply dropout: zero a random fraction of the values and rescale the rest to preserve the mean.
 
     Source: Srivastava et al., "Dropout: A Simple Way to Prevent Neural Networks from Overfitting", JMLR 2014.

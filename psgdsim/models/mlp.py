@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Literal
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import Differs, also_called, as_list, only
+from psgdsim.base.names import RejectedAlias, accept_only, also_called, as_list
 from psgdsim.base.types import Params
 from psgdsim.models.base import Facts, Model, compose, register_model
 from psgdsim.models.layers import (
@@ -30,8 +30,12 @@ from psgdsim.models.layers import (
     "perceptron multilayer_perceptron",
     {
         "hidden": as_list("hidden"),
-        "layers num_layers hidden_layers depth": Differs("list the widths of the hidden layers", "hidden: [128, 128]"),
-        "batch_norm": only(False, Differs("of the built-in models, only resnet has it: {kind: resnet, norm: batch}")),
+        "layers num_layers hidden_layers depth": RejectedAlias(
+            "list the widths of the hidden layers", "hidden: [128, 128]"
+        ),
+        "batch_norm": accept_only(
+            False, RejectedAlias("of the built-in models, only resnet has it: {kind: resnet, norm: batch}")
+        ),
     },
 )
 def mlp(
@@ -61,7 +65,7 @@ def mlp(
         return dense_with_dropout(params["layers"], inputs, activation, dropout, key)
 
     stages = dense_stack("layers", len(hidden) + 1, activation)
-    of_rows, is_correct = (cross_entropy, is_argmax) if loss == "cross_entropy" else (half_squared_error, None)
+    sample_loss, is_correct = (cross_entropy, is_argmax) if loss == "cross_entropy" else (half_squared_error, None)
     facts = Facts(least_values=num_weights(hidden), targets="classes" if loss == "cross_entropy" else "numbers")
-    model = Model(init, compose(stages), of_rows, is_correct, stages, facts=facts)
+    model = Model(init, compose(stages), sample_loss, is_correct, stages, facts=facts)
     return replace(model, stages=(), noisy_apply=noisy_apply) if dropout else model

@@ -11,13 +11,21 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final, Literal
 
 from psgdsim.base import trees
-from psgdsim.base.errors import ScenarioError, nearest
-from psgdsim.base.layout import LAST, Layout
+from psgdsim.base.errors import ScenarioError, name_hint
+from psgdsim.base.layout import LAST_AXIS, Layout
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params
 from psgdsim.models import layers
-from psgdsim.models.base import STATE, Facts, Model, StateKept
-from psgdsim.models.flags import IN_TRAINING, Survey, defaults, flags, own_fields, review, set_fields
+from psgdsim.models.base import STATE_KEY, Facts, Model, StateMode
+from psgdsim.models.flags import (
+    TRAINING_FLAGS,
+    ModuleDescription,
+    argument_defaults,
+    check_training_mode,
+    flag_values,
+    set_flag_fields,
+    user_fields,
+)
 
 Predict = Literal["class", "number", "token"]
 
@@ -27,11 +35,11 @@ _LOSSES: Final[dict[str, Any]] = {
     "token": (layers.token_loss, layers.share_right),
 }
 
-_Started = tuple[Params, Any, Callable[..., tuple[Any, Any]], Survey]
+_InitializedModule = tuple[Params, Any, Callable[..., tuple[Any, Any]], ModuleDescription]
 """Parameters, state, `(params, state, inputs, key) -> (outputs, state)` with no key in evaluation, and the survey."""
 
 
-def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
+def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap a `flax.linen` module as a model.
 
     If its `__call__` takes a training flag, such as `train`, `is_training` or `deterministic`, that argument is set;
@@ -44,30 +52,30 @@ def from_flax(make: Callable[[int], Any], predict: Predict = "class", state: Sta
         state: as in `Model`.
     """
 
-    def start(key: Key, inputs: Array, num_outputs: int) -> _Started:
+    def start(key: Key, inputs: Array, num_outputs: int) -> _InitializedModule:
         from flax import linen
 
         module, called = make(num_outputs), []
-        arguments = defaults(module.__call__)
+        arguments = argument_defaults(module.__call__)
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
             rngs = None if key is None else {"dropout": key}
-            return _in_mode(module, key).apply(
-                {"params": params, **state}, inputs, rngs=rngs, mutable=list(state), **flags(arguments, key)
+            return _with_mode_flags(module, key).apply(
+                {"params": params, **state}, inputs, rngs=rngs, mutable=list(state), **flag_values(arguments, key)
             )
 
-        def note(method: Callable[..., Any], given: Any, named: Any, context: Any) -> Any:
+        def note(method: Callable[..., Any], args: Any, kwargs: Any, context: Any) -> Any:
             called.append(context.module)
-            return method(*given, **named)
+            return method(*args, **kwargs)
 
         with linen.intercept_methods(note):  # layers exist only during a call
-            variables = dict(_in_mode(module, None).init(key, inputs, **flags(arguments, None)))
-        return variables.pop("params", {}), variables, call, Survey(arguments, own_fields([module]), called)
+            variables = dict(_with_mode_flags(module, None).init(key, inputs, **flag_values(arguments, None)))
+        return variables.pop("params", {}), variables, call, ModuleDescription(arguments, user_fields([module]), called)
 
     return _model(start, predict, state)
 
 
-def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
+def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap a `flax.nnx` module as a model; its `train()` or `eval()` is called, and its streams get new keys.
 
     Training flags are set as in `from_flax`, and also among the attributes of the modules inside it. A module without
@@ -79,31 +87,33 @@ def from_nnx(make: Callable[..., Any], predict: Predict = "class", state: StateK
         state: as in `Model`.
     """
 
-    def start(key: Key, inputs: Array, num_outputs: int) -> _Started:
+    def start(key: Key, inputs: Array, num_outputs: int) -> _InitializedModule:
         from flax import nnx
 
         kinds = nnx.Param, nnx.RngKey, nnx.RngCount, ...
-        made = make(inputs.shape[1:], num_outputs, nnx.Rngs(key))
-        arguments, inner = defaults(made.__call__), _nnx_modules(made)
-        parts: Any = nnx.split(made, *kinds)
+        initial = make(inputs.shape[1:], num_outputs, nnx.Rngs(key))
+        arguments, inner = argument_defaults(initial.__call__), _nnx_modules(initial)
+        parts: Any = nnx.split(initial, *kinds)
         graph, params, keys, counts, others = parts
         keys, counts = jax.eval_shape(lambda: (keys, counts))
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
-            fresh = iter(jax.random.split(_or_fixed(key), len(jax.tree.leaves(keys))))
+            fresh = iter(jax.random.split(_key_or_default(key), len(jax.tree.leaves(keys))))
             drawn = jax.tree.map(lambda like: jax.random.split(next(fresh), like.shape), keys)
             module = nnx.merge(graph, params, drawn, jax.tree.map(jax.numpy.zeros_like, counts), state)
             (module.eval if key is None else module.train)()
-            set_fields(_nnx_modules(module), key)
-            streams = {"rngs": nnx.Rngs(_or_fixed(key))} if "rngs" in arguments and not jax.tree.leaves(keys) else {}
-            return module(inputs, **flags(arguments, key), **streams), nnx.split(module, *kinds)[-1]
+            set_flag_fields(_nnx_modules(module), key)
+            streams = (
+                {"rngs": nnx.Rngs(_key_or_default(key))} if "rngs" in arguments and not jax.tree.leaves(keys) else {}
+            )
+            return module(inputs, **flag_values(arguments, key), **streams), nnx.split(module, *kinds)[-1]
 
-        return params, others, call, Survey(arguments, own_fields(inner), inner)
+        return params, others, call, ModuleDescription(arguments, user_fields(inner), inner)
 
     return _model(start, predict, state)
 
 
-def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
+def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap an equinox module as a model.
 
     The module is mapped over the axis `batch`. It receives one sample, then its state if it has one, and `key` if it
@@ -115,34 +125,39 @@ def from_equinox(make: Callable[..., Any], predict: Predict = "class", state: St
         state: as in `Model`.
     """
 
-    def start(key: Key, inputs: Array, num_outputs: int) -> _Started:
+    def start(key: Key, inputs: Array, num_outputs: int) -> _InitializedModule:
         import equinox
 
-        made, first = equinox.nn.make_with_state(make)(inputs.shape[1:], num_outputs, key)
-        params, rest = equinox.partition(made, equinox.is_array)
-        leaves, structure = jax.tree.flatten(first)
-        arguments, inner = defaults(type(made).__call__), list(_equinox_modules(made))
+        initial, initial_state = equinox.nn.make_with_state(make)(inputs.shape[1:], num_outputs, key)
+        params, rest = equinox.partition(initial, equinox.is_array)
+        leaves, structure = jax.tree.flatten(initial_state)
+        arguments, inner = argument_defaults(type(initial).__call__), list(_equinox_modules(initial))
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
             module = equinox.nn.inference_mode(equinox.combine(params, rest), key is None)
-            set_fields(_equinox_modules(module), key)  # `inference_mode` has made a copy
+            set_flag_fields(_equinox_modules(module), key)  # `inference_mode` has made a copy
 
             def of_row(row: Any, key: Key) -> Any:
-                named = flags(arguments, key) | ({"key": key} if "key" in arguments else {})
+                kwargs = flag_values(arguments, key) | ({"key": key} if "key" in arguments else {})
                 if not state:
-                    return module(row, **named), []
-                return module(row, jax.tree.unflatten(structure, state), **named)
+                    return module(row, **kwargs), []
+                return module(row, jax.tree.unflatten(structure, state), **kwargs)
 
             keys = None if key is None else jax.random.split(key, len(inputs))
             outputs, after = jax.vmap(of_row, out_axes=(0, None), axis_name="batch")(inputs, keys)
             return outputs, jax.tree.leaves(after)
 
-        return params, leaves, call, Survey(arguments, own_fields(inner), inner, _equinox_layout(params, inner))
+        return (
+            params,
+            leaves,
+            call,
+            ModuleDescription(arguments, user_fields(inner), inner, _equinox_layout(params, inner)),
+        )
 
     return _model(start, predict, state)
 
 
-def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: StateKept = "auto") -> Model:
+def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: StateMode = "auto") -> Model:
     """Wrap a function that uses haiku modules as a model.
 
     Args:
@@ -151,29 +166,31 @@ def from_haiku(forward: Callable[..., Any], predict: Predict = "class", state: S
         state: as in `Model`.
     """
 
-    def start(key: Key, inputs: Array, num_outputs: int) -> _Started:
+    def start(key: Key, inputs: Array, num_outputs: int) -> _InitializedModule:
         import haiku
 
-        pure, arguments = haiku.transform_with_state(forward), defaults(forward)
+        pure, arguments = haiku.transform_with_state(forward), argument_defaults(forward)
 
         def call(params: Params, state: Any, inputs: Array, key: Key) -> Any:
-            return pure.apply(params, state, _or_fixed(key), inputs, num_outputs, **flags(arguments, key))
+            return pure.apply(params, state, _key_or_default(key), inputs, num_outputs, **flag_values(arguments, key))
 
-        params, first = pure.init(key, inputs, num_outputs, **flags(arguments, key))
-        return params, first, call, Survey(arguments, {})
+        params, initial_state = pure.init(key, inputs, num_outputs, **flag_values(arguments, key))
+        return params, initial_state, call, ModuleDescription(arguments, {})
 
     return _model(start, predict, state)
 
 
-def _or_fixed(key: Key) -> Key:
+def _key_or_default(key: Key) -> Key:
     """Return the key, or a fixed one in evaluation, where modules often draw keys that they do not use."""
     return jax.random.key(0) if key is None else key
 
 
-def _in_mode(module: Any, key: Key) -> Any:
+def _with_mode_flags(module: Any, key: Key) -> Any:
     """Return a linen module with its training flags set, where they are fields and not arguments of the call."""
-    names = {field.name for field in dataclasses.fields(module) if field.init} - defaults(module.__call__).keys()
-    return module.clone(**flags({name: getattr(module, name) for name in names & IN_TRAINING.keys()}, key))
+    names = {field.name for field in dataclasses.fields(module) if field.init} - argument_defaults(
+        module.__call__
+    ).keys()
+    return module.clone(**flag_values({name: getattr(module, name) for name in names & TRAINING_FLAGS.keys()}, key))
 
 
 def _nnx_modules(module: Any) -> list[Any]:
@@ -198,37 +215,40 @@ def _equinox_layout(params: Params, modules: list[Any]) -> Layout:
     from equinox import nn
 
     def arrays(*kinds: type) -> set[int]:
-        return {id(each) for module in modules if isinstance(module, kinds) for each in vars(module).values()}
+        return {id(value) for module in modules if isinstance(module, kinds) for value in vars(module).values()}
 
-    first, looked_up = arrays(nn.Linear, nn.Conv, nn.ConvTranspose, nn.GRUCell, nn.LSTMCell), arrays(nn.Embedding)
+    outputs_first, embeddings = (
+        arrays(nn.Linear, nn.Conv, nn.ConvTranspose, nn.GRUCell, nn.LSTMCell),
+        arrays(nn.Embedding),
+    )
     names = {name: id(leaf) for name, leaf in trees.named_leaves({"params": params}) if leaf.ndim > 1}
-    outputs = {name: 0 if each in first - looked_up else LAST for name, each in names.items()}
-    return Layout(outputs, [name for name, each in names.items() if each in looked_up])
+    outputs = {name: 0 if leaf_id in outputs_first - embeddings else LAST_AXIS for name, leaf_id in names.items()}
+    return Layout(outputs, [name for name, leaf_id in names.items() if leaf_id in embeddings])
 
 
-def losses_of(predict: Predict) -> Any:
+def loss_and_accuracy(predict: Predict) -> Any:
     """Return a model's `loss` and `is_correct` for `predict`; raise `ValueError` for an unknown value."""
     if predict not in _LOSSES:
-        raise ValueError(f"predict: unknown value {predict!r}; {nearest(predict, _LOSSES)}")
+        raise ValueError(f"predict: unknown value {predict!r}; {name_hint(predict, _LOSSES)}")
     return _LOSSES[predict]
 
 
-def _model(start: Callable[[Any, Any, int], _Started], predict: Predict, state: StateKept) -> Model:
-    loss, is_correct = losses_of(predict)
+def _model(start: Callable[[Any, Any, int], _InitializedModule], predict: Predict, state: StateMode) -> Model:
+    loss, is_correct = loss_and_accuracy(predict)
     is_language = predict == "token"
 
     def init(key: Key, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         inputs = jnp.zeros((2, *input_shape), "int32" if is_language else "float32")
-        params, first, call, survey = start(key, inputs, num_outputs)
-        reviewed, outputs = review(call, survey, params, first, inputs, key)
+        params, initial_state, call, survey = start(key, inputs, num_outputs)
+        reviewed, outputs = check_training_mode(call, survey, params, initial_state, inputs, key)
         got = outputs.shape[1:]
         expected = (*input_shape, num_outputs) if is_language else (num_outputs,)
         if got != expected:  # classes beyond the last output would have no loss
             raise ScenarioError(f"model: expected outputs of shape {expected} for a sample of this data; got {got}")
-        return {"params": params, STATE: first, "call": reviewed}
+        return {"params": params, STATE_KEY: initial_state, "call": reviewed}
 
     def stateful_apply(params: Params, inputs: Array, key: Key) -> Any:
-        return params["call"](params["params"], params[STATE], inputs, key)
+        return params["call"](params["params"], params[STATE_KEY], inputs, key)
 
     def apply(params: Params, inputs: Array) -> Any:
         return stateful_apply(params, inputs, None)[0]

@@ -10,13 +10,13 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from psgdsim.base import trees
-from psgdsim.base.errors import PsgdsimError, place
+from psgdsim.base.errors import PsgdsimError, error_location
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Key, Params, PyTree
-from psgdsim.models.base import STATE, Model, Stage, split_state
-from psgdsim.models.flags import Reviewed
+from psgdsim.models.base import STATE_KEY, Model, Stage, split_state
+from psgdsim.models.flags import CheckedModuleCall
 
-_CONSTANTS = (bool, int, str, bytes)
+_CONSTANT_TYPES = (bool, int, str, bytes)
 
 
 def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model:
@@ -34,49 +34,49 @@ def plain(model: Model, input_shape: tuple[int, ...], num_outputs: int) -> Model
     Raises:
         ValueError: there are no parameters, or some that cannot be trained.
     """
-    forms: list[_Form] = []  # of all parameters, then of each stage's
+    forms: list[_ParamStructure] = []  # of all parameters, then of each stage's
 
     def start(key: Key) -> dict[str, Any]:
         params = model.init(key, input_shape, num_outputs)
-        forms.extend([_Form(params), *(_Form(stage.own(params)) for stage in model.stages)])
-        arrays = forms[0].arrays(params)
-        if model.stateful_apply is not None and not (isinstance(params, dict) and STATE in params):
-            raise ValueError(f"it has stateful_apply: expected a dict with the key {STATE!r} from its init")
-        _check(arrays if model.stateful_apply is None else split_state(arrays)[0])
+        forms.extend([_ParamStructure(params), *(_ParamStructure(stage.own(params)) for stage in model.stages)])
+        arrays = forms[0].to_arrays(params)
+        if model.stateful_apply is not None and not (isinstance(params, dict) and STATE_KEY in params):
+            raise ValueError(f"it has stateful_apply: expected a dict with the key {STATE_KEY!r} from its init")
+        _check_trainable(arrays if model.stateful_apply is None else split_state(arrays)[0])
         return arrays
 
-    shapes = _traced(start)
+    shapes = _trace_shapes(start)
     form, *parts = forms
     model = _with_layout(model, form, shapes)
     if model.stateful_apply is not None:
-        return _with_state(model, form, shapes, lambda key: form.arrays(model.init(key, input_shape, num_outputs)))
+        return _with_state(model, form, shapes, lambda key: form.to_arrays(model.init(key, input_shape, num_outputs)))
     if form.is_plain:
         return model
 
     def init(key: Key, input_shape: tuple[int, ...], num_outputs: int) -> Params:
-        return form.arrays(model.init(key, input_shape, num_outputs))
+        return form.to_arrays(model.init(key, input_shape, num_outputs))
 
     def apply(params: Params, inputs: Array) -> Any:
-        return model.apply(form.whole(params), inputs)
+        return model.apply(form.from_arrays(params), inputs)
 
     noisy = model.noisy_apply
 
     def noisy_apply(params: Params, inputs: Array, key: Key) -> Any:
-        return noisy and noisy(form.whole(params), inputs, key)
+        return noisy and noisy(form.from_arrays(params), inputs, key)
 
     stages = tuple(_stage(stage, form, part) for stage, part in zip(model.stages, parts, strict=True))
     return dataclasses.replace(model, init=init, apply=apply, stages=stages, noisy_apply=noisy and noisy_apply)
 
 
-def _with_layout(model: Model, form: _Form, shapes: Mapping[str, Any]) -> Model:
+def _with_layout(model: Model, form: _ParamStructure, shapes: Mapping[str, Any]) -> Model:
     """Return the model with the layout that it declares, or else that of its module."""
-    layouts = model.facts.layout, *(each.layout for each in form.reviewed)
-    if (layout := next((each for each in layouts if each.outputs), None)) is None:
+    layouts = model.facts.layout, *(call.layout for call in form.module_calls)
+    if (layout := next((candidate for candidate in layouts if candidate.outputs), None)) is None:
         return model
     return dataclasses.replace(model, facts=dataclasses.replace(model.facts, layout=layout.completed(shapes)))
 
 
-def _traced(start: Callable[[Any], Any]) -> Any:
+def _trace_shapes(start: Callable[[Any], Any]) -> Any:
     """Return the shapes that a function of a random key returns."""
     try:
         return jax.eval_shape(lambda: start(jax.random.key(0)))  # an untraced key would start jax's backend
@@ -84,10 +84,10 @@ def _traced(start: Callable[[Any], Any]) -> Any:
         raise
     except Exception as error:  # user code can raise anything
         message = f"{type(error).__name__}: {error}".splitlines()[0]
-        raise ValueError(f"init fails: {message}{place(error)}") from error
+        raise ValueError(f"init fails: {message}{error_location(error)}") from error
 
 
-def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Callable[[Any], Any]) -> Model:
+def _with_state(model: Model, form: _ParamStructure, shapes: Mapping[str, Any], start: Callable[[Any], Any]) -> Model:
     """Return a model whose state is named float32 arrays; parameters without them use the initial state."""
     dtypes = {name: like.dtype for name, like in split_state(shapes)[1].items()}
     train: Any = model.stateful_apply
@@ -97,7 +97,7 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
 
     def whole(params: Params) -> Params:
         state = state_in(params if dtypes.keys() <= params.keys() else start(jax.random.key(0)))
-        return form.whole({**params, **{name: _as_type(state[name], dtype) for name, dtype in dtypes.items()}})
+        return form.from_arrays({**params, **{name: _as_type(state[name], dtype) for name, dtype in dtypes.items()}})
 
     def init(key: Key, _input_shape: tuple[int, ...], _num_outputs: int) -> Params:
         trained, state = split_state(start(key))
@@ -106,7 +106,7 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
     def stateful_apply(params: Params, inputs: Array, key: Key) -> tuple[Any, Any]:
         before = whole(params)
         outputs, state = train(before, inputs, key)
-        return outputs, state_in(form.arrays({**before, STATE: state}))
+        return outputs, state_in(form.to_arrays({**before, STATE_KEY: state}))
 
     return dataclasses.replace(
         model,
@@ -116,8 +116,8 @@ def _with_state(model: Model, form: _Form, shapes: Mapping[str, Any], start: Cal
         noisy_apply=lambda params, inputs, key: stateful_apply(params, inputs, key)[0],
         setup=dataclasses.replace(
             model.setup,
-            notes=tuple(line for each in form.reviewed for line in each.notes),
-            warnings=tuple(line for each in form.reviewed for line in each.warnings),
+            notes=tuple(line for call in form.module_calls for line in call.notes),
+            warnings=tuple(line for call in form.module_calls for line in call.warnings),
         ),
     )
 
@@ -127,12 +127,12 @@ def _as_type(array: Any, dtype: Any) -> Any:
     return (array if jnp.issubdtype(dtype, jnp.floating) else jnp.round(array)).astype(dtype)
 
 
-class _Form:
+class _ParamStructure:
     """The structure and the constants of a parameter pytree, without its arrays.
 
     Attributes:
         constants: the leaves that are not arrays, by their index.
-        reviewed: the constants that call a library's module.
+        module_calls: the constants that call a library's module.
         is_plain: whether the parameters already consist only of dicts, lists, tuples and arrays.
     """
 
@@ -140,43 +140,43 @@ class _Form:
         pairs = trees.named_leaves(params)
         self._structure = jax.tree.structure(params)
         self.constants = {i: leaf for i, (_, leaf) in enumerate(pairs) if _is_constant(leaf)}
-        self.reviewed = [each for each in self.constants.values() if isinstance(each, Reviewed)]
+        self.module_calls = [leaf for leaf in self.constants.values() if isinstance(leaf, CheckedModuleCall)]
         names = [name for name, _ in pairs]
         self._names = names if len(set(names)) == len(names) else [f"{i} {name}" for i, name in enumerate(names)]
         self.is_plain = not self.constants and _is_plain(params)
 
-    def arrays(self, params: Params) -> dict[str, Any]:
+    def to_arrays(self, params: Params) -> dict[str, Any]:
         """Return the arrays of `params` by name."""
         leaves = enumerate(jax.tree.leaves(params))
         return {self._names[i]: leaf for i, leaf in leaves if i not in self.constants}
 
-    def whole(self, arrays: Mapping[str, Any]) -> Params:
+    def from_arrays(self, arrays: Mapping[str, Any]) -> Params:
         """Rebuild the parameters from named arrays."""
         leaves = [self.constants[i] if i in self.constants else arrays[name] for i, name in enumerate(self._names)]
         return jax.tree.unflatten(self._structure, leaves)
 
 
 @dataclasses.dataclass(frozen=True)
-class _StageOfObject(Stage):
+class _ObjectStage(Stage):
     """A stage whose parameters are a part of an object."""
 
-    form: _Form
-    part: _Form
+    form: _ParamStructure
+    part: _ParamStructure
 
     def own(self, params: Params) -> Params:
         """Return this stage's parameters."""
-        return self.part.arrays(super().own(self.form.whole(params)))
+        return self.part.to_arrays(super().own(self.form.from_arrays(params)))
 
 
-def _stage(stage: Stage, form: _Form, part: _Form) -> Stage:
+def _stage(stage: Stage, form: _ParamStructure, part: _ParamStructure) -> Stage:
     def apply(params: Params, inputs: Array) -> Any:
-        return stage.apply(part.whole(params), inputs)
+        return stage.apply(part.from_arrays(params), inputs)
 
-    return _StageOfObject(stage.path, apply, form, part)
+    return _ObjectStage(stage.path, apply, form, part)
 
 
 def _is_constant(leaf: Array) -> bool:
-    return isinstance(leaf, _CONSTANTS) or (callable(leaf) and not dataclasses.is_dataclass(leaf))
+    return isinstance(leaf, _CONSTANT_TYPES) or (callable(leaf) and not dataclasses.is_dataclass(leaf))
 
 
 def _is_plain(tree: PyTree) -> bool:
@@ -187,7 +187,7 @@ def _is_plain(tree: PyTree) -> bool:
     return tree is None or hasattr(tree, "dtype") or type(tree) is float
 
 
-def _check(arrays: Mapping[str, Any]) -> None:
+def _check_trainable(arrays: Mapping[str, Any]) -> None:
     """Raise `ValueError` unless all arrays are trainable."""
     for name, leaf in arrays.items():
         if not hasattr(leaf, "dtype") and type(leaf) is not float:

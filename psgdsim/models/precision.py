@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Literal, get_args
 
-from psgdsim.base.errors import nearest
+from psgdsim.base.errors import name_hint
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params, PyTree
-from psgdsim.models.base import STATE, Model
+from psgdsim.models.base import STATE_KEY, Model
 
 Precision = Literal["float32", "bfloat16", "mixed"]
 
@@ -26,7 +26,7 @@ def in_precision(model: Model, dtype: Precision) -> Model:
         ValueError: there is no such precision.
     """
     if dtype not in get_args(Precision):
-        raise ValueError(f"dtype: unknown precision {dtype!r}; {nearest(dtype, get_args(Precision))}")
+        raise ValueError(f"dtype: unknown precision {dtype!r}; {name_hint(dtype, get_args(Precision))}")
     if dtype == "float32":
         return model
     if model.setup.prepare is not None:
@@ -34,7 +34,7 @@ def in_precision(model: Model, dtype: Precision) -> Model:
 
     def halved(params: Params) -> Params:
         half = _cast(params, "bfloat16")
-        return half if model.stateful_apply is None else {**half, STATE: params[STATE]}
+        return half if model.stateful_apply is None else {**half, STATE_KEY: params[STATE_KEY]}
 
     def in_half(apply: Callable[..., Any] | None) -> Any:
         if apply is None:

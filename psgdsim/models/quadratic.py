@@ -17,7 +17,7 @@ Finite = Annotated[float, Field(allow_inf_nan=False)]
 NOISE_SEED = 0
 """Seed of the noise; fixed, so that sample i has the same noise in every run."""
 
-MAX_DRAWN = 2**22
+MAX_NOISE_VALUES = 2**22
 """The maximum number of noise values in memory at once; larger batches redraw theirs for the gradient."""
 
 
@@ -66,7 +66,7 @@ def quadratic(
 
     def apply(params: Params, inputs: jax.Array) -> jax.Array:
         offset = offset_of(params)
-        return bowl(offset) + _tilt(inputs, offset, noise)
+        return bowl(offset) + _noise_term(inputs, offset, noise)
 
     return Model(
         init,
@@ -90,17 +90,17 @@ def _per_coordinate(name: str, value: float | tuple[float, ...], dim: int) -> fl
     return tuple(value)
 
 
-def _tilt(ids: jax.Array, offset: jax.Array, noise: float) -> jax.Array:
+def _noise_term(ids: jax.Array, offset: jax.Array, noise: float) -> jax.Array:
     """Return noise * <z_i, offset> for each sample id i, `(samples,)`."""
     if noise == 0:
         return jnp.zeros(ids.shape, "float32")
     root = jax.random.key(NOISE_SEED)
 
-    def one(sample: jax.Array) -> jax.Array:
+    def sample_noise(sample: jax.Array) -> jax.Array:
         return jax.random.normal(jax.random.fold_in(root, sample), offset.shape, "float32")
 
-    if ids.size * offset.size <= MAX_DRAWN:
-        return noise * (jax.vmap(one)(ids) @ offset)
-    rows = max(1, MAX_DRAWN // offset.size)
-    tilts: jax.Array = jax.lax.map(jax.checkpoint(lambda sample: one(sample) @ offset), ids, batch_size=rows)
-    return noise * tilts
+    if ids.size * offset.size <= MAX_NOISE_VALUES:
+        return noise * (jax.vmap(sample_noise)(ids) @ offset)
+    rows = max(1, MAX_NOISE_VALUES // offset.size)
+    terms: jax.Array = jax.lax.map(jax.checkpoint(lambda sample: sample_noise(sample) @ offset), ids, batch_size=rows)
+    return noise * terms

@@ -12,7 +12,7 @@ from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Params
-from psgdsim.models.base import STATE, Facts, Model, Stage, StateKept, compose, register_model
+from psgdsim.models.base import STATE_KEY, Facts, Model, Stage, StateMode, compose, register_model
 from psgdsim.models.fast_layers import group_norm
 from psgdsim.models.layers import Width, convolve, cross_entropy, dense, image_shape, init_layer, is_argmax
 from psgdsim.models.precision import Precision, in_precision
@@ -33,7 +33,7 @@ def resnet(
     width: Width = 16,
     groups: Annotated[int, Field(ge=1, le=1024)] = 8,
     norm: Literal["group", "batch"] = "group",
-    state: StateKept = "auto",
+    state: StateMode = "auto",
     dtype: Precision = "float32",
 ) -> Model:
     """Classify images with a residual network, as those for CIFAR-10.
@@ -73,10 +73,10 @@ def resnet(
             "first": _init_convolution(keys[0], channels, width),
             "blocks": [
                 [
-                    _init_convolution(jax.random.fold_in(keys[i + 1], 0), ([width, *widths])[i], each),
-                    _init_convolution(jax.random.fold_in(keys[i + 1], 1), each, each),
+                    _init_convolution(jax.random.fold_in(keys[i + 1], 0), ([width, *widths])[i], outputs),
+                    _init_convolution(jax.random.fold_in(keys[i + 1], 1), outputs, outputs),
                 ]
-                for i, each in enumerate(widths)
+                for i, outputs in enumerate(widths)
             ],
             "last": init_layer(keys[-1], (widths[-1], num_outputs)),
         }
@@ -114,13 +114,16 @@ def _with_batch_norm(model: Model, strides: list[int]) -> Model:
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         params = model.init(key, input_shape, num_outputs)
         layers = [params["first"], *(layer for block in params["blocks"] for layer in block)]
-        return {**params, STATE: [{"mean": layer["bias"], "variance": layer["scale"]} for layer in layers]}  # 0 and 1
+        return {
+            **params,
+            STATE_KEY: [{"mean": layer["bias"], "variance": layer["scale"]} for layer in layers],
+        }  # 0 and 1
 
     def stateful_apply(params: Params, images: jax.Array, key: jax.Array | None) -> tuple[jax.Array, Any]:
         after: list[dict[str, Any]] = []
 
         def normalise(values: jax.Array) -> Any:
-            running = params[STATE][len(after)]
+            running = params[STATE_KEY][len(after)]
             used = running if key is None else {"mean": values.mean((0, 1, 2)), "variance": values.var((0, 1, 2))}
             after.append({name: MOMENTUM * running[name] + (1 - MOMENTUM) * used[name] for name in running})
             return (values - used["mean"]) * (used["variance"] + EPSILON) ** -0.5

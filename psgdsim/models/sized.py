@@ -18,10 +18,10 @@ Dtype = Literal["float32", "bfloat16", "float16"]
 Layers = Annotated[int, Field(ge=1, le=10_000)]
 _Shape = Annotated[tuple[Parameters, ...], Field(strict=False, min_length=1)]
 
-CHUNK: Final = 64
+CHUNK_ROWS: Final = 64
 """Matrices of uneven sizes have a multiple of this many rows, so that `demo` can cut them into its square chunks."""
 
-ASPECT: Final = 100
+WIDTH_PER_BLOCK: Final = 100
 """The usual width per block: 64 in GPT-2 small, 128 in GPT-3 (Brown et al., arXiv 2005.14165, table 2.1)."""
 
 MIN_LAYERS: Final = 12
@@ -71,10 +71,10 @@ def sized(
     """
     if active_parameters is not None and active_parameters > parameters:
         raise ValueError(f"active_parameters: expected at most parameters, {parameters}; got {active_parameters}")
-    shapes = _equal_layers(parameters, layers, width) if blocks is None else _of_blocks(parameters, blocks)
+    shapes = _equal_layer_shapes(parameters, layers, width) if blocks is None else _block_shapes(parameters, blocks)
 
     def zeros(shape: Any) -> Any:
-        return [zeros(each) for each in shape] if isinstance(shape, list) else jnp.zeros(shape, dtype)
+        return [zeros(inner) for inner in shape] if isinstance(shape, list) else jnp.zeros(shape, dtype)
 
     def init(_key: jax.Array, _input_shape: tuple[int, ...], _num_outputs: int) -> dict[str, Any]:
         return {"layers": zeros(shapes)}
@@ -92,32 +92,32 @@ def sized(
     return Model(init, compose(stages), loss=lambda outputs, _targets: outputs, stages=stages, facts=facts)
 
 
-def _equal_layers(parameters: int, layers: int, width: int | None) -> list[tuple[int, ...]]:
+def _equal_layer_shapes(parameters: int, layers: int, width: int | None) -> list[tuple[int, ...]]:
     if layers > parameters:
         raise ValueError(f"layers: expected at most one per parameter, {parameters}; got {layers}")
     if width is None:
-        return [(size,) for size in _split(parameters, layers)]
+        return [(size,) for size in _split_evenly(parameters, layers)]
     if parameters < layers * width:
         raise ValueError(f"parameters: expected at least layers x width, {layers * width}; got {parameters}")
-    return _matrices(parameters, layers, width)
+    return _matrix_shapes(parameters, layers, width)
 
 
-def _of_blocks(parameters: int, blocks: Sequence[Block]) -> list[list[tuple[int, ...]]]:
+def _block_shapes(parameters: int, blocks: Sequence[Block]) -> list[list[tuple[int, ...]]]:
     total = sum(block.parameters for block in blocks)
     if total != parameters:
         raise ValueError(f"parameters: expected the number of values in blocks, {total}; got {parameters}")
     return [list(block.shapes) for block in blocks for _ in range(block.repeat)]
 
 
-def _split(num: int, parts: int) -> list[int]:
+def _split_evenly(num: int, parts: int) -> list[int]:
     return [(i + 1) * num // parts - i * num // parts for i in range(parts)]
 
 
-def _matrices(parameters: int, layers: int, width: int) -> list[tuple[int, ...]]:
+def _matrix_shapes(parameters: int, layers: int, width: int) -> list[tuple[int, ...]]:
     """Return the shapes of the layers, then those of the remaining rows and values, if any."""
     rows, values = divmod(parameters, width)
-    unit = CHUNK if parameters % (layers * width) and rows >= CHUNK * layers else 1
-    shapes = [*((num * unit, width) for num in _split(rows // unit, layers)), (rows % unit, width), (values,)]
+    unit = CHUNK_ROWS if parameters % (layers * width) and rows >= CHUNK_ROWS * layers else 1
+    shapes = [*((num * unit, width) for num in _split_evenly(rows // unit, layers)), (rows % unit, width), (values,)]
     return [shape for shape in shapes if shape[0]]
 
 
@@ -129,7 +129,7 @@ def transformer_shape(parameters: int, layers: int | None = None, width: int | N
         ((12, 1024), (35, 4096))
     """
     if width is None:
-        exact = math.cbrt(parameters * ASPECT / 12) if layers is None else math.sqrt(parameters / layers / 12)
+        exact = math.cbrt(parameters * WIDTH_PER_BLOCK / 12) if layers is None else math.sqrt(parameters / layers / 12)
         width = min(parameters, 2 ** max(0, round(math.log2(exact))))
     usual = min(max(MIN_LAYERS, round(parameters / (12 * width**2))), 10 * MIN_LAYERS)
     return layers or max(1, min(usual, parameters // width)), width

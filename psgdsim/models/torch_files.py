@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path, PosixPath
 from typing import Any, Final
 
-from psgdsim.base.errors import listed
+from psgdsim.base.errors import format_list
 from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import np
 from psgdsim.base.tensors import to_numpy
@@ -21,29 +21,29 @@ from psgdsim.models.pytorch.tensors import torch
 SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".tar")
 """`.tar` is for `checkpoint.pth.tar`, the name in PyTorch's ImageNet example."""
 
-KEYS: Final = ("state_dict", "model_state_dict", "model", "net")
+STATE_DICT_KEYS: Final = ("state_dict", "model_state_dict", "model", "net")
 """The usual keys of the weights in a checkpoint."""
 
-SAFE_FROM: Final = "2.6"
+MIN_SAFE_VERSION: Final = "2.6"
 """Before this version of PyTorch, a file could run code despite `weights_only` (CVE-2025-32434)."""
 
 _ADVICE: Final = "save only the weights, with torch.save(module.state_dict(), path)"
 
 
-def read(file: Path) -> tuple[dict[str, Any], list[str]]:
+def read_state_dict(file: Path) -> tuple[dict[str, Any], list[str]]:
     """Return the numpy arrays of a `state_dict`, and a note if it is part of a larger checkpoint.
 
     Raises:
         ValueError: PyTorch is missing, or the file is damaged or holds something else.
     """
-    if importlib.util.find_spec("torch") is None or torch.__version__ < SAFE_FROM:
-        raise ValueError(f"needs PyTorch {SAFE_FROM} or later: {install_command('torch')}")
+    if importlib.util.find_spec("torch") is None or torch.__version__ < MIN_SAFE_VERSION:
+        raise ValueError(f"needs PyTorch {MIN_SAFE_VERSION} or later: {install_command('torch')}")
     saved = _load(file)
-    key = _key_of_weights(saved)
+    key = _state_dict_key(saved)
     tensors = saved if key is None else saved[key]
-    arrays = {name: _array(name, each) for name, each in tensors.items() if isinstance(each, torch.Tensor)}
+    arrays = {name: _to_array(name, tensor) for name, tensor in tensors.items() if isinstance(tensor, torch.Tensor)}
     others = [str(name) for name in saved if (name != key if key else name not in arrays)]
-    ignored = f"; ignored: {listed(others)}" if others else ""
+    ignored = f"; ignored: {format_list(others)}" if others else ""
     origin = "its tensors" if key is None else f"its entry {key!r}"
     return arrays, [f"they are {origin}{ignored}"] if key or others else []
 
@@ -53,45 +53,47 @@ def _load(file: Path) -> Any:
         if any(name.endswith("/constants.pkl") for name in archive.namelist()):
             raise ValueError(f"expected tensors; got a TorchScript program, which is code; {_ADVICE}")
     try:
-        with file.open("rb") as stream, torch.serialization.safe_globals(_plain_data()), warnings.catch_warnings():
+        with file.open("rb") as stream, torch.serialization.safe_globals(_safe_globals()), warnings.catch_warnings():
             warnings.simplefilter("ignore")  # of old formats; a file that cannot be read raises
             return torch.load(stream, map_location="cpu", weights_only=True)
     except OSError as error:
         raise ValueError(f"cannot be read: {error.strerror or error}") from None
     except Exception as error:  # a damaged file raises nearly anything
-        if found := re.search(r"GLOBAL ([\w.]+)", str(error)):
-            got = f"an object of {found[1]}, such as a whole module, and loading that could run code"
+        if match := re.search(r"GLOBAL ([\w.]+)", str(error)):
+            got = f"an object of {match[1]}, such as a whole module, and loading that could run code"
             raise ValueError(f"expected tensors and plain data; got {got}; {_ADVICE}") from None
         raise ValueError("cannot be read: expected a whole file of torch.save, in its default protocol") from None
 
 
-def _plain_data() -> list[Any]:
+def _safe_globals() -> list[Any]:
     """Return the globals that are safe to unpickle beside the weights: script arguments and numpy data."""
     builders: list[Any] = [np.float64(0).__reduce__()[0], np.zeros(0).__reduce__()[0]]
-    of_numpy_1 = [(each, f"numpy.core.multiarray.{each.__name__}") for each in builders]
+    numpy_1_names = [(builder, f"numpy.core.multiarray.{builder.__name__}") for builder in builders]
     dtypes = {type(np.dtype(code)) for code in "?bBhHiIlLqQefd"}
-    return [argparse.Namespace, PosixPath, np.ndarray, np.dtype, *builders, *of_numpy_1, *dtypes]
+    return [argparse.Namespace, PosixPath, np.ndarray, np.dtype, *builders, *numpy_1_names, *dtypes]
 
 
-def _key_of_weights(saved: Any) -> str | None:
+def _state_dict_key(saved: Any) -> str | None:
     """Return the key of the `state_dict` in a checkpoint; None if the checkpoint is one itself."""
     if not isinstance(saved, Mapping):
         raise ValueError(f"expected a state_dict; got a {type(saved).__name__}; {_ADVICE}")
-    keys = [key for key in KEYS if _has_tensors(saved.get(key))]
+    keys = [key for key in STATE_DICT_KEYS if _has_tensors(saved.get(key))]
     if len(keys) > 1:
-        raise ValueError(f"expected one state_dict; got one under each of {listed(keys)}; {_ADVICE}")
+        raise ValueError(f"expected one state_dict; got one under each of {format_list(keys)}; {_ADVICE}")
     if keys or (_has_tensors(saved) and not any(map(_has_tensors, saved.values()))):
         return next(iter(keys), None)
-    got = f"the keys {listed([str(key) for key in saved])}" if saved else "an empty dict"
-    raise ValueError(f"expected a state_dict, alone or under one of {listed(KEYS)}; got {got}; {_ADVICE}")
+    got = f"the keys {format_list([str(key) for key in saved])}" if saved else "an empty dict"
+    raise ValueError(
+        f"expected a state_dict, alone or under one of {format_list(STATE_DICT_KEYS)}; got {got}; {_ADVICE}"
+    )
 
 
 def _has_tensors(value: Any) -> bool:
     is_named = isinstance(value, Mapping) and all(isinstance(name, str) for name in value)
-    return is_named and any(isinstance(each, torch.Tensor) for each in value.values())
+    return is_named and any(isinstance(item, torch.Tensor) for item in value.values())
 
 
-def _array(name: str, tensor: Any) -> Any:
+def _to_array(name: str, tensor: Any) -> Any:
     try:
         return to_numpy(tensor)
     except (TypeError, RuntimeError):

@@ -15,12 +15,12 @@ from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.names import also_called
 from psgdsim.base.types import Key, Params
 from psgdsim.models.base import Facts, Model, Setup, register_model
-from psgdsim.models.fast_layers import causal_attention, product
+from psgdsim.models.fast_layers import causal_attention, flat_matmul
 from psgdsim.models.gpt2 import from_gpt2
-from psgdsim.models.layers import Dropout, cross_entropy, dropped, is_argmax, share_right, token_loss
+from psgdsim.models.layers import Dropout, apply_dropout, cross_entropy, is_argmax, share_right, token_loss
 from psgdsim.models.precision import Precision, in_precision
 
-SPREAD: Final = 0.02
+INIT_STD: Final = 0.02
 """The standard deviation of the initial weights."""
 
 EPSILON: Final = 1e-5
@@ -70,25 +70,27 @@ def transformer(
     def init(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
         if len(input_shape) != 1:
             raise ScenarioError(f"model 'transformer' needs rows of tokens, as data 'text' has; got {input_shape}")
-        return _Start(key, width, depth, biases).params(input_shape[0], num_outputs)
+        return _TransformerInitializer(key, width, depth, biases).params(input_shape[0], num_outputs)
 
     def hidden(params: Params, inputs: jax.Array, key: Key) -> jax.Array:
         if not jnp.issubdtype(inputs.dtype, jnp.integer):
             raise ScenarioError(f"model 'transformer' needs rows of tokens, as data 'text' has; got {inputs.dtype}")
 
-        kept = partial(_kept, dropout, key)
-        values = kept(params["tokens"][inputs] + params["positions"], 0)
+        drop = partial(_dropout, dropout, key)
+        values = drop(params["tokens"][inputs] + params["positions"], 0)
         for i, block in enumerate(params["blocks"]):
-            values = values + kept(_attend(block["attention"], values, heads), 2 * i + 1)
-            values = values + kept(_perceive(block["perceptron"], values), 2 * i + 2)
-        return _normalised(params["norm"], values)
+            values = values + drop(_self_attention(block["attention"], values, heads), 2 * i + 1)
+            values = values + drop(_mlp(block["perceptron"], values), 2 * i + 2)
+        return _layer_norm(params["norm"], values)
 
     def apply(params: Params, inputs: jax.Array, key: Key = None) -> jax.Array:
-        return product(hidden(params, inputs, key), params["tokens"].T)
+        return flat_matmul(hidden(params, inputs, key), params["tokens"].T)
 
     def as_classifier(num_tokens: int) -> Model:
         def with_head(key: jax.Array, input_shape: tuple[int, ...], num_outputs: int) -> Params:
-            return init(key, input_shape, num_tokens) | {"head": _Start(key, width, depth, biases).head(num_outputs)}
+            return init(key, input_shape, num_tokens) | {
+                "head": _TransformerInitializer(key, width, depth, biases).head(num_outputs)
+            }
 
         classify = partial(_classify, hidden)
         noisy_apply = classify if dropout else None
@@ -112,7 +114,7 @@ def transformer(
 
 
 @dataclass(frozen=True)
-class _Start:
+class _TransformerInitializer:
     """The parameter initializer; each array uses its own random key."""
 
     key: Key
@@ -133,20 +135,20 @@ class _Start:
         """Return the output layer of a classifier."""
         return {"weight": self._draw(2 + 4 * self.depth, self.width, num_classes), "bias": jnp.zeros(num_classes)}
 
-    def _block(self, place: int) -> dict[str, Any]:
+    def _block(self, index: int) -> dict[str, Any]:
         width, share = self.width, 1 / math.sqrt(2 * self.depth)  # keeps the blocks' total variance constant
         return {
             "attention": {
                 "norm": self._norm(),
-                "inputs": self._draw(place, width, 3 * width),
-                "outputs": self._draw(place + 1, width, width, scale=share),
+                "inputs": self._draw(index, width, 3 * width),
+                "outputs": self._draw(index + 1, width, width, scale=share),
                 **self._biases(input_bias=3 * width, output_bias=width),
             },
             "perceptron": {
                 "norm": self._norm(),
-                "inputs": self._draw(place + 2, width, 4 * width),
+                "inputs": self._draw(index + 2, width, 4 * width),
                 "bias": jnp.zeros(4 * width),
-                "outputs": self._draw(place + 3, 4 * width, width, scale=share),
+                "outputs": self._draw(index + 3, 4 * width, width, scale=share),
                 **self._biases(output_bias=width),
             },
         }
@@ -157,12 +159,12 @@ class _Start:
     def _norm(self) -> dict[str, Any]:
         return {"scale": jnp.ones(self.width), "shift": jnp.zeros(self.width)}
 
-    def _draw(self, place: int, *shape: int, scale: float = 1.0) -> Any:
-        return SPREAD * scale * jax.random.normal(jax.random.fold_in(self.key, place), shape)
+    def _draw(self, index: int, *shape: int, scale: float = 1.0) -> Any:
+        return INIT_STD * scale * jax.random.normal(jax.random.fold_in(self.key, index), shape)
 
 
-def _kept(dropout: float, key: Key, values: jax.Array, place: int) -> jax.Array:
-    return values if key is None else dropped(values, dropout, jax.random.fold_in(key, place))
+def _dropout(dropout: float, key: Key, values: jax.Array, index: int) -> jax.Array:
+    return values if key is None else apply_dropout(values, dropout, jax.random.fold_in(key, index))
 
 
 def _classify(hidden: Callable[..., jax.Array], params: Params, inputs: jax.Array, key: Key = None) -> jax.Array:
@@ -172,7 +174,7 @@ def _classify(hidden: Callable[..., jax.Array], params: Params, inputs: jax.Arra
     return logits
 
 
-def _normalised(norm: dict[str, Any], values: jax.Array) -> jax.Array:
+def _layer_norm(norm: dict[str, Any], values: jax.Array) -> jax.Array:
     """Apply layer normalisation to each token, computed in float32."""
     exact = values.astype(jnp.float32)
     centred = exact - exact.mean(axis=-1, keepdims=True)
@@ -181,17 +183,17 @@ def _normalised(norm: dict[str, Any], values: jax.Array) -> jax.Array:
     return outputs
 
 
-def _attend(layer: dict[str, Any], values: jax.Array, heads: int) -> jax.Array:
+def _self_attention(layer: dict[str, Any], values: jax.Array, heads: int) -> jax.Array:
     """Apply causal multi-head self-attention."""
-    mixed = _biased(product(_normalised(layer["norm"], values), layer["inputs"]), layer.get("input_bias"))
-    return _biased(product(causal_attention(mixed, heads), layer["outputs"]), layer.get("output_bias"))
+    qkv = _add_bias(flat_matmul(_layer_norm(layer["norm"], values), layer["inputs"]), layer.get("input_bias"))
+    return _add_bias(flat_matmul(causal_attention(qkv, heads), layer["outputs"]), layer.get("output_bias"))
 
 
-def _perceive(layer: dict[str, Any], values: jax.Array) -> jax.Array:
+def _mlp(layer: dict[str, Any], values: jax.Array) -> jax.Array:
     """Apply the block's MLP to each token."""
-    hidden = jax.nn.gelu(product(_normalised(layer["norm"], values), layer["inputs"]) + layer["bias"])
-    return _biased(product(hidden, layer["outputs"]), layer.get("output_bias"))
+    hidden = jax.nn.gelu(flat_matmul(_layer_norm(layer["norm"], values), layer["inputs"]) + layer["bias"])
+    return _add_bias(flat_matmul(hidden, layer["outputs"]), layer.get("output_bias"))
 
 
-def _biased(values: jax.Array, bias: jax.Array | None) -> jax.Array:
+def _add_bias(values: jax.Array, bias: jax.Array | None) -> jax.Array:
     return values if bias is None else values + bias

@@ -10,15 +10,15 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import Field, Strict
 
 from psgdsim.base import errors
-from psgdsim.base.errors import closest
-from psgdsim.base.names import Differs, also_called, only
+from psgdsim.base.errors import closest_name
+from psgdsim.base.names import RejectedAlias, accept_only, also_called
 from psgdsim.base.settings import Settings
 
 MAX_LISTED: Final = 12
 ALL_LINEAR: Final = "all-linear"
 
 Patterns = Annotated[tuple[Annotated[str, Field(min_length=1)], ...], Field(min_length=1)]
-"""Patterns over the names of parameters (see `matching`)."""
+"""Patterns over the names of parameters (see `match_patterns`)."""
 
 
 @also_called(
@@ -27,7 +27,7 @@ Patterns = Annotated[tuple[Annotated[str, Field(min_length=1)], ...], Field(min_
         "lora_alpha": "alpha",
         "target_modules": "targets",
         "lora_dropout": "dropout",
-        "kind peft_type": only("lora", Differs("the only adapter is LoRA")),
+        "kind peft_type": accept_only("lora", RejectedAlias("the only adapter is LoRA")),
     }
 )
 class Lora(Settings):
@@ -54,12 +54,12 @@ class Lora(Settings):
         """The factor of A B."""
         return self.alpha / self.rank
 
-    def chosen(self, matrices: Sequence[str], linear: Collection[str]) -> list[str]:
+    def select_targets(self, matrices: Sequence[str], linear: Collection[str]) -> list[str]:
         """Return the matrices that `targets` names, given those of the linear layers; all without `targets`."""
         patterns = [self.targets] if isinstance(self.targets, str) else self.targets or ["*"]
-        named = matching("lora.targets", [each for each in patterns if each != ALL_LINEAR], matrices)
+        named = match_patterns("lora.targets", [pattern for pattern in patterns if pattern != ALL_LINEAR], matrices)
         if ALL_LINEAR in patterns and not linear:
-            raise ValueError(f"lora.targets: the model has no linear layer; expected some of {listed(matrices)}")
+            raise ValueError(f"lora.targets: the model has no linear layer; expected some of {format_names(matrices)}")
         return [name for name in matrices if name in named or (ALL_LINEAR in patterns and name in linear)]
 
     def refuse_dropout(self) -> None:
@@ -89,18 +89,18 @@ class Tuning:
         return self.trainable is not None or self.lora is not None
 
 
-def dotted(name: str) -> str:
+def dotted_name(name: str) -> str:
     """Return an array's name as patterns and messages spell it: `layers.0.weight`."""
     return name.replace("/", ".")
 
 
 def is_match(pattern: str, name: str) -> bool:
-    """Return whether a pattern matches an array's name (see `matching`)."""
-    pattern, name = dotted(pattern), dotted(name)
+    """Return whether a pattern matches an array's name (see `match_patterns`)."""
+    pattern, name = dotted_name(pattern), dotted_name(name)
     return fnmatch.fnmatchcase(name, pattern) or f".{pattern}." in f".{name}."
 
 
-def matching(key: str, patterns: Sequence[str], names: Collection[str]) -> list[str]:
+def match_patterns(key: str, patterns: Sequence[str], names: Collection[str]) -> list[str]:
     """Return the names that match any of the patterns under a scenario's `key`.
 
     A pattern with wildcards matches a whole name. One without them may also be a part of a name, between dots.
@@ -109,25 +109,25 @@ def matching(key: str, patterns: Sequence[str], names: Collection[str]) -> list[
         ValueError: a pattern matches no name.
 
     Example:
-        >>> matching("trainable", ["bias", "*.1.w*"], ["layers/0/bias", "layers/0/weight", "layers/1/weight"])
+        >>> match_patterns("trainable", ["bias", "*.1.w*"], ["layers/0/bias", "layers/0/weight", "layers/1/weight"])
         ['layers/0/bias', 'layers/1/weight']
     """
-    found = set()
-    for pattern in map(dotted, patterns):
-        some = [name for name in names if is_match(pattern, name)]
-        if not some:
-            raise ValueError(f"{key}: nothing matches {pattern!r}; {hint(pattern, names)}")
-        found.update(some)
-    return [name for name in names if name in found]
+    matched = set()
+    for pattern in map(dotted_name, patterns):
+        matches = [name for name in names if is_match(pattern, name)]
+        if not matches:
+            raise ValueError(f"{key}: nothing matches {pattern!r}; {suggest_name(pattern, names)}")
+        matched.update(matches)
+    return [name for name in names if name in matched]
 
 
-def hint(name: str, names: Collection[str]) -> str:
+def suggest_name(name: str, names: Collection[str]) -> str:
     """Return the closest name or part of a name, and the first few names; a model may have hundreds."""
-    whole = [dotted(each) for each in names]
-    close = closest(name, {*whole, *(part for each in whole for part in each.split("."))})
-    return f"{'' if close is None else f'did you mean {close!r}? '}(valid: {listed(whole)})"
+    full_names = [dotted_name(known) for known in names]
+    close = closest_name(name, {*full_names, *(part for known in full_names for part in known.split("."))})
+    return f"{'' if close is None else f'did you mean {close!r}? '}(valid: {format_names(full_names)})"
 
 
-def listed(names: Collection[str], most: int = MAX_LISTED) -> str:
+def format_names(names: Collection[str], limit: int = MAX_LISTED) -> str:
     """Return the first few names of parameters, with dots, and the number of the others."""
-    return errors.listed([dotted(name) for name in names], most)
+    return errors.format_list([dotted_name(name) for name in names], limit)

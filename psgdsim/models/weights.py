@@ -12,32 +12,32 @@ from typing import Any, Final
 
 from psgdsim.base import meaning, trees
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import Meaning
-from psgdsim.base.wording import for_caller
+from psgdsim.base.meaning import ModelMetadata
+from psgdsim.base.wording import cli_or_python
 from psgdsim.models import hub, torch_files
-from psgdsim.models.tuning import dotted, hint, listed
+from psgdsim.models.tuning import dotted_name, format_names, suggest_name
 
 ZEROS: Final = "zeros"
-HUB: Final = "hf://"
-OF_RUN: Final = "params.npz"
-SCENARIO: Final = "scenario.yaml"
-ADAPTER: Final = "adapter_config.json"
+HUB_PREFIX: Final = "hf://"
+RUN_PARAMS_FILE: Final = "params.npz"
+SCENARIO_FILE: Final = "scenario.yaml"
+ADAPTER_CONFIG_FILE: Final = "adapter_config.json"
 
 Shapes = Mapping[str, tuple[int, ...]]
 
 Translate = Callable[[dict[str, Any], Shapes, Path], dict[str, Any]]
-"""`(arrays of a file, the model's shapes, the file's folder) -> arrays`; all names are `dotted`."""
+"""`(arrays of a file, the model's shapes, the file's folder) -> arrays`; all names are `dotted_name`."""
 
-_MEANING: Final = "meaning"
+_METADATA_KEY: Final = "meaning"
 
 _FORMATS: Final = "a run folder, an .npz, safetensors or PyTorch file"
 
-_WRAPPERS: Final = re.compile(r"(?:(?:module|_orig_mod)\.)*")
+_WRAPPER_PREFIXES: Final = re.compile(r"(?:(?:module|_orig_mod)\.)*")
 """The prefixes that PyTorch's `DistributedDataParallel` and `compile` add to all names of a `state_dict`."""
 
-_FACTOR: Final = re.compile(r"(\.lora_(?:embedding_)?)([abAB])\b")
+_LORA_FACTOR: Final = re.compile(r"(\.lora_(?:embedding_)?)([abAB])\b")
 
-_ATTRIBUTES: Final = ("model.", "net.")
+_ATTRIBUTE_PREFIXES: Final = ("model.", "net.")
 """The usual names of the network inside a training module, such as Lightning's."""
 
 
@@ -47,61 +47,71 @@ def weight_files(weights: str) -> list[Path]:
     Raises:
         ValueError: there are none.
     """
-    if weights.startswith(HUB):
-        return sorted(hub.folder_of(weights.removeprefix(HUB)).glob(hub.WEIGHTS))
+    if weights.startswith(HUB_PREFIX):
+        return sorted(hub.model_folder(weights.removeprefix(HUB_PREFIX)).glob(hub.WEIGHTS))
     path = Path(weights)
     if not path.exists():
-        raise ValueError(f"{weights}: no such file; expected {_FORMATS}, {HUB}OWNER/MODEL, or {ZEROS}")
+        raise ValueError(f"{weights}: no such file; expected {_FORMATS}, {HUB_PREFIX}OWNER/MODEL, or {ZEROS}")
     if not path.is_dir():
         return [path]
-    for pattern in (OF_RUN, hub.WEIGHTS, "*.safetensors"):
+    for pattern in (RUN_PARAMS_FILE, hub.WEIGHTS, "*.safetensors"):
         if files := sorted(path.glob(pattern)):
             return files
-    raise ValueError(f"{weights}: expected a folder with safetensors files, or the {OF_RUN} of a run that has ended")
+    raise ValueError(
+        f"{weights}: expected a folder with safetensors files, or the {RUN_PARAMS_FILE} of a run that has ended"
+    )
 
 
 def defining_files(weights: str) -> list[Path]:
     """Return the `weight_files`, the settings of an adapter, and the model metadata of a run or an export."""
     files = weight_files(weights)
-    kept = [each for each in [files[0].with_name(meaning.FILE)] if each.is_file()]
-    return [*files, *filter(None, [adapter_of(weights)]), *kept]
+    metadata_files = [file for file in [files[0].with_name(meaning.METADATA_FILE)] if file.is_file()]
+    return [*files, *filter(None, [adapter_config_path(weights)]), *metadata_files]
 
 
-def adapter_of(weights: str | None) -> Path | None:
+def adapter_config_path(weights: str | None) -> Path | None:
     """Return the file with the settings of the adapter that the key `weights` names, if it names one of `peft`."""
     if weights is None or weights == ZEROS:
         return None
     first = weight_files(weights)[0]
-    is_adapter = first.with_name(ADAPTER).is_file() and not first.match(hub.WEIGHTS) and first.name != OF_RUN
-    return first.with_name(ADAPTER) if is_adapter else None
+    is_adapter = (
+        first.with_name(ADAPTER_CONFIG_FILE).is_file()
+        and not first.match(hub.WEIGHTS)
+        and first.name != RUN_PARAMS_FILE
+    )
+    return first.with_name(ADAPTER_CONFIG_FILE) if is_adapter else None
 
 
-def names_in(weights: str) -> list[str]:
+def array_names(weights: str) -> list[str]:
     """Return the names of the arrays in the `weight_files`."""
     try:
-        return [name for file in weight_files(weights) for name in _read(file)[0]]
+        return [name for file in weight_files(weights) for name in _read_file(file)[0]]
     except ValueError as error:
         raise ValueError(f"weights: {error}") from None
 
 
-def run_of(weights: object) -> Path | None:
+def run_folder_of(weights: object) -> Path | None:
     """Return the run folder if the key `weights` names one, or its final or best model."""
     if not isinstance(weights, str) or weights == ZEROS:
         return None
     path = Path(weights)
-    folder = {OF_RUN: path.parent, "best.safetensors": path.absolute().parent.parent}.get(path.name, path)
-    return folder if (folder / SCENARIO).is_file() and (folder != path or (folder / OF_RUN).is_file()) else None
+    folder = {RUN_PARAMS_FILE: path.parent, "best.safetensors": path.absolute().parent.parent}.get(path.name, path)
+    return (
+        folder
+        if (folder / SCENARIO_FILE).is_file() and (folder != path or (folder / RUN_PARAMS_FILE).is_file())
+        else None
+    )
 
 
-def run_around(path: Path) -> Path | None:
+def enclosing_run_folder(path: Path) -> Path | None:
     """Return the run folder that a path is, or that has written it: its last or best model, or a checkpoint."""
-    if (folder := run_of(str(path))) is not None:
+    if (folder := run_folder_of(str(path))) is not None:
         return folder
-    runs = (each.parent for each in path.parents if each.name == "checkpoints")
-    return next((each for each in runs if (each / SCENARIO).is_file()), None)
+    runs = (parent.parent for parent in path.parents if parent.name == "checkpoints")
+    return next((run for run in runs if (run / SCENARIO_FILE).is_file()), None)
 
 
-def meaning_in(file: Path) -> Meaning | None:
+def read_metadata(file: Path) -> ModelMetadata | None:
     """Return the model metadata that `write_metadata` has put into a file; None for any other path.
 
     Raises:
@@ -111,23 +121,23 @@ def meaning_in(file: Path) -> Meaning | None:
 
     try:
         with safe_open(file, "numpy") as opened:
-            text = (opened.metadata() or {}).get(_MEANING)
+            text = (opened.metadata() or {}).get(_METADATA_KEY)
     except (OSError, SafetensorError):
         return None
     return None if text is None else meaning.from_json(text, file)
 
 
-def add_meaning(file: Path, kept: Meaning) -> None:
+def write_metadata(file: Path, metadata: ModelMetadata) -> None:
     """Add model metadata to the header of a safetensors file, without loading its arrays."""
-    beside = file.with_name(f"{file.name}.new")
-    with file.open("rb") as old, beside.open("wb") as new:
+    temporary = file.with_name(f"{file.name}.new")
+    with file.open("rb") as old, temporary.open("wb") as new:
         header = json.loads(old.read(int.from_bytes(old.read(8), "little")))
-        header["__metadata__"] |= {_MEANING: kept.as_json()}
+        header["__metadata__"] |= {_METADATA_KEY: metadata.as_json()}
         text = json.dumps(header).encode()
         text += b" " * (-len(text) % 8)  # aligns the arrays
         new.write(len(text).to_bytes(8, "little") + text)
         shutil.copyfileobj(old, new)
-    beside.replace(file)
+    temporary.replace(file)
 
 
 def load(
@@ -149,46 +159,48 @@ def load(
     Raises:
         ValueError: the files cannot be read, or do not fit the model.
     """
-    names = {dotted(name): name for name in shapes}
-    wanted = {each: shapes[name] for each, name in names.items()}
+    names = {dotted_name(name): name for name in shapes}
+    wanted = {key: shapes[name] for key, name in names.items()}
     try:
         files = weight_files(weights)
-        contents = [_read(file) for file in files]
+        contents = [_read_file(file) for file in files]
     except ValueError as error:
         raise ValueError(f"weights: {error}") from None
-    arrays = {dotted(name): array for some, _ in contents for name, array in some.items()}
+    arrays = {dotted_name(name): array for file_arrays, _ in contents for name, array in file_arrays.items()}
     prefix = _added_prefix(arrays, wanted)
     arrays = {name.removeprefix(prefix): array for name, array in arrays.items()}
-    inherited = {dotted(name): array for name, array in (inherited or {}).items() if dotted(name) not in arrays}
+    inherited = {
+        dotted_name(name): array for name, array in (inherited or {}).items() if dotted_name(name) not in arrays
+    }
     arrays = inherited | arrays
     try:
         arrays = arrays if translate is None else translate(arrays, wanted, files[0].parent)
-        _check(arrays, wanted, set(map(dotted, optional)))
+        _check_arrays(arrays, wanted, set(map(dotted_name, optional)))
     except ValueError as error:
         raise ValueError(f"weights: {weights}: {error}") from None
     missing = [name for name in names if name not in arrays]
-    notes = [f"{len(arrays)} arrays from {weights}" + (f"; not in it: {listed(missing)}" if missing else "")]
+    notes = [f"{len(arrays)} arrays from {weights}" + (f"; not in it: {format_names(missing)}" if missing else "")]
     notes += [f"that run began with {len(inherited)} of them, and did not train them"] if inherited else []
     notes += [line for _, lines in contents for line in lines]
     notes += [f"their names are read without the prefix {prefix!r}"] if prefix else []
     return {names[name]: array for name, array in arrays.items()}, notes
 
 
-def _added_prefix(saved: Collection[str], own: Collection[str]) -> str:
+def _added_prefix(saved: Collection[str], expected: Collection[str]) -> str:
     """Return the prefix that a wrapper has given to all saved names and the model lacks; usually empty."""
-    prefix = min((found[0] for name in saved if (found := _WRAPPERS.match(name))), key=len, default="")
-    prefix = "" if any(name.startswith(prefix) for name in own) else prefix
-    for longer in (prefix + each for each in _ATTRIBUTES):
-        is_common = all(name.startswith(longer) and name.removeprefix(prefix) not in own for name in saved)
-        if is_common and any(name.removeprefix(longer) in own for name in saved):
+    prefix = min((match[0] for name in saved if (match := _WRAPPER_PREFIXES.match(name))), key=len, default="")
+    prefix = "" if any(name.startswith(prefix) for name in expected) else prefix
+    for longer in (prefix + attribute for attribute in _ATTRIBUTE_PREFIXES):
+        is_common = all(name.startswith(longer) and name.removeprefix(prefix) not in expected for name in saved)
+        if is_common and any(name.removeprefix(longer) in expected for name in saved):
             return longer
     return prefix
 
 
-def _check(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str]) -> None:
+def _check_arrays(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str]) -> None:
     for name, array in arrays.items():
         if name not in shapes:
-            raise ValueError(f"{name}: the model has no such array; {hint(name, shapes)}")
+            raise ValueError(f"{name}: the model has no such array; {suggest_name(name, shapes)}")
         if array.shape != shapes[name]:
             raise ValueError(f"{name}: expected the model's shape {list(shapes[name])}; got {list(array.shape)}")
         if not np.can_cast(array.dtype, np.float64):
@@ -197,23 +209,23 @@ def _check(arrays: Mapping[str, Any], shapes: Shapes, optional: Collection[str])
             raise ValueError(f"expected {other} beside {name}; a frozen factor comes with its run's folder")
     if missing := [name for name in shapes if name not in arrays and name not in optional]:
         raise ValueError(
-            f"expected {listed(missing)}, too; only adapters and arrays that `trainable` names may be missing. A run's "
+            f"expected {format_names(missing)}, too; only adapters and arrays that `trainable` names may be missing. A run's "
             "files have no frozen parameters; give its folder, or "
-            f"{for_caller('`psgdsim export RUN --to safetensors`', 'the file of psgdsim.save_model')}"
+            f"{cli_or_python('`psgdsim export RUN --to safetensors`', 'the file of psgdsim.save_model')}"
         )
 
 
 def _other_factor(name: str) -> str:
     """Return the name of B for an adapter's A, and the reverse; any other name as it is."""
-    return _FACTOR.sub(lambda found: found[1] + found[2].translate(str.maketrans("abAB", "baBA")), name)
+    return _LORA_FACTOR.sub(lambda match: match[1] + match[2].translate(str.maketrans("abAB", "baBA")), name)
 
 
-def _read(file: Path) -> tuple[dict[str, Any], list[str]]:
+def _read_file(file: Path) -> tuple[dict[str, Any], list[str]]:
     """Return the arrays of a file, and notes for the user."""
     if file.suffix.lower() not in torch_files.SUFFIXES:
         return _read_arrays(file), []
     try:
-        return torch_files.read(file)
+        return torch_files.read_state_dict(file)
     except ValueError as error:
         raise ValueError(f"{file}: {error}") from None
 
@@ -229,7 +241,7 @@ def _read_arrays(file: Path) -> dict[str, Any]:
         if file.suffix.lower() != ".npz":
             return dict(load_file(file))
         with file.open("rb") as stream, np.lib.npyio.NpzFile(stream, allow_pickle=False) as archive:
-            return {name: trees.from_numpy(np.asarray(array)) for name, array in archive.items()}
+            return {name: trees.from_storable(np.asarray(array)) for name, array in archive.items()}
     except (OSError, EOFError, ValueError, TypeError, AttributeError, zipfile.BadZipFile, SafetensorError) as error:
         raise ValueError(f"{file}: cannot be read: {error}; expected {_FORMATS}") from None
 

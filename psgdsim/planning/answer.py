@@ -7,15 +7,15 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
-from psgdsim.base.display import Block, Displayed, as_text
-from psgdsim.base.terminal import Page
+from psgdsim.base.display import DisplayableResult, DisplayBlock, as_text
+from psgdsim.base.terminal import TextLayout
 from psgdsim.planning import figure, text
 from psgdsim.planning.large_models import compression_of
 from psgdsim.planning.libraries import library_of
-from psgdsim.planning.search import Search
-from psgdsim.planning.standings import Point, Standings
-from psgdsim.planning.trials import Arm, Trial
-from psgdsim.report.compare.plans import Listing
+from psgdsim.planning.search import MethodSearch
+from psgdsim.planning.standings import CandidatePoint, PlanStandings
+from psgdsim.planning.trials import SearchArm, Trial
+from psgdsim.report.compare.plans import PlanListing
 from psgdsim.report.results import SweepResult
 
 if TYPE_CHECKING:
@@ -28,11 +28,11 @@ _Value = TypeVar("_Value")
 class PlanRuns(SweepResult):
     """The runs and the answer of one plan, whatever later plans write to its folder."""
 
-    listing: Listing | None = None
+    listing: PlanListing | None = None
 
 
 @dataclass(frozen=True, repr=False)
-class Plan(Standings, Displayed):
+class Plan(PlanStandings, DisplayableResult):
     """The methods that reach a target first. A plan prints as its answer, and is accepted as a folder.
 
     Attributes:
@@ -61,46 +61,48 @@ class Plan(Standings, Displayed):
         """Draw each method's time or bytes to the target over the setting, with the crossovers."""
         return figure.draw(self, ax)
 
-    def text(self, page: Page) -> str:
+    def text(self, page: TextLayout) -> str:
         """Return the answer as text for a terminal or a file; `plan.txt` has the notes that do not fit a screen."""
         return as_text(text.brief_blocks(self), page)
 
-    def _blocks(self) -> Iterable[Block]:
+    def _blocks(self) -> Iterable[DisplayBlock]:
         return text.blocks(self)
 
     def __fspath__(self) -> str:
         return os.fspath(self.folder)
 
 
-def candidates_of(search: Search, index: int) -> Iterator[tuple[str, Point]]:
+def reached_points(search: MethodSearch, index: int) -> Iterator[tuple[str, CandidatePoint]]:
     """Yield the method and the point of each arm that reaches the target at one value, the best first."""
     for arm in search.ranking(index):
-        yield arm.variant.method, _point(search, arm, index)
+        yield arm.variant.method, _build_point(search, arm, index)
 
 
-def missed_of(search: Search, index: int) -> dict[str, Point]:
+def missed_points(search: MethodSearch, index: int) -> dict[str, CandidatePoint]:
     """Return the closest arm's point for each method that missed the target at one axis value."""
     reached = {arm.variant.method for arm in search.ranking(index)}
     trials = [Trial(arm, index) for arm in search.arms(index) if arm.variant.method not in reached]
-    closest = first_of_each((each.arm.variant.method, each.arm) for each in search.tuning.best(trials, len(trials)))
-    return {method: _point(search, arm, index) for method, arm in closest.items()}
+    closest = first_per_method(
+        (trial.arm.variant.method, trial.arm) for trial in search.tuning.best(trials, len(trials))
+    )
+    return {method: _build_point(search, arm, index) for method, arm in closest.items()}
 
 
-def first_of_each(pairs: Iterable[tuple[str, _Value]]) -> dict[str, _Value]:
+def first_per_method(pairs: Iterable[tuple[str, _Value]]) -> dict[str, _Value]:
     """Return the first value of each method, in their order."""
-    found: dict[str, _Value] = {}
+    firsts: dict[str, _Value] = {}
     for method, value in pairs:
-        found.setdefault(method, value)
-    return found
+        firsts.setdefault(method, value)
+    return firsts
 
 
-def _point(search: Search, arm: Arm, index: int) -> Point:
-    seeds = search.measured(arm, index)
-    runs = [(*each.cost, each.steps, each.run.folder) for each in seeds if each.run]
+def _build_point(search: MethodSearch, arm: SearchArm, index: int) -> CandidatePoint:
+    seeds = search.seed_results(arm, index)
+    runs = [(*seed.cost, seed.steps, seed.run.folder) for seed in seeds if seed.run]
     times, nbytes, steps, folders = zip(*runs, strict=True)
     setting = search.trials.setting(Trial(arm, index), seeds[0].length)
     exchange = search.trials.exchange(arm.variant, index)
-    return Point(
+    return CandidatePoint(
         arm.name,
         setting,
         times,
@@ -118,7 +120,7 @@ def _point(search: Search, arm: Arm, index: int) -> Point:
     )
 
 
-def _wider_steps(search: Search, arm: Arm, index: int) -> float | None:
+def _wider_steps(search: MethodSearch, arm: SearchArm, index: int) -> float | None:
     band = search.band(arm, index)
     if band is None or band.wider is None:
         return None

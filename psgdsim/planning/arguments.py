@@ -8,20 +8,20 @@ from typing import Any, Final, SupportsFloat
 
 from psgdsim import scenario
 from psgdsim.base import units
-from psgdsim.base.errors import ScenarioError, nearest
-from psgdsim.core.metrics.base import GOALS, Criterion, metrics
-from psgdsim.planning.axis import Axis, read_axis
-from psgdsim.planning.large_models import check_learns
-from psgdsim.planning.methods import merged
+from psgdsim.base.errors import ScenarioError, name_hint
+from psgdsim.core.metrics.base import STANDARD_GOALS, MetricCriterion, metrics
+from psgdsim.planning.axis import PlanAxis, read_axis
+from psgdsim.planning.large_models import check_trainable
+from psgdsim.planning.methods import merge_settings
 from psgdsim.planning.trials import needless_keys
-from psgdsim.report.compare.ranking import RATE
-from psgdsim.runs.sweeps.plan import Source, as_assignments, check_seeds
+from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
+from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments, check_seeds
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.spelling import standard_key
-from psgdsim.scenario.schema import PLANNED, STOP_RULES
+from psgdsim.scenario.schema import PLANNED_KEYS, STOP_RULES
 from psgdsim.scenario.yaml.writer import as_yaml
 
 NUM_EVALUATIONS: Final = 50
@@ -42,7 +42,7 @@ def read_budget(budget: str | float | None) -> float:
     return seconds
 
 
-def read_over(over: Mapping[str, str | Sequence[Any]]) -> Axis:
+def read_over(over: Mapping[str, str | Sequence[Any]]) -> PlanAxis:
     """Return the axis of `over`."""
     if not isinstance(over, Mapping):
         example = {"topology.bandwidth": "1 Mbit/s..1 Gbit/s"}
@@ -51,17 +51,17 @@ def read_over(over: Mapping[str, str | Sequence[Any]]) -> Axis:
         raise ScenarioError(f"over: expected one key; got {', '.join(over)}")
     for name, values in over.items():
         key = standard_key(name)
-        if key == RATE or key.partition(".")[0] in PLANNED:
+        if key == LEARNING_RATE_KEY or key.partition(".")[0] in PLANNED_KEYS:
             raise ScenarioError(f"over: expected a key that the plan does not choose, such as world_size; got {key}")
         return read_axis(key, values)
-    return Axis()
+    return PlanAxis()
 
 
-def check_axis(source: Source, baseline: Mapping[str, str], axis: Axis) -> None:
+def check_axis(source: ScenarioSource, baseline: Mapping[str, str], axis: PlanAxis) -> None:
     """Raise `ScenarioError` unless the baseline is a valid scenario at each value of the axis."""
     try:
         for index in range(len(axis.values)):
-            scenario.read(source, as_assignments(merged(baseline, axis.setting(index))))
+            scenario.read(source, as_assignments(merge_settings(baseline, axis.setting(index))))
     except ScenarioError as error:
         why = str(error).partition("\n")[0]
         raise ScenarioError(why.replace(override_label(axis.key), f"over {axis.key}") if axis.key else why) from None
@@ -85,7 +85,7 @@ def check_arguments(
         raise ScenarioError(f"seeds: expected at least 1; got {seeds}")
 
 
-def target_of(base: Scenario, metric: str | None, target: float | None) -> tuple[str | None, float | None]:
+def resolve_target(base: Scenario, metric: str | None, target: float | None) -> tuple[str | None, float | None]:
     """Return the target's metric and value, from the arguments or else from the scenario."""
     if target is not None:
         return metric or "test_accuracy", target
@@ -97,28 +97,28 @@ def target_of(base: Scenario, metric: str | None, target: float | None) -> tuple
 
 
 def common_changes(
-    source: Source, base: Scenario, given: dict[str, str], metric: str | None, notes: list[str]
-) -> tuple[dict[str, str], Criterion, Experiment]:
+    source: ScenarioSource, base: Scenario, changes: dict[str, str], metric: str | None, notes: list[str]
+) -> tuple[dict[str, str], MetricCriterion, Experiment]:
     """Return the changes to the scenario that all runs have, the criterion, and the scenario's experiment."""
-    check_learns(base)
+    check_trainable(base)
     early_stops = sorted(STOP_RULES - {"epochs", "max_steps"})
-    common = merged(given, dict.fromkeys(("sweep", *early_stops, *needless_keys(base)), "null"))
+    common = merge_settings(changes, dict.fromkeys(("sweep", *early_stops, *needless_keys(base)), "null"))
     if base.max_time is not None:
         notes.append("max_time is ignored: a run ends at the target or after its steps")
     if base.target is not None and base.target.patience is not None:
         notes.append("target.patience is ignored: a run ends at the target or after its steps")
     listed = base.model_dump(mode="json")["evaluate"]["metrics"]
-    if metric and metric in metrics and metric not in [each.kind for each in base.evaluate.metrics]:
+    if metric and metric in metrics and metric not in [spec.kind for spec in base.evaluate.metrics]:
         common["evaluate.metrics"] = as_yaml([*listed, metric])
     if not (base.max_steps or base.epochs):
         raise ScenarioError("max_steps: expected the most steps that a method may take, or epochs; got neither")
     experiment = build(scenario.read(source, as_assignments(common)), is_timed=False)
     task = experiment.task
-    goals, steps = {**GOALS, **task.measures.goals}, int(task.schedule.last_step)
+    goals, steps = {**STANDARD_GOALS, **task.measures.goals}, int(task.schedule.last_step)
     metric = metric or ("test_loss" if len(task.dataset.test_inputs) else "train_loss")
     if metric not in goals:
         raise ScenarioError(
-            f"metric: unknown metric {metric!r}; {nearest(metric, [*goals, *(m.name for m in metrics)])}"
+            f"metric: unknown metric {metric!r}; {name_hint(metric, [*goals, *(m.name for m in metrics)])}"
         )
     every = task.schedule.evaluate_every
     is_by_time = base.evaluate.seconds is not None
@@ -130,4 +130,4 @@ def common_changes(
         interval = f"{every} steps" if every > 1 else "step"
         notes.append(f"evaluated every {interval} on up to {rows:,} samples; evaluate.every changes that")
     common |= {"evaluate.every": f"{every} steps", "epochs": "null", "max_steps": str(steps)}
-    return common, Criterion(metric, goals[metric]), experiment
+    return common, MetricCriterion(metric, goals[metric]), experiment

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import units
-from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.errors import ScenarioError, format_value
 from psgdsim.scenario.schema import TIME_KEYS
 from psgdsim.scenario.sweep import split_values
 from psgdsim.scenario.yaml.writer import as_yaml
@@ -19,7 +19,7 @@ PER_DECADE: Final = 2
 _DIMENSIONS: Final = (units.BANDWIDTH, units.TIME, units.SIZE, units.FLOP_RATE, units.THROUGHPUT)
 
 
-class Axis(NamedTuple):
+class PlanAxis(NamedTuple):
     """A key of the scenario with several values.
 
     Attributes:
@@ -69,12 +69,12 @@ class Axis(NamedTuple):
     def nearest(self, value: Any) -> int:
         """Return the index of the value that is closest to a scenario's own; the middle one if that is unknown."""
         text = as_yaml(value)
-        if self.numbers and (own := _numbers([text])[0]):
-            return min(range(len(self.values)), key=lambda i: abs(math.log(self.numbers[i] / own[0])))
+        if self.numbers and (parsed := _parse_numbers([text])[0]):
+            return min(range(len(self.values)), key=lambda i: abs(math.log(self.numbers[i] / parsed[0])))
         return self.values.index(text) if text in self.values else len(self.values) // 2
 
 
-def read_axis(key: str, given: str | Sequence[Any]) -> Axis:
+def read_axis(key: str, spec: str | Sequence[Any]) -> PlanAxis:
     """Return the axis for a list of values, or for a range, whose values are spaced evenly on a logarithmic scale.
 
     Raises:
@@ -84,31 +84,35 @@ def read_axis(key: str, given: str | Sequence[Any]) -> Axis:
         >>> read_axis("topology.bandwidth", "100 Mbit/s..1 Gbit/s").values, read_axis("world_size", "2..8").values
         (('100 Mbit/s', '320 Mbit/s', '1 Gbit/s'), ('2', '4', '8'))
     """
-    if isinstance(given, str) and ".." in given and "," not in given:
-        values = _range(key, *(end.strip() for end in given.split("..", 1)))
+    if isinstance(spec, str) and ".." in spec and "," not in spec:
+        values = _expand_range(key, *(end.strip() for end in spec.split("..", 1)))
     else:
-        values = split_values(given, key) if isinstance(given, str) else list(map(as_yaml, given))
+        values = split_values(spec, key) if isinstance(spec, str) else list(map(as_yaml, spec))
     if not values:
         raise ScenarioError(f"over {key}: expected some values; there are none")
-    numbers, dimension = _numbers(values)
+    numbers, dimension = _parse_numbers(values)
     by_number = dict(sorted(zip(numbers, values, strict=False)))
-    return Axis(key, tuple(by_number.values() or dict.fromkeys(values)), tuple(by_number), dimension)
+    return PlanAxis(key, tuple(by_number.values() or dict.fromkeys(values)), tuple(by_number), dimension)
 
 
-def _range(key: str, first: str, last: str) -> list[str]:
-    ends, dimension = _numbers([first, last])
+def _expand_range(key: str, first: str, last: str) -> list[str]:
+    ends, dimension = _parse_numbers([first, last])
     if not ends or ends[0] >= ends[1]:
         raise ScenarioError(
             f"over {key}: expected a range from a positive value to a larger one, such as 10 Mbit/s..10 Gbit/s; got "
-            f"{shown(f'{first}..{last}')}"
+            f"{format_value(f'{first}..{last}')}"
         )
     is_whole, ratio = first.isdecimal() and last.isdecimal(), ends[1] / ends[0]
     num = max(1 if is_whole else 2, round(math.log2(ratio) if is_whole else PER_DECADE * math.log10(ratio)))
     inner = [ends[0] * ratio ** (i / num) for i in range(1, num)]
-    return [first, *(str(round(each)) if is_whole else Axis(dimension=dimension).text(each) for each in inner), last]
+    return [
+        first,
+        *(str(round(number)) if is_whole else PlanAxis(dimension=dimension).text(number) for number in inner),
+        last,
+    ]
 
 
-def _numbers(values: Sequence[str]) -> tuple[list[float], units.Dimension | None]:
+def _parse_numbers(values: Sequence[str]) -> tuple[list[float], units.Dimension | None]:
     for dimension in (None, *_DIMENSIONS):
         with contextlib.suppress(ValueError):
             numbers = [float(value) if dimension is None else dimension.parse(value) for value in values]

@@ -8,13 +8,13 @@ from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.planning.axis import Axis
-from psgdsim.planning.large_models import compressed_alike
-from psgdsim.planning.methods import Variant, merged, of_sweep
-from psgdsim.planning.shortlist import ONE_STEP, entries, is_federated
+from psgdsim.planning.axis import PlanAxis
+from psgdsim.planning.large_models import with_scaled_rank
+from psgdsim.planning.methods import MethodVariant, merge_settings, sweep_variants
+from psgdsim.planning.shortlist import ONE_STEP_BASELINE, is_federated, shortlist_entries
 from psgdsim.planning.sites import island_size
 from psgdsim.runs.results.identity import settings_of
-from psgdsim.runs.sweeps.plan import Source, as_assignments
+from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.parts.families import FAMILIES
@@ -23,24 +23,24 @@ from psgdsim.scenario.yaml.writer import as_yaml
 from psgdsim.strategies.catalogue.entry import PlanCandidate
 from psgdsim.strategies.catalogue.methods import PER_SITE
 
-BUCKET: Final = 25 * 2**20
+DDP_BUCKET_NBYTES: Final = 25 * 2**20
 """The size of the buckets of PyTorch's DDP [byte]; larger models get them, and the chunks of NCCL."""
 
-_OVERLAP: Final = ({"bucket_size": "25 MiB", "chunk": "1 MiB"}, {"bucket_size": "25 MiB"})
-_EXCHANGE: Final = (("algorithm", "group_size", "segments"), ("chunk", "channels"))
+_OVERLAP_SETTINGS: Final = ({"bucket_size": "25 MiB", "chunk": "1 MiB"}, {"bucket_size": "25 MiB"})
+_ALGORITHM_KEY_GROUPS: Final = (("algorithm", "group_size", "segments"), ("chunk", "channels"))
 """Keys that are inherited together, between strategies that have an `algorithm`; others use these names otherwise."""
 
-_REQUIRED: Final = ("shard", "privacy", "local_parameters")
+_REQUIRED_KEYS: Final = ("shard", "privacy", "local_parameters")
 """A method without one of these keys would answer another question, so it is left out."""
 
-_FIRST: Final = (*_REQUIRED, "on_peer_loss", "min_workers", "quorum", "timeout", "selection")
-_OPTIONAL: Final = (
+_PRIORITY_KEYS: Final = (*_REQUIRED_KEYS, "on_peer_loss", "min_workers", "quorum", "timeout", "selection")
+_OPTIONAL_KEYS: Final = (
     *("accumulation", "bucket_size", "replicas", "round_time", "extra_bytes", "aggregation", "client_fraction"),
     *("local_epochs", "local_steps", "full_batch", "stragglers", "drop_stragglers", "drop_last", "local_state"),
 )
 
 
-class Candidates:
+class PlanVariants:
     """The variants of a plan.
 
     Args:
@@ -52,116 +52,120 @@ class Candidates:
 
     Attributes:
         variants: the baseline first.
-        own: the variant that is the scenario's own method.
+        scenario_variant: the variant that is the scenario's own method.
         left_out: the reason for each method that does not fit the scenario.
         notes: remarks on unexpected settings of the variants.
     """
 
-    def __init__(self, source: Source, common: Setting, base: Scenario, experiment: Experiment, axis: Axis) -> None:
+    def __init__(
+        self, source: ScenarioSource, common: Setting, base: Scenario, experiment: Experiment, axis: PlanAxis
+    ) -> None:
         self._source, self._common, self._base, self._experiment = source, common, base, experiment
         self.left_out: dict[str, str] = {}
         self.notes: list[str] = []
-        self._inherited = self._own_keys()
-        self._replicas = self._islands(axis)
+        self._inherited = self._inheritable_keys()
+        self._replicas = self._island_sizes(axis)
         first, *others = self._entries()
-        overlap = {key: value for key, value in self._overlap(first).items() if key not in self._inherited}
+        overlap = {key: value for key, value in self._overlap_keys(first).items() if key not in self._inherited}
         self._inherited = overlap | self._inherited
-        found = [self._variant(first)]
+        variants = [self._build_variant(first)]
         if base.sweep is None:
-            found += [self._variant(each) for each in others if self._has_required_keys(each)]
+            variants += [self._build_variant(entry) for entry in others if self._has_required_keys(entry)]
         else:
-            found = of_sweep(base.sweep, axis.key, baseline := found[0])
-            if overlap and found[0] is baseline:
+            variants = sweep_variants(base.sweep, axis.key, baseline := variants[0])
+            if overlap and variants[0] is baseline:
                 keys = " and ".join(f"strategy.{key}: {value}" for key, value in overlap.items())
                 self.notes.append(f"{baseline.method} was given {keys}; the sweep's settings run as written")
-        self.variants = [compressed_alike(variant, base, self._read) for variant in found]
-        self.own = self._own()
+        self.variants = [with_scaled_rank(variant, base, self._try_read) for variant in variants]
+        self.scenario_variant = self._ensure_scenario_variant()
 
     def scenarios(self) -> list[Scenario]:
         """Return the base scenario and the scenario of each valid variant."""
-        return [self._base, *filter(None, (self._read(variant.setting) for variant in self.variants))]
+        return [self._base, *filter(None, (self._try_read(variant.setting) for variant in self.variants))]
 
-    def _read(self, setting: Setting) -> Scenario | None:
+    def _try_read(self, setting: Setting) -> Scenario | None:
         try:
-            return scenario.read(self._source, as_assignments(merged(self._common, setting)))
+            return scenario.read(self._source, as_assignments(merge_settings(self._common, setting)))
         except PsgdsimError:
             return None
 
-    def _islands(self, axis: Axis) -> tuple[int, ...]:
+    def _island_sizes(self, axis: PlanAxis) -> tuple[int, ...]:
         """Return the ranks of a site's island at each value; empty without sites, or if DiLoCo has such islands."""
-        scenarios = [self._read(axis.setting(index)) or self._base for index in range(len(axis.values))]
-        sizes = [island_size(each) for each in scenarios]
+        scenarios = [self._try_read(axis.setting(index)) or self._base for index in range(len(axis.values))]
+        sizes = [island_size(resolved) for resolved in scenarios]
         if axis.is_timing:  # sites stay where the link between them is as fast as their own
             sizes = [size if size > 1 else max(sizes) for size in sizes]
         shard = self._experiment.strategy.models.shard
-        own = max(self._inherited.get("replicas", 1), shard.group_size(self._base.world_size) if shard else 1)
-        return tuple(sizes) if max(sizes) > own else ()
+        current = max(self._inherited.get("replicas", 1), shard.group_size(self._base.world_size) if shard else 1)
+        return tuple(sizes) if max(sizes) > current else ()
 
     def _entries(self) -> list[PlanCandidate]:
         """Return the shortlist; if the model's own code refuses the baseline, only the methods with whole rounds."""
         task = self._experiment.task
-        found = [each for each in entries(self._base) if each.method != PER_SITE or self._replicas]
-        if task.model.own_round is None or is_federated(self._base) or self._can_run(found[0]):
-            return found
-        refused = [each for each in found if self._acts_between_steps(each)]
-        self.left_out |= {each.method: "the model's own code needs whole rounds of local steps" for each in refused}
-        return [ONE_STEP, *(each for each in found if each not in refused)]
+        shortlist = [entry for entry in shortlist_entries(self._base) if entry.method != PER_SITE or self._replicas]
+        if task.model.own_round is None or is_federated(self._base) or self._can_run(shortlist[0]):
+            return shortlist
+        refused = [entry for entry in shortlist if self._acts_between_steps(entry)]
+        self.left_out |= {entry.method: "the model's own code needs whole rounds of local steps" for entry in refused}
+        return [ONE_STEP_BASELINE, *(entry for entry in shortlist if entry not in refused)]
 
     def _acts_between_steps(self, entry: PlanCandidate) -> bool:
-        found = self._read(_setting(entry))
-        return found is not None and found.strategy.build().steps.between_steps is not None
+        resolved = self._try_read(_setting(entry))
+        return resolved is not None and resolved.strategy.build().steps.between_steps is not None
 
     def _can_run(self, entry: PlanCandidate) -> bool:
-        from psgdsim.sim.refusals import check_simulated
+        from psgdsim.sim.refusals import check_sim_support
 
-        if (found := self._read(_setting(entry))) is None:
+        if (resolved := self._try_read(_setting(entry))) is None:
             return False
         try:
-            check_simulated(build(found, is_timed=False))
+            check_sim_support(build(resolved, is_timed=False))
         except PsgdsimError:
             return False
         return True
 
-    def _own_keys(self) -> dict[str, Any]:
+    def _inheritable_keys(self) -> dict[str, Any]:
         """Return the keys of the scenario's strategy that other strategies may inherit."""
         spec = self._base.strategy
         keys = {*settings_of(self._base)["strategy"]} - spec.chosen
         keys |= {"client_fraction", "local_epochs"} if is_federated(self._base) else set()  # their defaults differ
         keys |= {"on_peer_loss"} if self._experiment.strategy.recovery.tolerates_loss else set()
-        keys -= set() if "algorithm" in spec.parameters else {key for group in _EXCHANGE for key in group}
+        keys -= set() if "algorithm" in spec.parameters else {key for group in _ALGORITHM_KEY_GROUPS for key in group}
         keys -= {"accumulation"} if self._experiment.strategy.steps.accumulation == 1 else set()  # `halos` has another
         return {key: value for key, value in spec.document().items() if key in keys}
 
-    def _overlap(self, baseline: PlanCandidate) -> dict[str, Any]:
+    def _overlap_keys(self, baseline: PlanCandidate) -> dict[str, Any]:
         """Return the keys with which a large model's gradients are sent during the backward pass."""
-        if sum(self._experiment.clock_task.backward.leaf_nbytes) <= BUCKET:
+        if sum(self._experiment.clock_task.backward.leaf_nbytes) <= DDP_BUCKET_NBYTES:
             return {}
-        for keys in _OVERLAP:
+        for keys in _OVERLAP_SETTINGS:
             if self._can_run(baseline._replace(strategy={**baseline.strategy, **keys})):
                 return keys
         return {}
 
     def _has_required_keys(self, entry: PlanCandidate) -> bool:
         is_lost = any(fault.may_lose_ranks for fault in self._experiment.faults) and not self._experiment.may_restart
-        required = (*_REQUIRED, "on_peer_loss") if is_lost else _REQUIRED
-        if lacking := [key for key in required if key in self._inherited and key not in _keys_of(entry)]:
+        required = (*_REQUIRED_KEYS, "on_peer_loss") if is_lost else _REQUIRED_KEYS
+        if lacking := [key for key in required if key in self._inherited and key not in _strategy_keys(entry)]:
             self.left_out[entry.method] = f"it has no strategy.{lacking[0]}"
         return not lacking
 
-    def _variant(self, entry: PlanCandidate) -> Variant:
+    def _build_variant(self, entry: PlanCandidate) -> MethodVariant:
         """Build a variant from an entry, adding each group of inherited keys that keeps the scenario valid."""
-        known = _keys_of(entry)
+        known = _strategy_keys(entry)
 
         def extended(entry: PlanCandidate, *keys: str) -> PlanCandidate:
-            given = {key: value for key, value in self._inherited.items() if key in keys and key in known}
-            return entry._replace(strategy={**given, **entry.strategy, **(given if "algorithm" in keys else {})})
+            inherited = {key: value for key, value in self._inherited.items() if key in keys and key in known}
+            return entry._replace(
+                strategy={**inherited, **entry.strategy, **(inherited if "algorithm" in keys else {})}
+            )
 
-        tries = list(_ways_to_survive(extended(entry, *_FIRST)))
-        entry = next((each for each in tries if self._read(_setting(each))), tries[0])
-        for keys in (*(_EXCHANGE if "algorithm" in known else ()), *((key,) for key in _OPTIONAL)):
-            if (more := extended(entry, *keys)) != entry and self._read(_setting(more)):
+        tries = list(_peer_loss_fallbacks(extended(entry, *_PRIORITY_KEYS)))
+        entry = next((option for option in tries if self._try_read(_setting(option))), tries[0])
+        for keys in (*(_ALGORITHM_KEY_GROUPS if "algorithm" in known else ()), *((key,) for key in _OPTIONAL_KEYS)):
+            if (more := extended(entry, *keys)) != entry and self._try_read(_setting(more)):
                 entry = more
-        return Variant(
+        return MethodVariant(
             entry.method,
             entry.detail,
             _setting(entry),
@@ -170,25 +174,27 @@ class Candidates:
             replicas=self._replicas if entry.method == PER_SITE else (),
         )
 
-    def _own(self) -> Variant:
+    def _ensure_scenario_variant(self) -> MethodVariant:
         """Return the variant that equals the scenario's method; if there is none, add one."""
         base, baseline = self._base, self.variants[0]
         for i, variant in enumerate(self.variants):
-            if (found := self._read(variant.setting_at(0))) and _method(found) == _method(base):
+            if (resolved := self._try_read(variant.setting_at(0))) and _method_signature(resolved) == _method_signature(
+                base
+            ):
                 self.variants[i] = replace(variant, is_reserve=False)
                 return self.variants[i]
         kinds = [kind for kind in (base.strategy.kind, base.codec.kind) if kind != "identity"]
-        own = (
-            Variant(baseline.method, "your keys")
+        added = (
+            MethodVariant(baseline.method, "your keys")
             if kinds == ["all_reduce"]
-            else Variant(f"your {' with '.join(kinds)}")
+            else MethodVariant(f"your {' with '.join(kinds)}")
         )
-        self.variants.append(compressed_alike(own, base, self._read))
+        self.variants.append(with_scaled_rank(added, base, self._try_read))
         return self.variants[-1]
 
 
-def _keys_of(entry: PlanCandidate) -> set[str]:
-    return {each.name for each in FAMILIES["strategies"][entry.strategy["kind"]].parameters}
+def _strategy_keys(entry: PlanCandidate) -> set[str]:
+    return {parameter.name for parameter in FAMILIES["strategies"][entry.strategy["kind"]].parameters}
 
 
 def _setting(entry: PlanCandidate) -> dict[str, str]:
@@ -196,7 +202,7 @@ def _setting(entry: PlanCandidate) -> dict[str, str]:
     return {key: as_yaml(value) for key, value in parts.items()}
 
 
-def _ways_to_survive(entry: PlanCandidate) -> Iterator[PlanCandidate]:
+def _peer_loss_fallbacks(entry: PlanCandidate) -> Iterator[PlanCandidate]:
     """Yield an entry, then fallbacks for servers that cannot wait for lost peers or that need a quorum."""
     yield entry
     if "on_peer_loss" in entry.strategy:
@@ -205,5 +211,5 @@ def _ways_to_survive(entry: PlanCandidate) -> Iterator[PlanCandidate]:
         )
 
 
-def _method(found: Scenario) -> tuple[str, ...]:
-    return repr(found.strategy), repr(found.codec), repr(found.optimizer)
+def _method_signature(resolved: Scenario) -> tuple[str, ...]:
+    return repr(resolved.strategy), repr(resolved.codec), repr(resolved.optimizer)

@@ -16,29 +16,29 @@ from typing import Any, Final
 from psgdsim import scenario
 from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.csv_files import table_text
+from psgdsim.base.io.csv_files import dicts_to_csv
 from psgdsim.models.base import Model
 from psgdsim.planning import arguments, figure, text
 from psgdsim.planning import notes as remarks
-from psgdsim.planning.answer import Plan, PlanRuns, candidates_of, first_of_each, missed_of
-from psgdsim.planning.candidates import Candidates
-from psgdsim.planning.long_search import LongSearch
-from psgdsim.planning.meter import Meter
-from psgdsim.planning.methods import Variant, merged, value_at
-from psgdsim.planning.networks import about_network
-from psgdsim.planning.search import MAX_LEADERS, Objective, Search
-from psgdsim.planning.trials import Runs, Trial, Trials
+from psgdsim.planning.answer import Plan, PlanRuns, first_per_method, missed_points, reached_points
+from psgdsim.planning.candidates import PlanVariants
+from psgdsim.planning.long_search import LargeModelSearch
+from psgdsim.planning.meter import PlanProgress
+from psgdsim.planning.methods import MethodVariant, merge_settings, value_at
+from psgdsim.planning.networks import network_notes
+from psgdsim.planning.search import MAX_FINALISTS, MethodSearch, Objective
+from psgdsim.planning.trials import PlanRunStore, Trial, TrialRunner
 from psgdsim.planning.widths import read_wider
-from psgdsim.report.compare.plans import ANSWER, LISTING, Listing, is_plan
+from psgdsim.report.compare.plans import ANSWER_FILE, LISTING_FILE, PlanListing, is_plan
 from psgdsim.runs.console import console
 from psgdsim.runs.results import write_text
-from psgdsim.runs.sweeps.executors import fitting, use_executor
-from psgdsim.runs.sweeps.plan import Source, as_assignments
-from psgdsim.runs.sweeps.run import session
+from psgdsim.runs.sweeps.executors import choose_executor, use_executor
+from psgdsim.runs.sweeps.plan import ScenarioSource, as_assignments
+from psgdsim.runs.sweeps.run import sweep_session
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
-from psgdsim.scenario.reading.objects import Data, WithObjects, given_objects, held_objects
+from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.reading.spelling import standard_setting
 from psgdsim.scenario.sweep import read_assignments
@@ -48,16 +48,16 @@ from psgdsim.scenario.yaml.writer import write
 SEARCH_SHARE: Final = 0.7
 """After this share of the budget, no new candidate or seed is begun."""
 
-WITH_RESERVES: Final = 1.6
+RESERVE_WORK_FACTOR: Final = 1.6
 """Variants in reserve and longer runs usually multiply the work by this factor."""
 
-NEAR_THE_END: Final = 0.85
+TARGET_STEP_SHARE: Final = 0.85
 """With `timed_as`, the default target is what the tuned baseline has reached after this share of its run."""
 
 
-@holding_code
+@pins_digests
 def plan(
-    source: Source,
+    source: ScenarioSource,
     over: Mapping[str, str | Sequence[Any]] | None = None,
     *,
     model: Model | None = None,
@@ -119,26 +119,26 @@ def plan(
     arguments.check_arguments(target_loss, target, metric, minimise, seeds)
     overrides = assignments_of(overrides)
     with console(quiet=quiet, announce=announce, progress=False):  # reading may reload a plugin, and says so
-        source = WithObjects(source, held_objects(source) | given_objects(model, data))
+        source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
         base, notes = scenario.read(source, overrides), list[str](source.notes)
-        source.say_readings()
+        source.log_interpretations()
     metric, target = (
-        ("test_loss", target_loss) if target_loss is not None else arguments.target_of(base, metric, target)
+        ("test_loss", target_loss) if target_loss is not None else arguments.resolve_target(base, metric, target)
     )
     changes = dict(starmap(standard_setting, read_assignments(overrides, override_label("").strip()).items()))
     common, criterion, experiment = arguments.common_changes(source, base, changes, metric, notes)
-    candidates, steps = Candidates(source, common, base, experiment, axis), int(experiment.task.schedule.last_step)
-    arguments.check_axis(source, merged(common, candidates.variants[0].setting), axis)
+    candidates, steps = PlanVariants(source, common, base, experiment, axis), int(experiment.task.schedule.last_step)
+    arguments.check_axis(source, merge_settings(common, candidates.variants[0].setting), axis)
     second = read_wider(source, base, common, wider)
     folder = Path("runs") / f"{base.name}-plan" if out is None else Path(out)
-    meter = Meter(deadline=started + limit)
+    meter = PlanProgress(deadline=started + limit)
     with (
-        console(quiet=quiet, announce=announce, progress=progress) as shown,
+        console(quiet=quiet, announce=announce, progress=progress) as output,
         use_executor(executor) as place,
-        session(
+        sweep_session(
             folder,
             "sim",
-            fitting(place, source.objects, candidates.scenarios(), "sim", jobs),
+            choose_executor(place, source.objects, candidates.scenarios(), "sim", jobs),
             jobs,
             is_quiet=True,
             recompute_old=recompute_old,
@@ -146,68 +146,70 @@ def plan(
         ) as run,
     ):
         if not is_plan(folder):
-            write_text(folder / ANSWER, "the plan has not ended; repeat its command to continue it\n")
-        (folder / LISTING).unlink(missing_ok=True)
-        trials = Trials(source, common, axis, Runs(folder, run, meter), criterion, steps)
-        kind = Search if base.timed_as is None else partial(LongSearch, wider=second)
+            write_text(folder / ANSWER_FILE, "the plan has not ended; repeat its command to continue it\n")
+        (folder / LISTING_FILE).unlink(missing_ok=True)
+        trials = TrialRunner(source, common, axis, PlanRunStore(folder, run, meter), criterion, steps)
+        kind = MethodSearch if base.timed_as is None else partial(LargeModelSearch, wider=second)
         search = kind(trials, steps, minimise, lambda: time.monotonic() - started > SEARCH_SHARE * limit)
         baseline = search.admit(candidates.variants[:1])[0]
         _prepare(search, candidates, seeds)
-        trials.aim(_default_target(search, baseline, notes) if target is None else target)
-        _explore(search, candidates, seeds)
-        found = _answer(search, base, folder)
-        notes[:0] = _notes(found, search, candidates, base, second)
-    notes += remarks.effort(search, time.monotonic() - started)
+        trials.set_target(_default_target(search, baseline, notes) if target is None else target)
+        _run_search(search, candidates, seeds)
+        result = _build_plan(search, base, folder)
+        notes[:0] = _collect_notes(result, search, candidates, base, second)
+    notes += remarks.effort_notes(search, time.monotonic() - started)
     diagnostics = with_code("plan-detail", notes)
-    found = replace(found, notes=tuple(diagnostics), samples=trials.runs.samples)
-    listing = _listing(found, trials)
-    _write(found, source, listing)
+    result = replace(result, notes=tuple(diagnostics), samples=trials.runs.samples)
+    listing = _build_listing(result, trials)
+    _write_results(result, source, listing)
     for warning in (note for note in diagnostics if note.is_warning):
-        shown.say(warning)
-    return replace(found, _runs=PlanRuns(folder, listing=listing))
+        output.say(warning)
+    return replace(result, _runs=PlanRuns(folder, listing=listing))
 
 
-def _prepare(search: Search, candidates: Candidates, seeds: int) -> None:
+def _prepare(search: MethodSearch, candidates: PlanVariants, seeds: int) -> None:
     """Admit the variants that are tried first, choose their algorithms, and forecast the work."""
-    search.admit(each for each in candidates.variants[1:] if not each.is_reserve)
+    search.admit(variant for variant in candidates.variants[1:] if not variant.is_reserve)
     search.choose_algorithms(search.variants)
-    has_reserves = any(each.is_reserve for each in candidates.variants)
-    work = sum(map(search.work_of, search.variants)) * (WITH_RESERVES if has_reserves else 1)
-    search.meter.expect(work + _final_work(search, seeds))
+    has_reserves = any(variant.is_reserve for variant in candidates.variants)
+    work = sum(map(search.expected_work, search.variants)) * (RESERVE_WORK_FACTOR if has_reserves else 1)
+    search.meter.expect_work(work + _finalist_work(search, seeds))
 
 
-def _final_work(search: Search, seeds: int) -> float:
+def _finalist_work(search: MethodSearch, seeds: int) -> float:
     """Return the runs that the finalists usually need: four probes each, and further seeds at each value."""
-    num_finalists = min(len(search.variants), MAX_LEADERS + len(search.indices))
+    num_finalists = min(len(search.variants), MAX_FINALISTS + len(search.indices))
     return num_finalists * (4 + (seeds - 1) * len(search.indices))
 
 
-def _explore(search: Search, candidates: Candidates, seeds: int) -> None:
+def _run_search(search: MethodSearch, candidates: PlanVariants, seeds: int) -> None:
     """Run all stages of a search."""
     trials, (baseline, *others), horizon = search.trials, candidates.variants, search.tuning.horizon
     search.tune([baseline], horizon // 4)
     best = search.best(baseline.method, middle := len(search.indices) // 2)
     first_steps = (horizon // 2 if best is None else trials[Trial(best, middle)].steps) // 2
     search.tune(search.variants[1:], first_steps)
-    if candidates.own in search.variants:
-        search.enter(Trial(search.tuning.as_written(candidates.own), index) for index in search.indices)
+    if candidates.scenario_variant in search.variants:
+        search.measure_trials(
+            Trial(search.tuning.scenario_arm(candidates.scenario_variant), index) for index in search.indices
+        )
     search.race()
-    search.widen(others, first_steps)
-    search.meter.expect(_final_work(search, seeds))
-    search.decide(baseline.method, seeds)
+    search.try_reserves(others, first_steps)
+    search.meter.expect_work(_finalist_work(search, seeds))
+    search.settle_finalists(baseline.method, seeds)
     if not any(progress.run for progress in trials.progress.values()):
         raise PsgdsimError(f"every run failed: {next(iter(trials.errors.values()))}")
 
 
-def _default_target(search: Search, baseline: Variant, notes: list[str]) -> float:
+def _default_target(search: MethodSearch, baseline: MethodVariant, notes: list[str]) -> float:
     """Return the metric value that the baseline reaches, rounded to three digits towards the easier side."""
     trials, tuning, middle = search.trials, search.tuning, len(search.indices) // 2
-    search.meter.enter(f"running {baseline.method}, for a target")
+    search.meter.start_stage(f"running {baseline.method}, for a target")
     if trials.scenario(baseline, middle).timed_as is None:
-        trial, until, how = Trial(tuning.own_arm(baseline), middle), trials.steps, "at the scenario's learning rate"
+        trial, until, how = Trial(tuning.initial_arm(baseline), middle), trials.steps, "at the scenario's learning rate"
     else:
-        [trial] = tuning.best(tuning.rates([(baseline, middle)], trials.steps)[0])
-        until, how = math.ceil(NEAR_THE_END * trials.steps), f"of {trials.steps}, at its best learning rate"
+        [trial] = tuning.best(tuning.probe_rates([(baseline, middle)], trials.steps)[0])
+        until, how = math.ceil(TARGET_STEP_SHARE * trials.steps), f"of {trials.steps}, at its best learning rate"
     trials.measure({trial: trials.steps})
     merit = trials.merit(run, until) if (run := trials[trial].run) else -math.inf
     if not math.isfinite(merit):
@@ -222,65 +224,67 @@ def _default_target(search: Search, baseline: Variant, notes: list[str]) -> floa
 # --- the answer -----------------------------------------------------------------------------------------------
 
 
-def _answer(search: Search, base: Scenario, folder: Path) -> Plan:
+def _build_plan(search: MethodSearch, base: Scenario, folder: Path) -> Plan:
     trials, axis = search.trials, search.trials.axis
     target = f"{trials.criterion.metric} {'≥' if trials.criterion.goal == 'max' else '≤'} {trials.target:g}"
     if base.timed_as is not None:
         target += f" of the small model, timed as {base.timed_as.parameters:,} parameters"
-    every = [list(candidates_of(search, index)) for index in search.indices]
+    reached = [list(reached_points(search, index)) for index in search.indices]
     return Plan(
         folder,
         target,
         search.objective,
         axis,
-        tuple(map(first_of_each, every)),
+        tuple(map(first_per_method, reached)),
         search.variants[0].method,
-        missed=tuple(missed_of(search, index) for index in search.indices),
-        candidates=tuple({point.name: point for _, point in pairs} for pairs in every),
+        missed=tuple(missed_points(search, index) for index in search.indices),
+        candidates=tuple({point.name: point for _, point in pairs} for pairs in reached),
         is_timed=base.timed_as is not None,
         own=axis.nearest(value_at(base.model_dump(mode="json"), axis.key)),
     )
 
 
-def _notes(found: Plan, search: Search, candidates: Candidates, base: Scenario, wider: Mapping[str, str]) -> list[str]:
+def _collect_notes(
+    result: Plan, search: MethodSearch, candidates: PlanVariants, base: Scenario, wider: Mapping[str, str]
+) -> list[str]:
     return [
-        *remarks.own_method(found, search, candidates.own),
-        *remarks.doubts(found, search),
-        *with_code("uncertain-plan", remarks.cautions(found, base, search.trials.steps, wider)),
-        *with_code("uncertain-plan", remarks.missing_bands(found, search)),
-        *about_network(search, found.own),
+        *remarks.scenario_method_notes(result, search, candidates.scenario_variant),
+        *remarks.winner_warnings(result, search),
+        *with_code("uncertain-plan", remarks.realism_warnings(result, base, search.trials.steps, wider)),
+        *with_code("uncertain-plan", remarks.missing_bands(result, search)),
+        *network_notes(search, result.own),
         *candidates.notes,
-        *remarks.omissions(found, search, candidates),
+        *remarks.omissions(result, search, candidates),
     ]
 
 
-def _listing(found: Plan, trials: Trials) -> Listing:
+def _build_listing(result: Plan, trials: TrialRunner) -> PlanListing:
     """Return the listing from which `compare` and `report` reproduce the plan's answer."""
     runs: dict[str, dict[str, str]] = {}
     best: list[str] = []
-    for index, points in enumerate(found.points):
-        close = {next(iter(points), ""), *found.rivals(index), *found.undecided(index)}
-        for method in found.methods(index):
-            names = [folder.name for folder in found.point(method, index).folders]
-            runs |= {name: {"method": method, **found.axis.setting(index)} for name in names}
+    for index, points in enumerate(result.points):
+        close = {next(iter(points), ""), *result.rivals(index), *result.undecided(index)}
+        for method in result.methods(index):
+            names = [folder.name for folder in result.point(method, index).folders]
+            runs |= {name: {"method": method, **result.axis.setting(index)} for name in names}
             if method in close:
                 best += names
-    question = trials.criterion.metric, trials.target, found.axis.key
-    return Listing(*question, text.winners(found), runs, best, found.objective)
+    question = trials.criterion.metric, trials.target, result.axis.key
+    return PlanListing(*question, text.winners(result), runs, best, result.objective)
 
 
-def _write(found: Plan, source: Source, listing: Listing) -> None:
+def _write_results(result: Plan, source: ScenarioSource, listing: PlanListing) -> None:
     """Write the table, the plot, the text, and the winner at the value that is closest to the scenario's own."""
-    for name in ("winner.yaml", *text.PLOTS):
-        (found.folder / name).unlink(missing_ok=True)
-    write_text(found.folder / "plan.csv", table_text([], list(text.rows(found))))
-    listing.write(found.folder)
-    if winner := next(iter(found.points[found.own].values()), None):
+    for name in ("winner.yaml", *text.PLOT_FILES):
+        (result.folder / name).unlink(missing_ok=True)
+    write_text(result.folder / "plan.csv", dicts_to_csv([], list(text.rows(result))))
+    listing.write(result.folder)
+    if winner := next(iter(result.points[result.own].values()), None):
         _, written = scenario.read_as_written(source, as_assignments(winner.setting))
         keys = {key: value for key, value in parse(written, "").data.items() if value is not None}
-        title = "the first of several that may win" if found.undecided(found.own) else "the winner"
-        comment = f"# {text.spelled_out(winner.name)}: {title} for {found.target}"
-        write_text(found.folder / "winner.yaml", f"{comment}\n{write(keys)}")
-    if any(found.points):
-        figure.save(found, [found.folder / name for name in text.PLOTS])
-    write_text(found.folder / ANSWER, "\n".join(text.all_lines(found)) + "\n")
+        title = "the first of several that may win" if result.undecided(result.own) else "the winner"
+        comment = f"# {text.long_name(winner.name)}: {title} for {result.target}"
+        write_text(result.folder / "winner.yaml", f"{comment}\n{write(keys)}")
+    if any(result.points):
+        figure.save(result, [result.folder / name for name in text.PLOT_FILES])
+    write_text(result.folder / ANSWER_FILE, "\n".join(text.all_lines(result)) + "\n")

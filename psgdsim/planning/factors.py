@@ -9,14 +9,14 @@ from typing import Any, Final
 
 from psgdsim.base.units import time_text
 from psgdsim.planning.large_models import scales_rank
-from psgdsim.planning.standings import Standings
+from psgdsim.planning.standings import PlanStandings
 from psgdsim.report.units import bytes_text
 
 MAX_VALUES: Final = 5
 """The most values of the setting in the table; `plan.csv` has all."""
 
 
-def table(plan: Standings) -> list[list[str]]:
+def table(plan: PlanStandings) -> list[list[str]]:
     """Return the steps of each method's best candidate, and its cost of a step with the break-even."""
     indices = [i for i in range(len(plan.points)) if plan.baseline in plan.points[i]]
     indices = indices[:: math.ceil(len(indices) / MAX_VALUES) or 1]
@@ -28,11 +28,11 @@ def table(plan: Standings) -> list[list[str]]:
     body = [
         [
             name,
-            _steps(plan, method, own),
-            _rounds(plan, method, own[0]),
-            *(_cost(plan, method, i) if i in own else "" for i in indices),
+            _steps_cell(plan, method, row_indices),
+            _rounds_cell(plan, method, row_indices[0]),
+            *(_cost_cell(plan, method, i) if i in row_indices else "" for i in indices),
         ]
-        for (name, method, _), own in rows.items()
+        for (name, method, _), row_indices in rows.items()
     ]
     body.sort(key=lambda row: (not row[0].startswith(plan.baseline), row[0].lower()))
     return (
@@ -42,7 +42,7 @@ def table(plan: Standings) -> list[list[str]]:
     )
 
 
-def caption(plan: Standings) -> str:
+def caption(plan: PlanStandings) -> str:
     """Return the caption of `table`."""
     return (
         f"steps: guessed from small models, relative to those of {plan.baseline}; further columns: the simulated "
@@ -50,31 +50,31 @@ def caption(plan: Standings) -> str:
     )
 
 
-def _cost(plan: Standings, method: str, index: int) -> str:
+def _cost_cell(plan: PlanStandings, method: str, index: int) -> str:
     text = time_text if plan.objective == "time" else bytes_text
     even = "" if method == plan.baseline else f" ({plan.break_even(method, index):.3g})"
     return text(plan.point(method, index).per_step(plan.objective)) + even
 
 
-def _steps(plan: Standings, method: str, indices: list[int]) -> str:
+def _steps_cell(plan: PlanStandings, method: str, indices: list[int]) -> str:
     if method == plan.baseline:
         return f"1 ({fmean(plan.point(method, indices[0]).steps):.0f} steps)"
     ends = [end for index in indices for end in plan.steps(method, index)]
-    return _span(min(ends), max(ends))
+    return _format_range(min(ends), max(ends))
 
 
-def _rounds(plan: Standings, method: str, index: int) -> str:
+def _rounds_cell(plan: PlanStandings, method: str, index: int) -> str:
     band = plan.point(method, index).band
     if band:
         return ", ".join(map(str, band.rounds))
     return "" if method == plan.baseline else "short run"
 
 
-def _span(low: float, high: float) -> str:
+def _format_range(low: float, high: float) -> str:
     return f"{low:.2f} or more" if high == math.inf else " to ".join(dict.fromkeys([f"{low:.2f}", f"{high:.2f}"]))
 
 
-def sentences(plan: Standings) -> Iterator[str]:
+def sentences(plan: PlanStandings) -> Iterator[str]:
     """Yield the leader's break-evens against the baseline and undecided rivals, then compression ratios."""
     for index, points in enumerate(plan.points):
         first = next(iter(points), "")
@@ -84,26 +84,26 @@ def sentences(plan: Standings) -> Iterator[str]:
             rivals = [*dict.fromkeys([plan.baseline, *rivals])]
         for rival in rivals:
             yield at + (
-                _break_even(plan, index, rival, first)
+                _break_even_sentence(plan, index, rival, first)
                 if first == plan.baseline
-                else _break_even(plan, index, first, rival)
+                else _break_even_sentence(plan, index, first, rival)
             )
-    every = [point for points in (*plan.points, *plan.missed) for point in points.values()]
-    named = {point.name.partition(", rate ")[0]: point.compression for point in every}
-    if ratios := [f"{name}: {each[0]:.3g} and {each[1]:.3g}" for name, each in named.items() if each]:
-        how = " (ranks grow with the width)" if any(scales_rank(point.setting) for point in every) else ""
+    all_points = [point for points in (*plan.points, *plan.missed) for point in points.values()]
+    named = {point.name.partition(", rate ")[0]: point.compression for point in all_points}
+    if ratios := [f"{name}: {pair[0]:.3g} and {pair[1]:.3g}" for name, pair in named.items() if pair]:
+        how = " (ranks grow with the width)" if any(scales_rank(point.setting) for point in all_points) else ""
         yield f"compression of the small and the large model{how}: {'; '.join(ratios)}"
 
 
-def _break_even(plan: Standings, index: int, method: str, rival: str) -> str:
+def _break_even_sentence(plan: PlanStandings, index: int, method: str, rival: str) -> str:
     (low, high), (rival_low, rival_high) = plan.steps(method, index), plan.steps(rival, index)
     return (
         f"{method} beats {rival} if it needs fewer than {plan.break_even(method, index, rival):.3g} times its steps; "
-        f"the small models needed {_span(low / rival_high, high / rival_low)} times"
+        f"the small models needed {_format_range(low / rival_high, high / rival_low)} times"
     )
 
 
-def columns(plan: Standings, method: str, index: int) -> dict[str, Any]:
+def columns(plan: PlanStandings, method: str, index: int) -> dict[str, Any]:
     """Return the further columns of `plan.csv`."""
     has_baseline = plan.baseline in plan.points[index]
     low, high = plan.steps(method, index) if has_baseline else (None, None)

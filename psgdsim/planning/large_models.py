@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.planning.methods import Variant
+from psgdsim.planning.methods import MethodVariant
 from psgdsim.runs.results import StoredRun
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.codec_facts import has_rank
@@ -23,7 +23,7 @@ MAX_PERIOD: Final = 128
 _SCALE_RANK: Final = "timed_as.scale_rank"
 
 
-def check_learns(base: Scenario) -> None:
+def check_trainable(base: Scenario) -> None:
     """Raise `ScenarioError` if the scenario has a script, or a model without values."""
     refuse_script(base)
     if not base.model.build().has_values:
@@ -32,17 +32,19 @@ def check_learns(base: Scenario) -> None:
         )
 
 
-def compressed_alike(variant: Variant, base: Scenario, read: Callable[[Setting], Scenario | None]) -> Variant:
+def with_scaled_rank(
+    variant: MethodVariant, base: Scenario, read: Callable[[Setting], Scenario | None]
+) -> MethodVariant:
     """Let the rank of a variant's codec grow with the large model's width, unless the user has decided.
 
     `read` returns the scenario with some changes, or None if that is not valid.
     """
     if base.timed_as is None:
         return variant
-    own = read(variant.setting)
-    if own is None or own.timed_as is None or not has_rank(own.codec):
+    resolved = read(variant.setting)
+    if resolved is None or resolved.timed_as is None or not has_rank(resolved.codec):
         return variant
-    if "scale_rank" in own.timed_as.model_fields_set:
+    if "scale_rank" in resolved.timed_as.model_fields_set:
         return variant
     return replace(variant, setting={**variant.setting, _SCALE_RANK: "true"})
 

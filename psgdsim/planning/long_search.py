@@ -11,76 +11,81 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import fmean, geometric_mean
 
 from psgdsim.planning.large_models import MAX_PERIOD, MIN_ROUNDS
-from psgdsim.planning.lengths import MAX_TUNED, Lengths
+from psgdsim.planning.lengths import MAX_TUNED_STEPS, LongRuns
 from psgdsim.planning.libraries import library_of
-from psgdsim.planning.methods import Variant
-from psgdsim.planning.search import TIE, Band, Objective, Search
-from psgdsim.planning.trials import LONG_WORK, Arm, Trial, Trials
-from psgdsim.planning.widths import widened
+from psgdsim.planning.methods import MethodVariant
+from psgdsim.planning.search import TIE_RATIO, MethodSearch, Objective, StepRatioBand
+from psgdsim.planning.trials import LONG_STEP_WORK, SearchArm, Trial, TrialRunner
+from psgdsim.planning.widths import widen_trial
 
 
-class LongSearch(Search):
+class LargeModelSearch(MethodSearch):
     """A search that ranks arms by the middle of their bands; `wider` defines a second small model."""
 
     def __init__(
-        self, trials: Trials, horizon: int, objective: Objective, is_late: Callable[[], bool], wider: Mapping[str, str]
+        self,
+        trials: TrialRunner,
+        horizon: int,
+        objective: Objective,
+        is_late: Callable[[], bool],
+        wider: Mapping[str, str],
     ) -> None:
         super().__init__(trials, horizon, objective, is_late)
-        self._lengths = Lengths(trials, {})
-        self._wider = Lengths(trials, wider) if wider else None
-        self._tried: set[tuple[Variant, int]] = set()
-        self._bands: dict[tuple[Variant, int], tuple[Arm, Band]] = {}
+        self._long_runs = LongRuns(trials, {})
+        self._wider = LongRuns(trials, wider) if wider else None
+        self._tried: set[tuple[MethodVariant, int]] = set()
+        self._bands: dict[tuple[MethodVariant, int], tuple[SearchArm, StepRatioBand]] = {}
         self._references: dict[int, Trial] = {}
 
     # --- costs ------------------------------------------------------------------------------------------------
 
-    def band(self, arm: Arm, index: int) -> Band | None:
+    def band(self, arm: SearchArm, index: int) -> StepRatioBand | None:
         """Return an arm's relative steps in long runs; None if the arm has had no long runs."""
-        own, band = self._bands.get(self._key(arm.variant, index), (None, None))
-        return band if own == arm else None
+        band_arm, band = self._bands.get(self._band_key(arm.variant, index), (None, None))
+        return band if band_arm == arm else None
 
-    def arms(self, index: int) -> list[Arm]:
+    def arms(self, index: int) -> list[SearchArm]:
         """Return the measured arms at one axis value; an arm with a band replaces its variant's other arms."""
-        every = super().arms(index)
-        settled = {arm.variant for arm in every if self.band(arm, index)}
-        return [arm for arm in every if arm.variant not in settled or self.band(arm, index)]
+        measured = super().arms(index)
+        settled = {arm.variant for arm in measured if self.band(arm, index)}
+        return [arm for arm in measured if arm.variant not in settled or self.band(arm, index)]
 
-    def score(self, arm: Arm, index: int) -> float:
+    def score(self, arm: SearchArm, index: int) -> float:
         """Return the cost in the middle of an arm's band; without a band, the cost of the short runs."""
-        band, own = self.band(arm, index), super().score(arm, index)
-        if band is None or own == math.inf or self._baseline(index) is None:
-            return own
+        band, short_score = self.band(arm, index), super().score(arm, index)
+        if band is None or short_score == math.inf or self._baseline(index) is None:
+            return short_score
         return self._cost_at(arm, index, geometric_mean(band.ratios))
 
-    def steady_seconds(self, arm: Arm, index: int) -> float | None:
+    def steady_seconds(self, arm: SearchArm, index: int) -> float | None:
         """Return the time of a step in a long run, where a few rounds would distort it [s]."""
-        own, seconds = self.trials.scenario(arm.variant, index), self.trials.exchange(arm.variant, index).seconds
-        is_steady = not (own.faults or own.changes or own.checkpoint)
+        resolved, seconds = self.trials.scenario(arm.variant, index), self.trials.exchange(arm.variant, index).seconds
+        is_steady = not (resolved.faults or resolved.changes or resolved.checkpoint)
         return seconds if is_steady and self.trials.period(arm.variant) > 1 and seconds < math.inf else None
 
-    def _key(self, variant: Variant, index: int) -> tuple[Variant, int]:
-        return variant, self.home(variant, index)
+    def _band_key(self, variant: MethodVariant, index: int) -> tuple[MethodVariant, int]:
+        return variant, self.training_index(variant, index)
 
-    def _baseline(self, index: int) -> Arm | None:
-        own = [arm for arm in super().arms(index) if arm.variant.method == self.variants[0].method]
-        scores = {arm: Search.score(self, arm, index) for arm in own}
-        return min((arm for arm in own if scores[arm] < math.inf), key=scores.__getitem__, default=None)
+    def _baseline(self, index: int) -> SearchArm | None:
+        arms = [arm for arm in super().arms(index) if arm.variant.method == self.variants[0].method]
+        scores = {arm: MethodSearch.score(self, arm, index) for arm in arms}
+        return min((arm for arm in arms if scores[arm] < math.inf), key=scores.__getitem__, default=None)
 
-    def _unit(self, index: int) -> float:
+    def _baseline_steps(self, index: int) -> float:
         """Return the baseline's steps to the target."""
         baseline = self._baseline(index)
-        return fmean(each.steps for each in self.measured(baseline, index)) if baseline else math.inf
+        return fmean(seed.steps for seed in self.seed_results(baseline, index)) if baseline else math.inf
 
-    def _cost_at(self, arm: Arm, index: int, ratio: float) -> float:
+    def _cost_at(self, arm: SearchArm, index: int, ratio: float) -> float:
         """Return an arm's cost if it needs `ratio` times the baseline's steps."""
-        return ratio * self._unit(index) * self.per_step(arm, index)
+        return ratio * self._baseline_steps(index) * self.per_step(arm, index)
 
     # --- the contenders -----------------------------------------------------------------------------------------
 
-    def work_of(self, variant: Variant) -> float:
+    def expected_work(self, variant: MethodVariant) -> float:
         """Return the work that a variant probably needs, with four runs of the first length and one of the second."""
         length = self._first_length(variant) if self.trials.period(variant) <= MAX_PERIOD else 0
-        return super().work_of(variant) + 6 * LONG_WORK * length / self.trials.steps
+        return super().expected_work(variant) + 6 * LONG_STEP_WORK * length / self.trials.steps
 
     def race(self) -> None:
         """Give long runs to the arms that could win, and more steps to unfinished arms ahead of the winner."""
@@ -88,66 +93,70 @@ class LongSearch(Search):
         super().race()
         self._train_contenders()
         for (_, home), (arm, band) in list(self._bands.items()):
-            if len(self.measured(arm, home)) > band.num_seeds and not self.is_late():
+            if len(self.seed_results(arm, home)) > band.num_seeds and not self.is_over_budget():
                 self._add_band(Trial(arm, home))
 
-    def widen(self, variants: Sequence[Variant], first_steps: int) -> None:
+    def try_reserves(self, variants: Sequence[MethodVariant], first_steps: int) -> None:
         """Start each longer reserve period from a shorter period's settings, and tune the other reserves."""
         for variant in variants:
             shorter = [
-                Trial(arm, home) for (own, home), (arm, _) in self._bands.items() if own.method == variant.method
+                Trial(arm, home) for (other, home), (arm, _) in self._bands.items() if other.method == variant.method
             ]
             is_new = variant not in (*self.variants, *self.left_out)
-            if is_new and shorter and self.trials.period(shorter[0].arm.variant) > 1 and not self.is_late():
+            if is_new and shorter and self.trials.period(shorter[0].arm.variant) > 1 and not self.is_over_budget():
                 heirs = self.admit([variant])
                 self.choose_algorithms(heirs)
-                self.enter(each._replace(arm=each.arm._replace(variant=heir)) for heir in heirs for each in shorter)
+                self.measure_trials(
+                    trial._replace(arm=trial.arm._replace(variant=heir)) for heir in heirs for trial in shorter
+                )
         self.race()
-        super().widen(variants, first_steps)
+        super().try_reserves(variants, first_steps)
 
     def _train_contenders(self) -> None:
-        while hopes := sorted(self._hopes(), key=lambda pair: pair[0]):
-            if self.is_late():
+        while bounds := sorted(self._possible_winners(), key=lambda pair: pair[0]):
+            if self.is_over_budget():
                 return
-            arm, index, _ = hopes[0][1]
-            self._tried.add(key := self._key(arm.variant, index))
+            arm, index, _ = bounds[0][1]
+            self._tried.add(key := self._band_key(arm.variant, index))
             length = self._first_length(arm.variant)
-            self.meter.enter(f"training {arm.variant.name} for {length:,} and {2 * length:,} steps")
-            self._references.setdefault(key[1], self._reference(index))
-            self._add_band(self._retuned(Trial(arm, key[1])))
+            self.meter.start_stage(f"training {arm.variant.name} for {length:,} and {2 * length:,} steps")
+            self._references.setdefault(key[1], self._baseline_trial(index))
+            self._add_band(self._retune(Trial(arm, key[1])))
 
-    def _hopes(self) -> Iterator[tuple[float, Trial]]:
+    def _possible_winners(self) -> Iterator[tuple[float, Trial]]:
         """Yield (cost bound / best cost, trial) for trials that could win, overall or among library methods."""
         for index in self.indices:
             if self._baseline(index) is None:
                 continue
             arms = self._contenders(index)
             shipped = [arm for arm in arms if library_of(self.trials.scenario(arm.variant, index))]
-            yield from self._hopes_among(dict.fromkeys(arms, 1.0), index)
-            yield from self._hopes_among({arm: self.library_factor(arm, index) for arm in shipped}, index)
+            yield from self._possible_winners_among(dict.fromkeys(arms, 1.0), index)
+            yield from self._possible_winners_among({arm: self.library_factor(arm, index) for arm in shipped}, index)
 
-    def _hopes_among(self, factors: Mapping[Arm, float], index: int) -> Iterator[tuple[float, Trial]]:
+    def _possible_winners_among(self, factors: Mapping[SearchArm, float], index: int) -> Iterator[tuple[float, Trial]]:
         """Yield (cost bound / best cost, trial) for arms that could win once costs are scaled by `factors`."""
-        settled = [factor * self.score(arm, index) for arm, factor in factors.items() if not self._is_open(arm, index)]
+        settled = [
+            factor * self.score(arm, index) for arm, factor in factors.items() if not self._awaits_long_runs(arm, index)
+        ]
         best = min(settled, default=math.inf)
         for arm, factor in factors.items():
-            if self._is_open(arm, index) and (least := factor * self._least_cost(arm, index)) < best:
+            if self._awaits_long_runs(arm, index) and (least := factor * self._cost_lower_bound(arm, index)) < best:
                 yield least / best, Trial(arm, index)
 
-    def _is_open(self, arm: Arm, index: int) -> bool:
+    def _awaits_long_runs(self, arm: SearchArm, index: int) -> bool:
         variant = arm.variant
         is_affordable = self.trials.period(variant) <= MAX_PERIOD
-        is_new = self._key(variant, index) not in self._tried
+        is_new = self._band_key(variant, index) not in self._tried
         return is_new and is_affordable and variant.method != self.variants[0].method
 
-    def _least_cost(self, arm: Arm, index: int) -> float:
+    def _cost_lower_bound(self, arm: SearchArm, index: int) -> float:
         """Return an optimistic cost for an arm without long runs.
 
         The bound assumes the steps of a shorter period, or else of the baseline. The arm's measured cost caps it.
         """
         period, known = self.trials.period(arm.variant), self.trials[Trial(arm, index)]
         shorter = [
-            TIE * geometric_mean(band.ratios)
+            TIE_RATIO * geometric_mean(band.ratios)
             for other in self.arms(index)
             if other.variant.method == arm.variant.method and self.trials.period(other.variant) < period
             if (band := self.band(other, index))
@@ -158,30 +167,30 @@ class LongSearch(Search):
 
     # --- their long runs ----------------------------------------------------------------------------------------
 
-    def _first_length(self, variant: Variant) -> int:
+    def _first_length(self, variant: MethodVariant) -> int:
         period = self.trials.period(variant)
         return period * max(MIN_ROUNDS, math.ceil(self.trials.steps / period))
 
-    def _reference(self, index: int) -> Trial:
-        arm = self._baseline(index) or self.tuning.own_arm(self.variants[0])
-        return Trial(arm, self.home(arm.variant, index))
+    def _baseline_trial(self, index: int) -> Trial:
+        arm = self._baseline(index) or self.tuning.initial_arm(self.variants[0])
+        return Trial(arm, self.training_index(arm.variant, index))
 
-    def _retuned(self, trial: Trial) -> Trial:
+    def _retune(self, trial: Trial) -> Trial:
         """Tune a trial again if its long runs are longer: a few rounds favour too little outer momentum."""
         length = self._first_length(trial.arm.variant)
-        has_inherited = trial.arm.variant.is_reserve and length > MAX_TUNED
+        has_inherited = trial.arm.variant.is_reserve and length > MAX_TUNED_STEPS
         if length <= self.tuning.horizon or has_inherited:
             return trial
-        usual = trial.arm._replace(knobs=self.tuning.own_arm(trial.arm.variant).knobs)
-        return self._lengths.with_best_rate(self._lengths.best([trial, trial._replace(arm=usual)], length), length)
+        usual = trial.arm._replace(knobs=self.tuning.initial_arm(trial.arm.variant).knobs)
+        return self._long_runs.with_best_rate(self._long_runs.best([trial, trial._replace(arm=usual)], length), length)
 
     def _add_band(self, trial: Trial) -> None:
         """Compute a trial's band with all measured seeds, then measure the trial up to the target."""
         variant, reference = trial.arm.variant, self._references[trial.place]
-        length, num_seeds = self._first_length(variant), max(1, len(self.measured(trial.arm, trial.place)))
-        tried = [self._lengths.ratio(trial._replace(seed=seed), length, reference) for seed in range(num_seeds)]
+        length, num_seeds = self._first_length(variant), max(1, len(self.seed_results(trial.arm, trial.place)))
+        tried = [self._long_runs.step_ratio(trial._replace(seed=seed), length, reference) for seed in range(num_seeds)]
         firsts = [ratio for ratio in tried if ratio is not None]
-        second = self._lengths.ratio(trial, 2 * length, reference) if firsts else None
+        second = self._long_runs.step_ratio(trial, 2 * length, reference) if firsts else None
         if second is None or math.inf in (*firsts, second):
             stalls = f"more steps no longer improve {reference.arm.variant.method}"
             self.without_band[variant] = stalls if second is None else "a long run has failed"
@@ -189,13 +198,13 @@ class LongSearch(Search):
             return
         rounds = length // self.trials.period(variant)
         ends = geometric_mean(firsts), second
-        band = Band(ends, (rounds, 2 * rounds), num_seeds, self._wider_ratio(trial, length))
+        band = StepRatioBand(ends, (rounds, 2 * rounds), num_seeds, self._wider_ratio(trial, length))
         self._bands[variant, trial.place] = trial.arm, band
-        enough = self.tuning.rounded(variant, max(length, max(ends) * self.trials.steps))
-        self.trials.measure(dict.fromkeys(self.alike(trial), min(enough, 2 * length)))
+        enough = self.tuning.round_steps(variant, max(length, max(ends) * self.trials.steps))
+        self.trials.measure(dict.fromkeys(self.equivalent_trials(trial), min(enough, 2 * length)))
 
     def _wider_ratio(self, trial: Trial, length: int) -> float | None:
         if self._wider is None:
             return None
-        wide = self._wider.with_best_rate(widened(trial, self.trials, self._wider.at(length)), length)
-        return self._wider.ratio(wide, length, self._references[trial.place])
+        wide = self._wider.with_best_rate(widen_trial(trial, self.trials, self._wider.trials_of_length(length)), length)
+        return self._wider.step_ratio(wide, length, self._references[trial.place])

@@ -17,7 +17,7 @@ MIN_RUNS: Final = 5
 """The time left is not estimated from fewer runs, because the first ones compile."""
 
 
-class Meter:
+class PlanProgress:
     """The progress line of a plan. The unit of work is one run of the scenario's length.
 
     A search decides on its runs as it goes. So the time left is the expected work at the pace so far.
@@ -31,17 +31,17 @@ class Meter:
     def __init__(self, clock: Callable[[], float] = time.monotonic, deadline: float = math.inf) -> None:
         self._deadline = deadline
         self._clock = clock
-        self._started = self._shown = clock()
+        self._started = self._last_shown_at = clock()
         self._stage = ""
         self._num_runs = self._num_computed = 0
         self._expected = self._computed = 0.0
         self._queued: dict[str, float] = {}
 
-    def expect(self, work: float) -> None:
+    def expect_work(self, work: float) -> None:
         """Set the work that the rest of the plan probably needs."""
         self._expected = work
 
-    def enter(self, stage: str) -> None:
+    def start_stage(self, stage: str) -> None:
         """Show that a stage begins."""
         self._stage = stage
         self._show()
@@ -55,27 +55,27 @@ class Meter:
     def finish(self, key: str) -> None:
         """Record a run that has been computed."""
         if key in self._queued:
-            self._computed += self._take(key)
+            self._computed += self._dequeue(key)
             self._num_computed += 1
-        if self._clock() >= self._shown + INTERVAL:
+        if self._clock() >= self._last_shown_at + INTERVAL:
             self._show()
 
-    def reuse_rest(self) -> None:
+    def mark_rest_reused(self) -> None:
         """Record that the folder already had the other runs in the queue."""
         for key in list(self._queued):
-            self._take(key)
+            self._dequeue(key)
 
-    def _take(self, key: str) -> float:
+    def _dequeue(self, key: str) -> float:
         work = self._queued.pop(key)
         self._num_runs += 1
         self._expected -= work
         return work
 
     def _show(self) -> None:
-        self._shown = self._clock()
-        log_progress(f"runs: {self._num_runs}{self._left()}; {self._stage}")
+        self._last_shown_at = self._clock()
+        log_progress(f"runs: {self._num_runs}{self._time_left_text()}; {self._stage}")
 
-    def _left(self) -> str:
+    def _time_left_text(self) -> str:
         if self._num_computed < MIN_RUNS:
             return ""
         now = self._clock()

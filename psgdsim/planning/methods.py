@@ -6,14 +6,14 @@ import math
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import ScenarioError, shown
-from psgdsim.report.compare.ranking import RATE
-from psgdsim.report.units import magnitude
-from psgdsim.scenario.sweep import Setting, combinations, is_label, telling_keys
+from psgdsim.base.errors import ScenarioError, format_value
+from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
+from psgdsim.report.units import parse_magnitude
+from psgdsim.scenario.sweep import Setting, combinations, distinguishing_keys, is_label
 from psgdsim.scenario.sweep_section import Sweep
 
 
-class Knob(NamedTuple):
+class TunedParameter(NamedTuple):
     """A setting of a strategy that is tuned like the learning rate; without a ladder, in factors of about 3.
 
     A parameter with `is_local` changes the workers' local steps, so the learning rate is tuned again afterwards.
@@ -24,18 +24,18 @@ class Knob(NamedTuple):
     ladder: tuple[float, ...] = ()
     is_local: bool = False
 
-    def beside(self, value: float) -> list[float]:
+    def neighbours(self, value: float) -> list[float]:
         """Return the next smaller and the next larger value, as far as there are any."""
         if not self.ladder:
-            return [neighbour(value, -1), neighbour(value, 1)]
-        return [each for each in self.ladder if each < value][-1:] + [each for each in self.ladder if each > value][:1]
+            return [neighbour_rate(value, -1), neighbour_rate(value, 1)]
+        return [rung for rung in self.ladder if rung < value][-1:] + [rung for rung in self.ladder if rung > value][:1]
 
 
 KNOBS: Final = (
-    Knob("strategy.outer_momentum", "outer momentum", (0.0, 0.5, 0.9)),
-    Knob("strategy.outer_learning_rate", "outer rate", (0.2, 0.4, 0.7, 1.0, 1.5)),
-    Knob("strategy.server_optimizer.learning_rate", "server rate"),
-    Knob("strategy.proximal", "proximal", (0.001, 0.01, 0.1, 1.0), is_local=True),
+    TunedParameter("strategy.outer_momentum", "outer momentum", (0.0, 0.5, 0.9)),
+    TunedParameter("strategy.outer_learning_rate", "outer rate", (0.2, 0.4, 0.7, 1.0, 1.5)),
+    TunedParameter("strategy.server_optimizer.learning_rate", "server rate"),
+    TunedParameter("strategy.proximal", "proximal", (0.001, 0.01, 0.1, 1.0), is_local=True),
 )
 
 
@@ -47,7 +47,7 @@ def value_at(document: Any, key: str) -> Any:
 
 
 @dataclass(frozen=True)
-class Variant:
+class MethodVariant:
     """A method with all settings fixed, except the tuned settings.
 
     Attributes:
@@ -79,7 +79,7 @@ class Variant:
         """Return the variant's overrides at one axis value."""
         return {**self.setting, "strategy.replicas": str(self.replicas[index])} if self.replicas else self.setting
 
-    def knobs(self, document: Any) -> tuple[tuple[Knob, float], ...]:
+    def knobs(self, document: Any) -> tuple[tuple[TunedParameter, float], ...]:
         """Return the settings to tune besides the learning rate, with their values in the variant's scenario."""
         if value_at(document, "strategy.outer_optimizer"):  # it replaces the outer rate and momentum
             return ()
@@ -87,25 +87,27 @@ class Variant:
         return tuple((knob, value) for knob, value in values if value or value in knob.ladder)
 
 
-def of_sweep(section: Sweep, over: str, baseline: Variant) -> list[Variant]:
+def sweep_variants(section: Sweep, over: str, baseline: MethodVariant) -> list[MethodVariant]:
     """Return the baseline and a variant per sweep setting; labels, or else kinds, name the methods.
 
     A setting with the baseline's name takes its place.
     """
     rates: dict[tuple[tuple[str, str], ...], list[float]] = {}
     for setting in combinations(section, {}):
-        rest = tuple((key, value) for key, value in setting.items() if key not in (RATE, over, "seed"))
-        rates.setdefault(rest, []).extend([_rate(setting[RATE])] if RATE in setting else [])
+        rest = tuple((key, value) for key, value in setting.items() if key not in (LEARNING_RATE_KEY, over, "seed"))
+        rates.setdefault(rest, []).extend(
+            [_parse_rate(setting[LEARNING_RATE_KEY])] if LEARNING_RATE_KEY in setting else []
+        )
     settings = list(map(dict, rates))
-    details = [key for key in telling_keys(settings) if not is_label(key) and not key.endswith(".kind")]
+    details = [key for key in distinguishing_keys(settings) if not is_label(key) and not key.endswith(".kind")]
     variants = {baseline.name: baseline}
-    for setting, given in zip(settings, rates.values(), strict=True):
+    for setting, swept_rates in zip(settings, rates.values(), strict=True):
         changes = {key: value for key, value in setting.items() if not is_label(key)}
         names = [value for key, value in setting.items() if is_label(key)]
         names += [value for key, value in setting.items() if key.endswith(".kind") and not names]
         parts = [f"{key.rpartition('.')[2]} {setting[key]}" for key in details if key in setting]
         method, detail = (" ".join(names), ", ".join(parts)) if names else (", ".join(parts) or "as written", "")
-        variant = Variant(method, detail, changes, tuple(sorted({*given})), fixed=_named_knobs(changes))
+        variant = MethodVariant(method, detail, changes, tuple(sorted({*swept_rates})), fixed=_named_knobs(changes))
         variants[variant.name] = variant
     return list(variants.values())
 
@@ -115,31 +117,31 @@ def _named_knobs(changes: Setting) -> frozenset[str]:
     return frozenset(knob.key for knob in KNOBS if knob.key.split(".")[1] in text)
 
 
-def _rate(text: str) -> float:
-    if not 0 < (rate := magnitude(text)) < math.inf:
-        raise ScenarioError(f"sweep: {RATE}: expected a positive number; got {shown(text)}")
+def _parse_rate(text: str) -> float:
+    if not 0 < (rate := parse_magnitude(text)) < math.inf:
+        raise ScenarioError(f"sweep: {LEARNING_RATE_KEY}: expected a positive number; got {format_value(text)}")
     return rate
 
 
-def merged(*settings: Setting) -> dict[str, str]:
+def merge_settings(*settings: Setting) -> dict[str, str]:
     """Return several changes to a scenario as one; a later key also replaces the earlier keys within it.
 
     Example:
-        >>> merged({"codec.ratio": "0.1", "seed": "1"}, {"codec": "{kind: sign}"})
+        >>> merge_settings({"codec.ratio": "0.1", "seed": "1"}, {"codec": "{kind: sign}"})
         {'seed': '1', 'codec': '{kind: sign}'}
     """
-    found: dict[str, str] = {}
+    result: dict[str, str] = {}
     for setting in settings:
         within = tuple(f"{key}." for key in setting)
-        found = {key: value for key, value in found.items() if not key.startswith(within)} | dict(setting)
-    return found
+        result = {key: value for key, value in result.items() if not key.startswith(within)} | dict(setting)
+    return result
 
 
-def neighbour(rate: float, direction: int) -> float:
+def neighbour_rate(rate: float, direction: int) -> float:
     """Return the next smaller (-1) or larger (1) learning rate: about a factor of 3, and exactly 10 in two steps.
 
     Example:
-        >>> neighbour(0.01, 1), neighbour(0.03, 1), neighbour(0.005, -1), neighbour(0.0015, -1)
+        >>> neighbour_rate(0.01, 1), neighbour_rate(0.03, 1), neighbour_rate(0.005, -1), neighbour_rate(0.0015, -1)
         (0.03, 0.1, 0.002, 0.0005)
     """
     exact = rate * math.sqrt(10) ** direction

@@ -6,25 +6,25 @@ import math
 from collections.abc import Iterator, Sequence
 
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.planning.algorithms import is_open, needs_broadcast
-from psgdsim.planning.axis import Axis
-from psgdsim.planning.methods import Variant
-from psgdsim.planning.search import Search
-from psgdsim.planning.sites import clusters, sites_of
-from psgdsim.planning.tcp import about_tcp
+from psgdsim.planning.algorithms import may_choose_algorithm, needs_broadcast
+from psgdsim.planning.axis import PlanAxis
+from psgdsim.planning.methods import MethodVariant
+from psgdsim.planning.search import MethodSearch
+from psgdsim.planning.sites import clusters, site_sizes
+from psgdsim.planning.tcp import tcp_notes
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.experiment import network
+from psgdsim.scenario.experiment import placed_topology
 from psgdsim.scenario.yaml.writer import write_flow
 
 
-def about_network(search: Search, own: int) -> Iterator[str]:
+def network_notes(search: MethodSearch, scenario_index: int) -> Iterator[str]:
     """Yield the notes on the network; `scenario_index` is the axis index closest to the scenario's value."""
-    yield from about_tcp(search)
-    yield from about_sites(search.trials.scenario(search.variants[0], own))
-    yield from _algorithms(search)
+    yield from tcp_notes(search)
+    yield from site_notes(search.trials.scenario(search.variants[0], scenario_index))
+    yield from _algorithm_notes(search)
 
 
-def about_sites(scenario: Scenario) -> Iterator[str]:
+def site_notes(scenario: Scenario) -> Iterator[str]:
     """Yield the sites of a network, or why the plan cannot use them."""
     sites = clusters(scenario)
     order = [rank for site in sites for rank in site]
@@ -32,17 +32,17 @@ def about_sites(scenario: Scenario) -> Iterator[str]:
         problem = f"the hosts form {len(sites)} clusters, but no groups or islands fit them"
         yield Diagnostic(
             "placement",
-            f"warning: {problem}, because a cluster's ranks are not neighbours; {_reordering(scenario, order)}",
+            f"warning: {problem}, because a cluster's ranks are not neighbours; {_reordering_advice(scenario, order)}",
         )
-    elif sizes := sites_of(scenario) or tuple(map(len, sites)):
-        each = sizes[:1] if len({*sizes}) == 1 else sizes
-        islands = "" if len(each) == 1 else f"; islands must be equal, so they would have {math.gcd(*sizes)}"
-        yield f"the network has {len(sizes)} sites of {', '.join(map(str, each))} workers{islands}"
+    elif sizes := site_sizes(scenario) or tuple(map(len, sites)):
+        listed = sizes[:1] if len({*sizes}) == 1 else sizes
+        islands = "" if len(listed) == 1 else f"; islands must be equal, so they would have {math.gcd(*sizes)}"
+        yield f"the network has {len(sizes)} sites of {', '.join(map(str, listed))} workers{islands}"
 
 
-def _reordering(scenario: Scenario, order: Sequence[int]) -> str:
+def _reordering_advice(scenario: Scenario, order: Sequence[int]) -> str:
     """Return advice on how to list the hosts so that the ranks are in `order`."""
-    topology = network(scenario).build(scenario.num_ranks)
+    topology = placed_topology(scenario).build(scenario.num_ranks)
     names = dict.fromkeys(topology.hosts[topology.host_of(rank)] for rank in order)
     if scenario.topology.kind != "custom":
         return f"reorder the topology's lists and matrices so that near hosts follow each other: {', '.join(names)}"
@@ -50,19 +50,19 @@ def _reordering(scenario: Scenario, order: Sequence[int]) -> str:
     return f"in topology, write hosts: {write_flow([*listed])}"
 
 
-def _algorithms(search: Search) -> Iterator[str]:
+def _algorithm_notes(search: MethodSearch) -> Iterator[str]:
     trials = search.trials
     choices: dict[str, dict[str, str]] = {}
-    for variant in _named(search):
+    for variant in _best_variants(search):
         names = [trials.exchange(variant, index).name for index in search.indices]
-        own = trials.scenario(variant, 0)
+        resolved = trials.scenario(variant, 0)
         why = ""
-        if not is_open(variant, own):
+        if not may_choose_algorithm(variant, resolved):
             why = " (from the scenario)"
-        elif needs_broadcast(own):
+        elif needs_broadcast(resolved):
             why = ", to encode only once,"
         if all(names):
-            choices.setdefault(variant.method, {})[variant.detail] = _over(trials.axis, names) + why
+            choices.setdefault(variant.method, {})[variant.detail] = _describe_algorithms(trials.axis, names) + why
     users: dict[str, list[str]] = {}
     for method, details in choices.items():
         alike = {"": next(iter(details.values()))} if len({*details.values()}) == 1 else details
@@ -73,18 +73,18 @@ def _algorithms(search: Search) -> Iterator[str]:
         yield f"all-reduce algorithms: {'; '.join(uses)}"
 
 
-def _named(search: Search) -> list[Variant]:
+def _best_variants(search: MethodSearch) -> list[MethodVariant]:
     """Return the variants that are the best of their method somewhere."""
     methods = {variant.method for variant in search.variants}
     best = {arm.variant for method in methods for i in search.indices if (arm := search.best(method, i))}
     return [variant for variant in search.variants if variant in best]
 
 
-def _over(axis: Axis, names: Sequence[str]) -> str:
+def _describe_algorithms(axis: PlanAxis, names: Sequence[str]) -> str:
     """Name the most frequent algorithm, and the axis values that use other algorithms."""
     usual = max(names, key=names.count)
     others = [
-        name + axis.at(index for index, each in enumerate(names) if each == name)
+        name + axis.at(index for index, other in enumerate(names) if other == name)
         for name in dict.fromkeys(names)
         if name != usual
     ]

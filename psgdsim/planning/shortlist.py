@@ -12,11 +12,11 @@ from psgdsim.strategies.catalogue.methods import METHODS
 SIGNED_RATE: Final = 0.003
 """DeMo's first learning rate, unless the scenario's optimizer is one like Adam."""
 
-ONE_STEP: Final = PlanCandidate("one-step local SGD", {"kind": "local_sgd", "period": 1})
+ONE_STEP_BASELINE: Final = PlanCandidate("one-step local SGD", {"kind": "local_sgd", "period": 1})
 """The baseline for a model whose own training code rules out all-reduce."""
 
 
-def entries(base: Scenario) -> list[PlanCandidate]:
+def shortlist_entries(base: Scenario) -> list[PlanCandidate]:
     """Return the shortlist for a scenario; the first candidate is the baseline."""
     context = PlanContext(base.world_size, base.strategy.parameters, _sign_optimizer(base), base.timed_as is not None)
     has_clients = is_federated(base)
@@ -38,11 +38,11 @@ def is_federated(base: Scenario) -> bool:
 
 def _sign_optimizer(base: Scenario) -> Keys:
     """Return the optimizer for steps by signs: plain SGD at a learning rate that suits Adam."""
-    own = base.optimizer.document()
+    original = base.optimizer.document()
     built = base.optimizer.build()
     optimizer = {"kind": "sgd", "learning_rate": SIGNED_RATE}
-    if "schedule" in own:
-        optimizer["schedule"] = own["schedule"]
+    if "schedule" in original:
+        optimizer["schedule"] = original["schedule"]
     if built.is_like_adam:
-        optimizer |= {"learning_rate": built.learning_rate, "groups": own["groups"]}
+        optimizer |= {"learning_rate": built.learning_rate, "groups": original["groups"]}
     return optimizer

@@ -11,37 +11,37 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.experiment import network
+from psgdsim.scenario.experiment import placed_topology
 from psgdsim.topologies.base import Topology
 
-GAP: Final = 1.4
+SITE_GAP_RATIO: Final = 1.4
 """A route that is this many times as long as the next shorter one leaves a site; a third equal link is enough."""
 
-MESSAGE: Final = 8e6
+MESSAGE_BITS: Final = 8e6
 """The length of a route is the time in which each of its links in turn carries this message [bit]."""
 
-SHORTEST: Final = 1e-4
+MIN_ROUTE_LENGTH: Final = 1e-4
 """Added to each length, or the ranks of one host would be infinitely closer than the hosts of one site [s]."""
 
 MAX_HOSTS: Final = 256
 """With more hosts, the routes between all pairs would take too long to find."""
 
 
-def groupings(scenario: Scenario) -> list[tuple[int, ...]]:
+def group_sizes_by_level(scenario: Scenario) -> list[tuple[int, ...]]:
     """Return the workers per group at each level of the network, such as hosts and sites; the clearest level first."""
-    topology = network(scenario).build(scenario.num_ranks)
-    lengths = [_length(topology, rank, rank + 1) for rank in range(scenario.world_size - 1)]
+    topology = placed_topology(scenario).build(scenario.num_ranks)
+    lengths = [_route_length(topology, rank, rank + 1) for rank in range(scenario.world_size - 1)]
     return [sizes for sizes in _levels(lengths) if min(sizes) > 1]
 
 
-def sites_of(scenario: Scenario) -> tuple[int, ...]:
+def site_sizes(scenario: Scenario) -> tuple[int, ...]:
     """Return the number of workers in each site; empty if the network has no sites."""
-    return next(iter(groupings(scenario)), ())
+    return next(iter(group_sizes_by_level(scenario)), ())
 
 
 def island_size(scenario: Scenario) -> int:
     """Return the size of the largest equal groups of which none spans two sites; 1 without sites."""
-    return math.gcd(*sites_of(scenario)) or 1
+    return math.gcd(*site_sizes(scenario)) or 1
 
 
 def clusters(scenario: Scenario) -> list[list[int]]:
@@ -51,20 +51,20 @@ def clusters(scenario: Scenario) -> list[list[int]]:
     firsts = workers[::per_host]
     if len(firsts) > MAX_HOSTS:
         return []
-    order, lengths = _nearest_first(network(scenario).build(scenario.num_ranks), firsts)
+    order, lengths = _spanning_tree_order(placed_topology(scenario).build(scenario.num_ranks), firsts)
     sizes = next((level for level in _levels(lengths) if sum(size > 1 for size in level) > 1), ())
     bounds = itertools.pairwise(itertools.accumulate(sizes, initial=0))
     hosts = [workers[first : first + per_host] for first in order]
     return sorted(sorted(itertools.chain(*hosts[start:end])) for start, end in bounds)
 
 
-def _nearest_first(topology: Topology, ranks: Sequence[int]) -> tuple[list[int], list[float]]:
+def _spanning_tree_order(topology: Topology, ranks: Sequence[int]) -> tuple[list[int], list[float]]:
     """Return ranks in the order of Prim's spanning tree, which completes a site before it leaves, and its lengths."""
     order = [ranks[0]]
     lengths = []
     left = dict.fromkeys(ranks[1:], math.inf)
     while left:
-        left = {rank: min(length, _length(topology, order[-1], rank)) for rank, length in left.items()}
+        left = {rank: min(length, _route_length(topology, order[-1], rank)) for rank, length in left.items()}
         order.append(min(left, key=left.__getitem__))
         lengths.append(left.pop(order[-1]))
     return order, lengths
@@ -73,14 +73,18 @@ def _nearest_first(topology: Topology, ranks: Sequence[int]) -> tuple[list[int],
 def _levels(lengths: list[float]) -> Iterator[tuple[int, ...]]:
     """Yield the sizes of the pieces of a chain that is cut at its long links, for the widest gap in length first."""
     gaps = sorted(((far / near, far) for near, far in itertools.pairwise(sorted({*lengths}))), reverse=True)
-    return (_sizes(lengths, far) for gap, far in gaps if gap >= GAP)
+    return (_segment_sizes(lengths, far) for gap, far in gaps if gap >= SITE_GAP_RATIO)
 
 
-def _length(topology: Topology, src: int, dst: int) -> float:
+def _route_length(topology: Topology, src: int, dst: int) -> float:
     route = topology.route(topology.host_of(src), topology.host_of(dst))
-    return SHORTEST + topology.latency(route) + sum(MESSAGE / topology.links[link].bandwidth for link in route)
+    return (
+        MIN_ROUTE_LENGTH
+        + topology.latency(route)
+        + sum(MESSAGE_BITS / topology.links[link].bandwidth for link in route)
+    )
 
 
-def _sizes(lengths: list[float], far: float) -> tuple[int, ...]:
+def _segment_sizes(lengths: list[float], far: float) -> tuple[int, ...]:
     firsts = [rank for rank, length in enumerate(lengths, start=1) if length >= far]
     return tuple(end - first for first, end in itertools.pairwise([0, *firsts, len(lengths) + 1]))

@@ -10,12 +10,12 @@ from pathlib import Path
 from statistics import fmean, geometric_mean
 from typing import NamedTuple
 
-from psgdsim.planning.axis import Axis
-from psgdsim.planning.search import CLOSE, TIE, Band, Objective
-from psgdsim.report.compare.statistics import CONFIDENCE, paired_chance
+from psgdsim.planning.axis import PlanAxis
+from psgdsim.planning.search import FINALIST_RATIO, TIE_RATIO, Objective, StepRatioBand
+from psgdsim.report.compare.statistics import CONFIDENCE, paired_p_value
 
 
-class Point(NamedTuple):
+class CandidatePoint(NamedTuple):
     """A candidate's results at one axis value.
 
     Attributes:
@@ -43,7 +43,7 @@ class Point(NamedTuple):
     folders: tuple[Path, ...] = ()
     wider: float | None = None
     compression: tuple[float, ...] = ()
-    band: Band | None = None
+    band: StepRatioBand | None = None
     steady_seconds: float | None = None
     library: str | None = None
     algorithm: str = ""
@@ -61,7 +61,7 @@ class Point(NamedTuple):
         return max(fmean(self.of(objective)), 1e-300) / fmean(self.steps)
 
 
-class Range(NamedTuple):
+class WinnerRange(NamedTuple):
     """The values of the setting, by index, at which one method wins."""
 
     method: str
@@ -69,34 +69,34 @@ class Range(NamedTuple):
 
 
 @dataclass(frozen=True, repr=False)
-class Standings:
+class PlanStandings:
     """The numbers of a `Plan`, from which its text and its plot are made; `Plan` describes the attributes."""
 
     folder: Path
     target: str
     objective: Objective
-    axis: Axis
-    points: tuple[Mapping[str, Point], ...]
+    axis: PlanAxis
+    points: tuple[Mapping[str, CandidatePoint], ...]
     baseline: str
     notes: tuple[str, ...] = ()
     samples: int = 0
-    missed: tuple[Mapping[str, Point], ...] = ()
-    candidates: tuple[Mapping[str, Point], ...] = ()
+    missed: tuple[Mapping[str, CandidatePoint], ...] = ()
+    candidates: tuple[Mapping[str, CandidatePoint], ...] = ()
     is_timed: bool = False
     own: int = 0
 
     @property
-    def ranges(self) -> list[Range]:
+    def ranges(self) -> list[WinnerRange]:
         """The winner of each range of the setting; its name is empty where no method reaches the target."""
-        found, first = [], 0
-        for method, same in itertools.groupby(next(iter(each), "") for each in self.points):
-            found.append(Range(method, range(first, first := first + len(list(same)))))
-        return found
+        ranges, first = [], 0
+        for method, same in itertools.groupby(next(iter(points), "") for points in self.points):
+            ranges.append(WinnerRange(method, range(first, first := first + len(list(same)))))
+        return ranges
 
     @property
     def crossovers(self) -> list[float]:
         """The number at which each range ends and the next begins; halfway on a logarithmic scale if it is unknown."""
-        numbers, firsts = self.axis.numbers, [each.indices[0] for each in self.ranges[1:]]
+        numbers, firsts = self.axis.numbers, [span.indices[0] for span in self.ranges[1:]]
         return [self.crossover(i) or math.sqrt(numbers[i - 1] * numbers[i]) for i in firsts] if numbers else []
 
     def crossover(self, index: int) -> float | None:
@@ -109,17 +109,17 @@ class Standings:
             return None
         winners = [next(iter(self.points[i].values())).name for i in ends]
         known = [
-            self.candidates[i] if self.candidates else {each.name: each for each in self.points[i].values()}
+            self.candidates[i] if self.candidates else {point.name: point for point in self.points[i].values()}
             for i in ends
         ]
-        costs = [[self.cost(each.get(name), i) for name in winners] for each, i in zip(known, ends, strict=True)]
+        costs = [[self.cost(by_name.get(name), i) for name in winners] for by_name, i in zip(known, ends, strict=True)]
         return self.axis.between(index, costs) if math.isfinite(sum(map(sum, costs))) else None
 
     def mean(self, method: str, index: int) -> float:
         """Return a method's mean time or bytes to the target at one value of the setting; infinite if it misses it."""
         return self.cost(self.points[index].get(method), index)
 
-    def cost(self, point: Point | None, index: int, objective: Objective | None = None) -> float:
+    def cost(self, point: CandidatePoint | None, index: int, objective: Objective | None = None) -> float:
         """Return a candidate's mean time or bytes to the target; with a band, the cost in the band's middle."""
         objective, baseline = objective or self.objective, self.points[index].get(self.baseline)
         if point is None:
@@ -128,12 +128,12 @@ class Standings:
             return geometric_mean(point.band.ratios) * fmean(baseline.steps) * point.per_step(objective)
         return max(fmean(point.of(objective)), 1e-300)
 
-    def shipped(self, index: int) -> Point | None:
+    def shipped(self, index: int) -> CandidatePoint | None:
         """Return the best candidate that a library ships at one value of the setting, if any reaches the target."""
         points = [point for point in (self.candidates or self.points)[index].values() if point.library]
         return min(points, key=lambda point: self.library_cost(point, index), default=None)
 
-    def library_cost(self, point: Point, index: int) -> float:
+    def library_cost(self, point: CandidatePoint, index: int) -> float:
         """Return a candidate's time or bytes to the target with the algorithm of its library."""
         return self.cost(point, index) * point.library_factor
 
@@ -145,11 +145,11 @@ class Standings:
         baseline, point = self.points[index].get(self.baseline), self.point(method, index)
         unit, first = (fmean(baseline.steps), baseline.steps[0]) if baseline else (1, 1)
         if point.band and baseline:
-            found = [*point.band.ratios]
+            ratios = [*point.band.ratios]
         else:
-            found = [fmean(point.steps) / unit, *([] if method in self.points[index] else [math.inf])]
-        found += [] if point.wider is None else [point.wider / first]
-        return min(found), max(found)
+            ratios = [fmean(point.steps) / unit, *([] if method in self.points[index] else [math.inf])]
+        ratios += [] if point.wider is None else [point.wider / first]
+        return min(ratios), max(ratios)
 
     def band(self, method: str, index: int) -> tuple[float, float]:
         """Return a method's least and most time or bytes to the target, from the fewest and the most steps."""
@@ -160,10 +160,10 @@ class Standings:
 
     def break_even(self, method: str, index: int, rival: str | None = None) -> float:
         """Return the multiple of a rival's steps, by default the baseline's, below which a method beats it."""
-        other, own = (self.point(each, index).per_step(self.objective) for each in (rival or self.baseline, method))
-        return other / own
+        other, cost = (self.point(name, index).per_step(self.objective) for name in (rival or self.baseline, method))
+        return other / cost
 
-    def point(self, method: str, index: int) -> Point:
+    def point(self, method: str, index: int) -> CandidatePoint:
         """Return a method's best candidate at one value of the setting, even if it has missed the target."""
         return self.points[index].get(method) or self.missed[index][method]
 
@@ -176,7 +176,7 @@ class Standings:
         if not (self.is_timed and self.points[index]):
             return []
         first, *others = self.methods(index)
-        return [each for each in others if self.band(each, index)[0] < self.band(first, index)[1] * (1 - 1e-9)]
+        return [name for name in others if self.band(name, index)[0] < self.band(first, index)[1] * (1 - 1e-9)]
 
     def rivals(self, index: int) -> list[str]:
         """Return the methods that are statistically tied with the winner at one axis value."""
@@ -185,10 +185,10 @@ class Standings:
 
     def _is_close(self, winner: str, method: str, index: int) -> bool:
         ratio = self.mean(method, index) / self.mean(winner, index)
-        if any(self.points[index][each].band for each in (winner, method)):  # its second length has a single seed
-            return ratio <= CLOSE
-        if not TIE < ratio <= CLOSE:
-            return ratio <= TIE
-        first, second = (self.points[index][each].of(self.objective) for each in (winner, method))
+        if any(self.points[index][name].band for name in (winner, method)):  # its second length has a single seed
+            return ratio <= FINALIST_RATIO
+        if not TIE_RATIO < ratio <= FINALIST_RATIO:
+            return ratio <= TIE_RATIO
+        first, second = (self.points[index][name].of(self.objective) for name in (winner, method))
         first, second = first[: len(second)], second[: len(first)]  # the seeds that both have
-        return not (fmean(first) < fmean(second) and paired_chance(first, second) < 1 - CONFIDENCE)
+        return not (fmean(first) < fmean(second) and paired_p_value(first, second) < 1 - CONFIDENCE)

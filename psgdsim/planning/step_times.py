@@ -11,43 +11,43 @@ from typing import Final
 from psgdsim._version import __version__
 from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.runs.results import write_text
-from psgdsim.runs.sweeps.plan import Source, job_of
+from psgdsim.runs.sweeps.plan import ScenarioSource, simulation_job
 from psgdsim.scenario.sweep import Setting
 
-FILE: Final = "step_times.json"
+CACHE_FILE: Final = "step_times.json"
 
 
-class StepTimes:
+class StepTimeCache:
     """Times the step of each scenario once; the file has the seconds by psgdsim's version and the fingerprint."""
 
     def __init__(self, folder: Path) -> None:
-        self._file = folder / FILE
-        self._known = _read(self._file)
+        self._file = folder / CACHE_FILE
+        self._seconds = _read_cache(self._file)
 
-    def of(self, source: Source, settings: Iterable[Setting]) -> list[float]:
+    def time_steps(self, source: ScenarioSource, settings: Iterable[Setting]) -> list[float]:
         """Return the time of a step with each setting [s]; infinite where the scenario refuses it."""
         from psgdsim.sim.step_time import StepTimer
 
         timer = StepTimer()
-        num_known = len(self._known)
-        found = []
+        num_known = len(self._seconds)
+        times = []
         for setting in settings:
             try:
-                job = job_of(source, setting, {}, 0)
-                if job.key not in self._known:
-                    self._known[job.key] = timer(job.resolved).seconds
+                job = simulation_job(source, setting, {}, 0)
+                if job.key not in self._seconds:
+                    self._seconds[job.key] = timer(job.resolved).seconds
             except Interrupted:
                 raise
             except PsgdsimError:
-                found.append(math.inf)
+                times.append(math.inf)
             else:
-                found.append(self._known[job.key])
-        if len(self._known) > num_known:
-            write_text(self._file, json.dumps({__version__: self._known}))
-        return found
+                times.append(self._seconds[job.key])
+        if len(self._seconds) > num_known:
+            write_text(self._file, json.dumps({__version__: self._seconds}))
+        return times
 
 
-def _read(file: Path) -> dict[str, float]:
+def _read_cache(file: Path) -> dict[str, float]:
     """Return the times in a file; none if it is missing, damaged or of another version, which only costs time."""
     try:
         return {key: float(seconds) for key, seconds in json.loads(file.read_bytes())[__version__].items()}

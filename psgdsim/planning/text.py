@@ -9,93 +9,93 @@ from collections.abc import Iterator
 from statistics import fmean
 from typing import Any, Final
 
-from psgdsim.base.display import Block, Table, as_lines
-from psgdsim.base.text_tables import Styled
+from psgdsim.base.display import DisplayBlock, TextTable, as_lines
+from psgdsim.base.text_tables import StyledText
 from psgdsim.base.units import time_text
 from psgdsim.planning import factors
-from psgdsim.planning.standings import Standings
-from psgdsim.report.compare.plans import ANSWER
+from psgdsim.planning.standings import PlanStandings
+from psgdsim.report.compare.plans import ANSWER_FILE
 from psgdsim.report.units import bytes_text
 
 MAX_LINES: Final = 20
 """The most entries of a printed answer: a range is one, although two tables have a row for it."""
 
-PLOTS: Final = ("plan.svg", "plan.pdf")
+PLOT_FILES: Final = ("plan.svg", "plan.pdf")
 
 
-def brief_blocks(plan: Standings) -> list[Block]:
+def brief_blocks(plan: PlanStandings) -> list[DisplayBlock]:
     """Return the answer, leaving notes that do not fit to `plan.txt`; a `timed_as` plan is shown whole."""
-    answer, details = list(_answer(plan)), list(_details(plan))
-    room = MAX_LINES - 2 - len(_spans(plan))
+    answer, details = list(_answer_blocks(plan)), list(_detail_blocks(plan))
+    room = MAX_LINES - 2 - len(_winner_spans(plan))
     if len(details) >= room and not plan.is_timed:
-        details = [*details[: max(0, room - 2)], f"more in {plan.folder / ANSWER}"]
-    return [*answer, *details, _files(plan)]
+        details = [*details[: max(0, room - 2)], f"more in {plan.folder / ANSWER_FILE}"]
+    return [*answer, *details, _files_line(plan)]
 
 
-def all_lines(plan: Standings) -> list[str]:
+def all_lines(plan: PlanStandings) -> list[str]:
     """Return the whole answer as text."""
     return as_lines(blocks(plan))
 
 
-def blocks(plan: Standings) -> list[Block]:
+def blocks(plan: PlanStandings) -> list[DisplayBlock]:
     """Return the target, the winner of each range, the close calls, the notes and the files."""
-    return [*_answer(plan), *_details(plan), _files(plan)]
+    return [*_answer_blocks(plan), *_detail_blocks(plan), _files_line(plan)]
 
 
-def _answer(plan: Standings) -> Iterator[Block]:
+def _answer_blocks(plan: PlanStandings) -> Iterator[DisplayBlock]:
     """Yield the target, a table of the winners, and one of their costs."""
-    spans = _spans(plan)
+    spans = _winner_spans(plan)
     yield f"target: {plan.target}"
     winners = [[where, _winner_cell(plan, span[0])] for span, where in spans.items()]
-    yield Table([plan.axis.key, "winner"], winners) if plan.axis.key else Table((), [["winner", winners[0][1]]])
+    yield TextTable([plan.axis.key, "winner"], winners) if plan.axis.key else TextTable((), [["winner", winners[0][1]]])
     # A range is described by the scenario's own value, or else by the one in its middle.
     indices = [plan.own if plan.own in span else span[len(span) // 2] for span in spans]
-    if rows := [_costs(plan, index) for index in indices if _is_decided(plan, index)]:
+    if rows := [_cost_row(plan, index) for index in indices if _is_decided(plan, index)]:
         at = plan.axis.key if len(plan.axis.values) > 1 else ""
         against = f"against {plan.baseline}" if any(row[-1] for row in rows) else ""
-        yield from ("", Table([at, "winner's time", "sent", against], rows))
+        yield from ("", TextTable([at, "winner's time", "sent", against], rows))
     yield ""
 
 
-def _details(plan: Standings) -> Iterator[Block]:
-    yield from _libraries(plan)
+def _detail_blocks(plan: PlanStandings) -> Iterator[DisplayBlock]:
+    yield from _library_lines(plan)
     yield from _close_calls(plan)
     if plan.is_timed and (cells := factors.table(plan)):
         yield from ("", factors.caption(plan))
-        yield Table(cells[0], cells[1:])
+        yield TextTable(cells[0], cells[1:])
         yield from ("", *factors.sentences(plan))
     yield from plan.notes
 
 
-def _files(plan: Standings) -> str:
-    files = ", ".join(name for name in ("winner.yaml", *PLOTS, "plan.csv") if (plan.folder / name).exists())
+def _files_line(plan: PlanStandings) -> str:
+    files = ", ".join(name for name in ("winner.yaml", *PLOT_FILES, "plan.csv") if (plan.folder / name).exists())
     return f"in {plan.folder}: {files}"
 
 
-def spelled_out(name: str) -> str:
+def long_name(name: str) -> str:
     """Return the name of a candidate for readers; files and attributes keep the short one.
 
     Example:
-        >>> spelled_out("DiLoCo, period 8, rate 0.03, outer rate 0.4")
+        >>> long_name("DiLoCo, period 8, rate 0.03, outer rate 0.4")
         'DiLoCo, period 8, learning rate 0.03, outer learning rate 0.4'
     """
     return re.sub(r"(?<=, )((?:outer |server )?)rate (?=\d)", r"\1learning rate ", name)
 
 
-def _is_decided(plan: Standings, index: int) -> bool:
+def _is_decided(plan: PlanStandings, index: int) -> bool:
     return bool(plan.points[index]) and not plan.undecided(index)
 
 
-def _winner_cell(plan: Standings, index: int) -> str:
-    return Styled(spelled_out(_winner(plan, index)), "good" if _is_decided(plan, index) else None)
+def _winner_cell(plan: PlanStandings, index: int) -> str:
+    return StyledText(long_name(_winner(plan, index)), "good" if _is_decided(plan, index) else None)
 
 
-def winners(plan: Standings) -> list[str]:
+def winners(plan: PlanStandings) -> list[str]:
     """Return each range with its winner."""
-    return [": ".join(filter(None, [where, _winner(plan, span[0])])) for span, where in _spans(plan).items()]
+    return [": ".join(filter(None, [where, _winner(plan, span[0])])) for span, where in _winner_spans(plan).items()]
 
 
-def _winner(plan: Standings, index: int) -> str:
+def _winner(plan: PlanStandings, index: int) -> str:
     if not plan.points[index]:
         return "no method reaches the target"
     method, point = next(iter(plan.points[index].items()))
@@ -106,7 +106,7 @@ def _winner(plan: Standings, index: int) -> str:
     return f"undecided: {' or '.join([method, *rivals[:2]])}{more}"
 
 
-def _spans(plan: Standings) -> dict[range, str]:
+def _winner_spans(plan: PlanStandings) -> dict[range, str]:
     """Return the indices of each range with one winning candidate, and its ends in words."""
     axis, indices = plan.axis, range(len(plan.points))
     groups = ([*same] for _, same in itertools.groupby(indices, lambda index: _winner(plan, index)))
@@ -118,7 +118,7 @@ def _spans(plan: Standings) -> dict[range, str]:
     return {span: " to ".join(dict.fromkeys(pair)) for span, pair in zip(spans, ends, strict=True)}
 
 
-def _costs(plan: Standings, index: int) -> list[str]:
+def _cost_row(plan: PlanStandings, index: int) -> list[str]:
     """Return a table row: the axis value, the winner's time and bytes, and their share of the baseline's."""
     point, baseline = next(iter(plan.points[index].values())), plan.points[index].get(plan.baseline)
     # A cost is never quite 0, so that it can divide.
@@ -126,19 +126,17 @@ def _costs(plan: Standings, index: int) -> list[str]:
     nbytes = round(plan.cost(point, index, "bytes"))
     against = f"{plan.baseline} misses the target" if baseline is None else ""
     if baseline is not None and baseline is not point:
-        against = (
-            f"{_share(time, fmean(baseline.times))} of the time, {_share(nbytes, fmean(baseline.nbytes))} of the bytes"
-        )
+        against = f"{_format_share(time, fmean(baseline.times))} of the time, {_format_share(nbytes, fmean(baseline.nbytes))} of the bytes"
     at = plan.axis.values[index] if len(plan.axis.values) > 1 else ""
     return [at, time_text(time), bytes_text(nbytes), against]
 
 
-def _share(own: float, other: float) -> str:
-    share = own / other if other else math.nan
+def _format_share(cost: float, other: float) -> str:
+    share = cost / other if other else math.nan
     return f"1/{1 / share:.0f}" if 0 < share < 0.1 else f"{100 * share:.0f} %"
 
 
-def _libraries(plan: Standings) -> Iterator[str]:
+def _library_lines(plan: PlanStandings) -> Iterator[str]:
     """Yield the best candidate that a library ships, for each range in which that is the same."""
 
     def name(index: int) -> str:
@@ -150,21 +148,21 @@ def _libraries(plan: Standings) -> Iterator[str]:
         where = plan.axis.at(indices)
         if plan.axis.numbers and len(indices) > 2:
             where = f" from {plan.axis.values[indices[0]]} to {plan.axis.values[indices[-1]]}"
-        yield f"best library method{where}: {best}{_behind(plan, indices)}"
+        yield f"best library method{where}: {best}{_library_gap_text(plan, indices)}"
 
 
-def _behind(plan: Standings, indices: list[int]) -> str:
+def _library_gap_text(plan: PlanStandings, indices: list[int]) -> str:
     points = {i: point for i in indices if (point := plan.shipped(i))}
     ratios = [plan.library_cost(point, i) / plan.mean(next(iter(plan.points[i])), i) for i, point in points.items()]
     if max(ratios, default=1) == 1:
         return ""
-    span = " to ".join(dict.fromkeys(f"{each:.3g}" for each in (min(ratios), max(ratios))))
+    span = " to ".join(dict.fromkeys(f"{ratio:.3g}" for ratio in (min(ratios), max(ratios))))
     algorithm = " or ".join(sorted({point.library_algorithm for point in points.values()} - {""}))
     how = f" using the library's algorithm ({algorithm})" if algorithm else ""
     return f", with {span} times the winner's {plan.objective}{how}"
 
 
-def _close_calls(plan: Standings) -> Iterator[str]:
+def _close_calls(plan: PlanStandings) -> Iterator[str]:
     places: dict[tuple[str, ...], list[int]] = {}
     for index, points in enumerate(plan.points):
         if (rivals := plan.rivals(index)) and not plan.undecided(index):
@@ -173,14 +171,14 @@ def _close_calls(plan: Standings) -> Iterator[str]:
         yield f"too close to call{plan.axis.at(indices)}: {', '.join(methods)}"
 
 
-def rows(plan: Standings) -> Iterator[dict[str, Any]]:
+def rows(plan: PlanStandings) -> Iterator[dict[str, Any]]:
     """Yield the rows of `plan.csv`: one for each value of the setting, method and seed."""
     for index, points in enumerate(plan.points):
         for place, (method, point) in enumerate(points.items(), start=1):
-            known = {**plan.axis.setting(index), "place": place, "method": method, "candidate": point.name}
+            common = {**plan.axis.setting(index), "place": place, "method": method, "candidate": point.name}
             factor = point.library_factor if point.library else None
-            how = {"algorithm": point.algorithm, "library": point.library, "library_factor": factor}
+            details = {"algorithm": point.algorithm, "library": point.library, "library_factor": factor}
             runs = zip(point.times, point.nbytes, point.steps, point.folders, strict=True)
             for seed, (time, nbytes, steps, folder) in enumerate(runs, start=1):
-                own = {"run": seed, "time_s": time, "nbytes": round(nbytes), "steps": steps, "folder": folder.name}
-                yield known | own | (factors.columns(plan, method, index) if plan.is_timed else {}) | how
+                result = {"run": seed, "time_s": time, "nbytes": round(nbytes), "steps": steps, "folder": folder.name}
+                yield common | result | (factors.columns(plan, method, index) if plan.is_timed else {}) | details

@@ -14,38 +14,38 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.core.metrics.base import Criterion
-from psgdsim.planning.axis import Axis
-from psgdsim.planning.meter import Meter
-from psgdsim.planning.methods import Knob, Variant, merged
-from psgdsim.planning.step_times import StepTimes
-from psgdsim.report.compare.ranking import RATE
+from psgdsim.core.metrics.base import MetricCriterion
+from psgdsim.planning.axis import PlanAxis
+from psgdsim.planning.meter import PlanProgress
+from psgdsim.planning.methods import MethodVariant, TunedParameter, merge_settings
+from psgdsim.planning.step_times import StepTimeCache
+from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
 from psgdsim.report.metrics import metric_over
-from psgdsim.runs.head_start import HeadStart
+from psgdsim.runs.head_start import ReusedRun
 from psgdsim.runs.results import StoredRun, load_run
-from psgdsim.runs.retiming import is_time_free
-from psgdsim.runs.sweeps.plan import Job, Source, as_assignments, job_of, named
+from psgdsim.runs.retiming import is_timing_independent
+from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, as_assignments, name_jobs, simulation_job
 from psgdsim.runs.sweeps.table import read_records
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.building.privacy import has_noise_for_length
+from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.yaml.writer import as_yaml
 
-LONG_WORK: Final = 0.4
+LONG_STEP_WORK: Final = 0.4
 """A step of a long probe takes about this share of the time that a short run, with its start, needs per step."""
 
-_CONSTANT: Final = {"compute": "{kind: constant, time: 1 ms}"}
-_UNTIMED: Final = {"timed_as": "null", **_CONSTANT}
-_SAVED: Final = {"every": f"{10**9} steps", "keep": 1}
+_CONSTANT_COMPUTE: Final = {"compute": "{kind: constant, time: 1 ms}"}
+_UNTIMED: Final = {"timed_as": "null", **_CONSTANT_COMPUTE}
+_FINAL_CHECKPOINT: Final = {"every": f"{10**9} steps", "keep": 1}
 
 
-class Cost(NamedTuple):
+class TrialCost(NamedTuple):
     """The time [s] and the bytes sent."""
 
     time: float = math.inf
     bytes: float = math.inf
 
 
-class Exchange(NamedTuple):
+class AlgorithmChoice(NamedTuple):
     """The algorithm of a variant at one value of the axis.
 
     Attributes:
@@ -63,12 +63,12 @@ class Exchange(NamedTuple):
     library_delay: float = 0.0
 
 
-class Arm(NamedTuple):
+class SearchArm(NamedTuple):
     """A candidate: a variant with a learning rate, and values for its other tuned settings."""
 
-    variant: Variant
+    variant: MethodVariant
     rate: float
-    knobs: tuple[tuple[Knob, float], ...] = ()
+    knobs: tuple[tuple[TunedParameter, float], ...] = ()
 
     @property
     def name(self) -> str:
@@ -79,18 +79,18 @@ class Arm(NamedTuple):
 class Trial(NamedTuple):
     """An arm at one value of the axis, by its index, with one seed; `seed` counts from the scenario's own."""
 
-    arm: Arm
+    arm: SearchArm
     place: int
     seed: int = 0
 
 
 @dataclass(frozen=True)
-class Progress:
+class TrialResult:
     """The result of a trial's latest run.
 
     Attributes:
         steps: the steps so far; with `is_reached`, those to the target.
-        merit: the best value of the metric, as in `Criterion.merit`; minus infinity if the run failed.
+        merit: the best value of the metric, as in `MetricCriterion.merit`; minus infinity if the run failed.
         cost: the time and bytes of the run; infinite for a probe.
         run: the latest run; None if it failed.
         length: the `max_steps` of a measurement; 0 for a probe.
@@ -100,7 +100,7 @@ class Progress:
     steps: int = 0
     is_reached: bool = False
     merit: float = -math.inf
-    cost: Cost = Cost()  # noqa: RUF009 - a named tuple is immutable
+    cost: TrialCost = TrialCost()  # noqa: RUF009 - a named tuple is immutable
     run: StoredRun | None = None
     length: int = 0
     gain: float = 0.0
@@ -111,7 +111,7 @@ class Progress:
         return self.steps if self.is_reached else math.inf, -self.merit
 
 
-class Runs:
+class PlanRunStore:
     """The runs in a plan's folder; `run_jobs` runs the missing jobs and returns all jobs with folder names.
 
     Attributes:
@@ -122,25 +122,30 @@ class Runs:
     """
 
     def __init__(
-        self, folder: Path, run_jobs: Callable[[Sequence[Job]], Sequence[Job]], meter: Meter | None = None
+        self,
+        folder: Path,
+        run_jobs: Callable[[Sequence[SweepJob]], Sequence[SweepJob]],
+        meter: PlanProgress | None = None,
     ) -> None:
-        self.meter = meter or Meter()
-        self.step_times = StepTimes(folder)
+        self.meter = meter or PlanProgress()
+        self.step_times = StepTimeCache(folder)
         self._folder, self._run_jobs = folder, run_jobs
-        self._jobs: dict[str, Job] = {}
+        self._jobs: dict[str, SweepJob] = {}
         self.folders: dict[str, Path] = {}
         self.samples = 0
 
-    def add(self, jobs: Sequence[Job], work: Sequence[float]) -> list[Path]:
+    def add(self, jobs: Sequence[SweepJob], work: Sequence[float]) -> list[Path]:
         """Run jobs and return their folders; `work` has each job's work in the unit of `PlanProgress`."""
-        self.meter.queue({job.key: each for job, each in zip(jobs, work, strict=True) if job.key not in self._jobs})
+        self.meter.queue({job.key: units for job, units in zip(jobs, work, strict=True) if job.key not in self._jobs})
         self._jobs |= {job.key: job for job in jobs}
-        self.folders = {job.key: self._folder / job.name for job in self._run_jobs([*named([*self._jobs.values()])])}
-        self.meter.reuse_rest()
+        self.folders = {
+            job.key: self._folder / job.name for job in self._run_jobs([*name_jobs([*self._jobs.values()])])
+        }
+        self.meter.mark_rest_reused()
         return [self.folders[job.key] for job in jobs]
 
 
-class Trials:
+class TrialRunner:
     """Runs trials, and remembers the latest run of each.
 
     Args:
@@ -160,65 +165,65 @@ class Trials:
 
     def __init__(
         self,
-        source: Source,
+        source: ScenarioSource,
         common: Mapping[str, str],
-        axis: Axis,
-        runs: Runs,
-        criterion: Criterion,
+        axis: PlanAxis,
+        runs: PlanRunStore,
+        criterion: MetricCriterion,
         steps: int,
         labels: Mapping[str, str] | None = None,
     ) -> None:
         self.source, self.common, self.axis, self.runs = source, dict(common), axis, runs
         self.criterion, self.steps, self._labels = criterion, steps, dict(labels or {})
-        self.progress: dict[Trial, Progress] = {}
+        self.progress: dict[Trial, TrialResult] = {}
         self.errors: dict[Trial, str] = {}
         self.target = math.nan
-        self.exchanges: dict[Variant, Sequence[Exchange]] = {}
-        self._scenarios: dict[tuple[Variant, int], Scenario] = {}
+        self.exchanges: dict[MethodVariant, Sequence[AlgorithmChoice]] = {}
+        self._scenarios: dict[tuple[MethodVariant, int], Scenario] = {}
 
-    def __getitem__(self, trial: Trial) -> Progress:
-        return self.progress.get(trial, Progress())
+    def __getitem__(self, trial: Trial) -> TrialResult:
+        return self.progress.get(trial, TrialResult())
 
-    def aim(self, target: float) -> None:
+    def set_target(self, target: float) -> None:
         """Set the target of all further runs, and forget the earlier trials."""
         self.common["target"], self.target = as_yaml({"metric": self.criterion.metric, "value": target}), target
         self.progress.clear()
 
-    def changes(self, variant: Variant, index: int) -> dict[str, str]:
+    def changes(self, variant: MethodVariant, index: int) -> dict[str, str]:
         """Return the changes to the scenario for a variant at one value of the axis, before any tuning."""
-        return merged(self.common, variant.setting_at(index), self.axis.setting(index))
+        return merge_settings(self.common, variant.setting_at(index), self.axis.setting(index))
 
-    def exchange(self, variant: Variant, index: int) -> Exchange:
+    def exchange(self, variant: MethodVariant, index: int) -> AlgorithmChoice:
         """Return a variant's algorithm at one value of the axis."""
-        return self.exchanges[variant][index] if variant in self.exchanges else Exchange()
+        return self.exchanges[variant][index] if variant in self.exchanges else AlgorithmChoice()
 
-    def step_times(self, variant: Variant, settings: Iterable[tuple[int, Mapping[str, str]]]) -> list[float]:
+    def step_times(self, variant: MethodVariant, settings: Iterable[tuple[int, Mapping[str, str]]]) -> list[float]:
         """Return the time of a variant's step for each index of the axis with further changes, without values [s]."""
         is_noisy = self.scenario(variant, 0).compute.kind == "measured"  # noise must not choose an algorithm
-        fixed = {"target": "null", **(_CONSTANT if is_noisy else {})}
-        changes = (merged(self.changes(variant, index), setting, fixed) for index, setting in settings)
-        return self.runs.step_times.of(self.source, changes)
+        fixed = {"target": "null", **(_CONSTANT_COMPUTE if is_noisy else {})}
+        changes = (merge_settings(self.changes(variant, index), setting, fixed) for index, setting in settings)
+        return self.runs.step_times.time_steps(self.source, changes)
 
-    def period(self, variant: Variant) -> int:
+    def period(self, variant: MethodVariant) -> int:
         """Return the steps of one of a variant's rounds."""
         return int(self.scenario(variant, 0).strategy.build().steps.period)
 
-    def scenario(self, variant: Variant, index: int) -> Scenario:
+    def scenario(self, variant: MethodVariant, index: int) -> Scenario:
         """Return a variant's scenario at one value of the axis."""
         if (variant, index) not in self._scenarios:
             setting = self.changes(variant, index)
             self._scenarios[variant, index] = scenario.read(self.source, as_assignments(setting))
         return self._scenarios[variant, index]
 
-    def learns_alike(self, variant: Variant, index: int) -> bool:
+    def trains_once(self, variant: MethodVariant, index: int) -> bool:
         """Whether the axis does not affect a variant's learning, so that one training serves all values."""
-        return self.axis.is_timing and is_time_free(self.scenario(variant, index))
+        return self.axis.is_timing and is_timing_independent(self.scenario(variant, index))
 
-    def has_decay(self, variant: Variant) -> bool:
+    def has_decay(self, variant: MethodVariant) -> bool:
         """Whether a variant's learning rate decays over a number of steps, which longer runs stretch."""
         return "total_steps" in self.schedule(variant)
 
-    def schedule(self, variant: Variant) -> Mapping[str, Any]:
+    def schedule(self, variant: MethodVariant) -> Mapping[str, Any]:
         """Return the keys of the schedule of a variant's learning rate."""
         schedule = self.scenario(variant, 0).optimizer.parameters.get("schedule")
         return schedule.parameters if schedule else {}
@@ -226,13 +231,19 @@ class Trials:
     def setting(self, trial: Trial, length: int, *, is_probe: bool = False) -> dict[str, str]:
         """Return the changes to the scenario for a run of a trial."""
         arm = trial.arm
-        own = {RATE: as_yaml(arm.rate), **{knob.key: as_yaml(x) for knob, x in arm.knobs}, "max_steps": str(length)}
+        keys = {
+            LEARNING_RATE_KEY: as_yaml(arm.rate),
+            **{knob.key: as_yaml(x) for knob, x in arm.knobs},
+            "max_steps": str(length),
+        }
         if length > self.steps and self.has_decay(arm.variant):
             total = self.schedule(arm.variant)["total_steps"] * length / self.steps
-            own["optimizer.schedule.total_steps"] = str(round(total))
-        if not (is_probe and _sums_alike(self.scenario(arm.variant, trial.place))):
-            own |= self.exchange(arm.variant, trial.place).setting
-        return merged(self.common, {**arm.variant.setting_at(trial.place), **own}, self.axis.setting(trial.place))
+            keys["optimizer.schedule.total_steps"] = str(round(total))
+        if not (is_probe and _can_probe_with_ring(self.scenario(arm.variant, trial.place))):
+            keys |= self.exchange(arm.variant, trial.place).setting
+        return merge_settings(
+            self.common, {**arm.variant.setting_at(trial.place), **keys}, self.axis.setting(trial.place)
+        )
 
     def probe(self, lengths: Mapping[Trial, int]) -> None:
         """Run trials until the target or a number of steps, unless they have been measured."""
@@ -252,33 +263,41 @@ class Trials:
 
     def _run(self, lengths: Mapping[Trial, int], *, is_probe: bool) -> None:
         jobs = {
-            trial: self._job(trial, length, is_probe=is_probe)
+            trial: self._build_job(trial, length, is_probe=is_probe)
             for trial, length in lengths.items()
             if trial not in self.errors
         }
-        work = [max(1, LONG_WORK * lengths[trial] / self.steps) if is_probe else 1 for trial in jobs]
+        work = [max(1, LONG_STEP_WORK * lengths[trial] / self.steps) if is_probe else 1 for trial in jobs]
         for trial, folder in zip(jobs, self.runs.add([*jobs.values()], work) if jobs else (), strict=True):
-            self.progress[trial] = self._read(trial, folder, 0 if is_probe else lengths[trial])
+            self.progress[trial] = self._read_result(trial, folder, 0 if is_probe else lengths[trial])
 
-    def _job(self, trial: Trial, length: int, *, is_probe: bool) -> Job:
+    def _build_job(self, trial: Trial, length: int, *, is_probe: bool) -> SweepJob:
         arm, before = trial.arm, None
-        own = self.scenario(arm.variant, trial.place)
+        resolved = self.scenario(arm.variant, trial.place)
         setting = {"trace": "steps", **self.setting(trial, length, is_probe=is_probe)}
-        if has_noise_for_length(own):
+        if noise_depends_on_rounds(resolved):
             why = "a plan tries runs of several lengths"
             raise ScenarioError(f"{arm.variant.name}: strategy.privacy: expected noise, not epsilon: {why}")
-        tuned = {key: setting[key] for key in (RATE, *(knob.key for knob, _ in arm.knobs))}
-        shown = {"method": arm.variant.name, **tuned, **self.axis.setting(trial.place), "max_steps": str(length)}
-        if is_probe and own.checkpoint is None and not self.has_decay(arm.variant):
-            setting["checkpoint"], before = as_yaml(_SAVED | {"restart": not own.faults}), self[trial].run
-        if is_probe and own.timed_as is not None and is_time_free(own) and own.strategy.build().models.shard is None:
-            setting, shown = merged(setting, _UNTIMED), shown | {"timed_as": "null"}
-        job = job_of(self.source, setting, shown | self._labels, trial.seed)
+        tuned = {key: setting[key] for key in (LEARNING_RATE_KEY, *(knob.key for knob, _ in arm.knobs))}
+        labels = {"method": arm.variant.name, **tuned, **self.axis.setting(trial.place), "max_steps": str(length)}
+        if is_probe and resolved.checkpoint is None and not self.has_decay(arm.variant):
+            setting["checkpoint"], before = (
+                as_yaml(_FINAL_CHECKPOINT | {"restart": not resolved.faults}),
+                self[trial].run,
+            )
+        if (
+            is_probe
+            and resolved.timed_as is not None
+            and is_timing_independent(resolved)
+            and resolved.strategy.build().models.shard is None
+        ):
+            setting, labels = merge_settings(setting, _UNTIMED), labels | {"timed_as": "null"}
+        job = simulation_job(self.source, setting, labels | self._labels, trial.seed)
         source = None if before is None else before.folder
-        may_skip = own.timed_as is not None  # a step of a large model has thousands of messages
-        return job._replace(head_start=HeadStart(source, may_skip))
+        may_skip = resolved.timed_as is not None  # a step of a large model has thousands of messages
+        return job._replace(reused_run=ReusedRun(source, may_skip))
 
-    def _read(self, trial: Trial, folder: Path, length: int) -> Progress:
+    def _read_result(self, trial: Trial, folder: Path, length: int) -> TrialResult:
         try:
             run = load_run(folder)
         except PsgdsimError:
@@ -287,12 +306,15 @@ class Trials:
             before = self[trial].run if "continued_from" in run.summary else None
             self.runs.samples += (run.summary.get("samples") or 0) - (before.summary["samples"] if before else 0)
         if run is None or run.summary["status"] != "completed":
-            self.errors[trial] = _error_in(folder)
-            return Progress()
+            self.errors[trial] = _read_error(folder)
+            return TrialResult()
         summary, steps = run.summary, run.summary["steps"]
-        merit, cost = self.merit(run), Cost(summary["time_s"], summary["bytes"]["total"]) if length else Cost()
+        merit, cost = (
+            self.merit(run),
+            TrialCost(summary["time_s"], summary["bytes"]["total"]) if length else TrialCost(),
+        )
         gain = merit - self.merit(run, steps / 2)
-        return Progress(steps, summary["ended_by"] == "target", merit, cost, run, length, gain)
+        return TrialResult(steps, summary["ended_by"] == "target", merit, cost, run, length, gain)
 
     def merit(self, run: StoredRun, until: float = math.inf) -> float:
         """Return the best merit of a run's evaluations up to a step."""
@@ -300,9 +322,9 @@ class Trials:
         return max(map(self.criterion.merit, values[steps <= until].tolist()), default=-math.inf)
 
 
-def _sums_alike(own: Scenario) -> bool:
+def _can_probe_with_ring(resolved: Scenario) -> bool:
     """Whether all algorithms give a ring's values but for rounding; a probe then keeps the ring's faster engine."""
-    return own.strategy.parameters.get("algorithm") == "ring" and is_time_free(own)
+    return resolved.strategy.parameters.get("algorithm") == "ring" and is_timing_independent(resolved)
 
 
 def needless_keys(base: Scenario) -> list[str]:
@@ -312,6 +334,6 @@ def needless_keys(base: Scenario) -> list[str]:
     return ["checkpoint"]
 
 
-def _error_in(folder: Path) -> str:
-    record = next((each for each in read_records(folder.parent) if each.folder == folder), None)
+def _read_error(folder: Path) -> str:
+    record = next((entry for entry in read_records(folder.parent) if entry.folder == folder), None)
     return ((record and record.error) or "it left no results").partition("\n")[0]

@@ -12,7 +12,7 @@ from psgdsim.base.xla.jit import device_name
 if TYPE_CHECKING:
     from psgdsim.scenario.experiment import Experiment
 
-SIZE: Final = 96
+MATRIX_SIZE: Final = 96
 
 
 @functools.cache
@@ -41,13 +41,15 @@ def fingerprint() -> str:
         product = x @ x.T
         return product, jnp.tanh(x * x + x), jnp.exp(x).sum(axis=0), product.mean()
 
-    numbers = np.arange(SIZE * SIZE) * 7919 % 10007  # spread evenly, with no function that may round differently
-    found = jax.jit(compute)((numbers / 10007).astype(np.float32).reshape(SIZE, SIZE))
+    numbers = (
+        np.arange(MATRIX_SIZE * MATRIX_SIZE) * 7919 % 10007
+    )  # spread evenly, with no function that may round differently
+    results = jax.jit(compute)((numbers / 10007).astype(np.float32).reshape(MATRIX_SIZE, MATRIX_SIZE))
     # Two models of GPU may agree on this sample and still have other kernels for other shapes.
-    return f"{backend()} {trees.digest(found)[:16]} {jax.local_devices()[0].device_kind}"
+    return f"{backend()} {trees.digest(results)[:16]} {jax.local_devices()[0].device_kind}"
 
 
-def can_adopt(experiment: Experiment) -> bool:
+def can_resync_replicas(experiment: Experiment) -> bool:
     """Return whether several ranks hold the same models, and all are present at the end of each step."""
     strategy = experiment.strategy
     are_all_there = strategy.is_lock_step and not strategy.recovery.survives_loss and not strategy.recovery.awaits_lost

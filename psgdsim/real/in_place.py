@@ -20,39 +20,39 @@ from psgdsim.base.xla.host_arrays import ALIGNMENT
 from psgdsim.core.collectives.base import ADD, FROM_VECTORS, JOIN, TO_SUM
 from psgdsim.core.node import Kernel
 
-_GIVEN_UP: Final = weakref.WeakValueDictionary[int, Any]()
+_DONATED_BUFFERS: Final = weakref.WeakValueDictionary[int, Any]()
 """The buffers of the donated vectors, by id; each buffer holds one vector."""
 
 
-def on_host(kernel: Kernel, arguments: Sequence[PyTree]) -> PyTree:
+def run_on_host(kernel: Kernel, arguments: Sequence[PyTree]) -> PyTree:
     """Run a kernel's host version, in place if possible; the result may be `NotImplemented`."""
     assert kernel.on_host is not None
-    in_place = _IN_PLACE.get(id(kernel))
+    in_place = _IN_PLACE_KERNELS.get(id(kernel))
     result = NotImplemented if in_place is None else in_place(*arguments)
     return kernel.on_host(*arguments) if result is NotImplemented else result
 
 
-def is_given_up(array: Array) -> bool:
+def is_donated(array: Array) -> bool:
     """Return whether an array is a donated vector, or a slice of one."""
-    return type(array) is np.ndarray and id(array.base) in _GIVEN_UP and array.flags.writeable
+    return type(array) is np.ndarray and id(array.base) in _DONATED_BUFFERS and array.flags.writeable
 
 
 def _to_sum(tree: PyTree) -> list[Array]:
-    vectors = trees.vectors(trees.numbers(tree), host_arrays.join)
+    vectors = trees.to_vectors(trees.to_host(tree), host_arrays.join)
     if len(vectors) == 1:  # those of several dtypes may share a buffer
-        _GIVEN_UP[id(vectors[0].base)] = vectors[0].base
+        _DONATED_BUFFERS[id(vectors[0].base)] = vectors[0].base
     return vectors
 
 
 def _add(total: Array, addend: Array) -> Array:
-    if not is_given_up(total):
+    if not is_donated(total):
         return NotImplemented
-    return host_arrays.add_to(total, addend, ADD.function)
+    return host_arrays.try_add_in_place(total, addend, ADD.function)
 
 
 def _join(parts: Sequence[Array]) -> Array:
     """Concatenate in place: copy the other parts around the parts that lie in a donated vector."""
-    inside = [i for i, part in enumerate(parts) if is_given_up(part) and part.size]
+    inside = [i for i, part in enumerate(parts) if is_donated(part) and part.size]
     if not inside:
         return NotImplemented
     buffer = parts[inside[0]].base
@@ -69,10 +69,10 @@ def _join(parts: Sequence[Array]) -> Array:
 
 def _from_vectors(totals: Sequence[Array], like: PyTree) -> PyTree:
     """Return the sums to the program, with each array moved up to an address at which jax need not copy it."""
-    if len(totals) != 1 or not is_given_up(totals[0]):
+    if len(totals) != 1 or not is_donated(totals[0]):
         return NotImplemented
     [total] = totals
-    buffer = _GIVEN_UP.pop(id(total.base))
+    buffer = _DONATED_BUFFERS.pop(id(total.base))
     leaves, structure = jax.tree.flatten(trees.from_vectors(totals, like))
     sizes = (-(-leaf.nbytes // ALIGNMENT) * ALIGNMENT for leaf in leaves)
     *starts, end = itertools.accumulate(sizes, initial=_offset(total, buffer))
@@ -89,7 +89,7 @@ def _offset(array: Any, buffer: Any) -> int:
     return int(array.ctypes.data - buffer.ctypes.data)
 
 
-_IN_PLACE: Final[dict[int, Callable[..., Any]]] = {
+_IN_PLACE_KERNELS: Final[dict[int, Callable[..., Any]]] = {
     id(TO_SUM): _to_sum,
     id(ADD): _add,
     id(JOIN): _join,

@@ -13,96 +13,96 @@ from psgdsim.scenario import Scenario
 from psgdsim.scenario.fields import Script
 from psgdsim.scenario.file_digests import (
     DIGEST_LENGTH,
-    Files,
+    FilesByName,
     file_digests,
 )
 from psgdsim.scenario.reading import script_files
-from psgdsim.scenario.reading.inputs import PLUGIN, data_files, input_files, plugin_files
+from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, data_files, input_files, plugin_files
 from psgdsim.scenario.reading.objects import objects_of
 from psgdsim.scenario.script import script_of
 
-LAYOUT: Final = "the list of the data's columns and classes"
+DATA_LAYOUT: Final = "the list of the data's columns and classes"
 """The name of a digest that must agree even if the samples may differ, because it gives each parameter its meaning."""
 
-SIZE: Final = "the number of training samples"
+DATA_SIZE: Final = "the number of training samples"
 """The name of a second such digest: a rank computes all workers' weights from its local copy of the data."""
 
-MAX_NAMED: Final = 3
+MAX_NAMED_FILES: Final = 3
 
-Digests = Mapping[str, Mapping[str, str]]
+InputDigests = Mapping[str, Mapping[str, str]]
 """The digest of each file of each input; the file of an input that counts as a whole has no name."""
 
 
-def of_coordinator(scenario: Scenario, dataset: Dataset, *, is_local: bool) -> Digests:
+def coordinator_digests(scenario: Scenario, dataset: Dataset, *, is_local: bool) -> InputDigests:
     """Return the digests of the inputs that must be the same everywhere; local ranks read the very same data."""
-    exempt = _declared(scenario)
+    exempt = _exempt_inputs(scenario)
     files = plugin_files(scenario) | ({} if is_local else data_files(scenario))
-    found = _digests({name: each for name, each in files.items() if _plain(name) not in exempt})
-    loaded = {} if is_local else _of_loaded_data(scenario, dataset)
-    return found | {name: each for name, each in loaded.items() if name not in exempt}
+    digests = _hash_inputs({name: paths for name, paths in files.items() if _normalize_name(name) not in exempt})
+    loaded = {} if is_local else _dataset_digests(scenario, dataset)
+    return digests | {name: digest for name, digest in loaded.items() if name not in exempt}
 
 
-def _declared(scenario: Scenario) -> set[str]:
+def _exempt_inputs(scenario: Scenario) -> set[str]:
     """Return the names in `real.may_differ`, and warn of those that are no input."""
     names = scenario.real.may_differ
     if not names:
         return set()
     data = objects_of(scenario).get("data")
-    known = [*map(_plain, input_files(scenario)), *([data.kind] if data else [])]
+    known = [*map(_normalize_name, input_files(scenario)), *([data.kind] if data else [])]
     for name in names:
-        if _plain(name) not in known:
+        if _normalize_name(name) not in known:
             warn(
                 "no-effect",
                 f"real.may_differ: {name} has no effect; the run's inputs are: {', '.join(known) or 'none'}",
                 "real.may_differ",
             )
-    return set(map(_plain, names)).intersection(known)
+    return set(map(_normalize_name, names)).intersection(known)
 
 
-def _plain(name: str) -> str:
-    return os.path.normpath(_as_written(name))
+def _normalize_name(name: str) -> str:
+    return os.path.normpath(_strip_prefix(name))
 
 
-def _as_written(name: str) -> str:
-    return name.removeprefix(PLUGIN).removeprefix(script_files.PREFIX)
+def _strip_prefix(name: str) -> str:
+    return name.removeprefix(PLUGIN_PREFIX).removeprefix(script_files.PREFIX)
 
 
-def expected_of_script(scenario: Scenario) -> Digests:
+def expected_script_digests(scenario: Scenario) -> InputDigests:
     """Return the digests of the script's inputs that must be the same everywhere."""
-    exempt = _declared(scenario)
+    exempt = _exempt_inputs(scenario)
     inputs = script_files.files_of(script_of(scenario))
-    return file_digests({name: files for name, files in inputs.items() if _plain(name) not in exempt})
+    return file_digests({name: files for name, files in inputs.items() if _normalize_name(name) not in exempt})
 
 
-def of_script(script: Script, names: Collection[str]) -> dict[str, dict[str, str]]:
+def script_digests(script: Script, names: Collection[str]) -> dict[str, dict[str, str]]:
     """Return the digests of the named script inputs on this machine."""
     inputs = script_files.files_of(script)
     return file_digests({name: inputs.get(name, {}) for name in names})
 
 
-def of_rank(scenario: Scenario, dataset: Dataset, names: Collection[str]) -> Digests:
+def rank_digests(scenario: Scenario, dataset: Dataset, names: Collection[str]) -> InputDigests:
     """Return the digests of the named inputs on this machine."""
     has_data = not all(map(_is_plugin, names))
     files = plugin_files(scenario) | (data_files(scenario) if has_data else {})
-    found = _digests({name: files[name] for name in names if name in files})
-    return found | (_of_loaded_data(scenario, dataset) if has_data else {})
+    digests = _hash_inputs({name: files[name] for name in names if name in files})
+    return digests | (_dataset_digests(scenario, dataset) if has_data else {})
 
 
-def _of_loaded_data(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str, str]]:
+def _dataset_digests(scenario: Scenario, dataset: Dataset) -> dict[str, dict[str, str]]:
     """Return the digests of a data set that is a plugin's object, of its size, and of its columns and classes."""
     columns = () if dataset.input_scale is None else dataset.input_scale.names
-    digests = {LAYOUT: hashlib.sha256(repr((columns, dataset.class_names)).encode()).hexdigest()}
-    digests[SIZE] = str(dataset.epoch_samples)
+    digests = {DATA_LAYOUT: hashlib.sha256(repr((columns, dataset.class_names)).encode()).hexdigest()}
+    digests[DATA_SIZE] = str(dataset.epoch_samples)
     if (data := objects_of(scenario).get("data")) is not None:
         digests[data.kind] = data.digest
     return {name: {"": digest[:DIGEST_LENGTH]} for name, digest in digests.items()}
 
 
 def _is_plugin(name: str) -> bool:
-    return name.startswith(PLUGIN)
+    return name.startswith(PLUGIN_PREFIX)
 
 
-def _digests(inputs: Mapping[str, Files]) -> dict[str, dict[str, str]]:
+def _hash_inputs(inputs: Mapping[str, FilesByName]) -> dict[str, dict[str, str]]:
     """Return the digests of the inputs; a plugin whose source cannot be found is not compared."""
     return file_digests({name: files for name, files in inputs.items() if files or not _is_plugin(name)})
 
@@ -117,15 +117,15 @@ class InputMismatch(NamedTuple):
     def is_code(self) -> bool:
         """Whether the machine must be refused. A script's file of settings is no code: it may also be an output."""
         if self.name.startswith(script_files.PREFIX):
-            return not self.name.endswith(script_files.SETTINGS)
+            return not self.name.endswith(script_files.CONFIG_SUFFIXES)
         return _is_plugin(self.name)
 
     @property
     def description(self) -> str:
         """A sentence that names the input and its first files."""
-        files = ", ".join(self.files[:MAX_NAMED])
-        if len(self.files) > MAX_NAMED:
-            files += f" and {len(self.files) - MAX_NAMED} more"
+        files = ", ".join(self.files[:MAX_NAMED_FILES])
+        if len(self.files) > MAX_NAMED_FILES:
+            files += f" and {len(self.files) - MAX_NAMED_FILES} more"
         subject = f"{self.name} ({files})" if files else self.name
         return f"{subject} differs from the coordinator's"
 
@@ -134,11 +134,11 @@ class InputMismatch(NamedTuple):
         return f"{place}: {self.description}; {_advice(self.name)}"
 
 
-def mismatches(expected: Digests, reported: Digests) -> Iterator[InputMismatch]:
+def find_mismatches(expected: InputDigests, reported: InputDigests) -> Iterator[InputMismatch]:
     """Yield each input that differs.
 
     Example:
-        >>> list(mismatches({"plugin a": {"a.py": "1", "b.py": "2"}}, {"plugin a": {"a.py": "1", "b.py": "3"}}))
+        >>> list(find_mismatches({"plugin a": {"a.py": "1", "b.py": "2"}}, {"plugin a": {"a.py": "1", "b.py": "3"}}))
         [InputMismatch(name='plugin a', files=['b.py'])]
     """
     for name in sorted(expected.keys() & reported.keys()):
@@ -148,8 +148,8 @@ def mismatches(expected: Digests, reported: Digests) -> Iterator[InputMismatch]:
 
 
 def _advice(name: str) -> str:
-    if name == LAYOUT:
+    if name == DATA_LAYOUT:
         return "the parameters then mean other things there, so give all files the same ones, in the same order"
-    if name == SIZE:
+    if name == DATA_SIZE:
         return "`epochs` count the coordinator's samples, and averages are not weighted by each machine's own number"
-    return f"copy it there, or add {_as_written(name)} to real.may_differ if that is meant"
+    return f"copy it there, or add {_strip_prefix(name)} to real.may_differ if that is meant"

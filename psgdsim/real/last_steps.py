@@ -16,12 +16,12 @@ from typing import Any, Final
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import Row, RowLink
-from psgdsim.base.io.row_series import STORED, RowSeries, saved_rows
+from psgdsim.base.io.row_series import LINK_KEY, RowSeries, series_state
 from psgdsim.base.log import logger, warn
-from psgdsim.base.state.serialiser import filled, outline
+from psgdsim.base.state.serialiser import from_outline, outline
 from psgdsim.base.system import lifetime
 from psgdsim.base.system.locks import folder_lock
-from psgdsim.base.types import Personal
+from psgdsim.base.types import PersonalParams
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog, plain_rows
@@ -35,12 +35,12 @@ LARGE_NBYTES: Final = 2**27
 """Above this size an elastic worker keeps only its last state; the run can resume from any one worker [byte]."""
 
 
-def nbytes_of(arrays: Iterable[Any]) -> int:
+def total_nbytes(arrays: Iterable[Any]) -> int:
     """Return the total size of the arrays [byte]."""
     return sum(array.size * array.dtype.itemsize for array in arrays)
 
 
-class LastSteps:
+class RecentStates:
     """The last states of one rank; arrays are immutable, so no copy is needed.
 
     Args:
@@ -62,47 +62,50 @@ class LastSteps:
         self._run_id = run_id
         self._num_ranks = num_ranks
         self._log = log
-        self._is_only_last = is_only_last or num_ranks == 1
-        self._held: deque[tuple[int, Any]] = deque()
+        self._keeps_only_last = is_only_last or num_ranks == 1
+        self._states: deque[tuple[int, Any]] = deque()
         self._rows: tuple[RowLink, list[Row]] = RowLink(), []  # one attribute, because another thread reads both
         self.evals: list[dict[str, Any]] = []
 
-    def hold(self, step: int, state: Any, personal: Personal | None = None) -> None:
+    def hold(self, step: int, state: Any, personal: PersonalParams | None = None) -> None:
         """Keep the rank's state and its copies of local parameters after a step, and drop the oldest one."""
-        plain, leaves = outline(state)  # the program may change its containers
-        if not self._held:
-            self._held = deque(maxlen=self._num_steps(max(1, nbytes_of(leaves))))
+        structure, leaves = outline(state)  # the program may change its containers
+        if not self._states:
+            self._states = deque(maxlen=self._num_steps(max(1, total_nbytes(leaves))))
         self._rows = self._log.stored, self._log.rows
-        more = {"personal": personal} if personal else {}
+        extra = {"personal": personal} if personal else {}
         counts = {**self._log.counters(), "num_rows": self._log.num_rows}
-        self._held.append((step, (plain, leaves, counts, self._log.rows[-1], more)))
+        self._states.append((step, (structure, leaves, counts, self._log.rows[-1], extra)))
 
     def _num_steps(self, nbytes: int) -> int:
         """Return how many states of this size to hold."""
-        if self._is_only_last or (self._num_ranks is None and nbytes > LARGE_NBYTES):
+        if self._keeps_only_last or (self._num_ranks is None and nbytes > LARGE_NBYTES):
             return 1
         return min(max(2, MAX_NBYTES // nbytes), MAX_STEPS)
 
-    def guarded(self, on_notice: Callable[[], None] | None = None) -> contextlib.AbstractAsyncContextManager[None]:
+    def saving_on_exit(
+        self, on_notice: Callable[[], None] | None = None
+    ) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context that saves the steps if its block is interrupted; see `saving_on_exit`."""
         return saving_on_exit(self.folder, self._save, on_notice)
 
     def _save(self) -> None:
         with contextlib.suppress(CheckpointError):  # must not hide why the run ends; checkpoints remain
-            if self.folder is not None and (content := self.content()):
-                write(self.folder, self._log.rank, content)
+            if self.folder is not None and (content := self.file_content()):
+                write_rank_file(self.folder, self._log.rank, content)
 
-    def content(self, num: int = MAX_STEPS) -> dict[str, Any]:
+    def file_content(self, num: int = MAX_STEPS) -> dict[str, Any]:
         """Return the content of the rank's file, with its last `num` steps; empty before its first step."""
-        if not self._held:
+        if not self._states:
             return {}
         steps = {
-            step: {"state": filled(plain, leaves), "log": {**counts, "rows": plain_rows([row], trees.numbers)}} | more
-            for step, (plain, leaves, counts, row, more) in list(self._held)[-num:]
+            step: {"state": from_outline(plain, leaves), "log": {**counts, "rows": plain_rows([row], trees.to_host)}}
+            | extra
+            for step, (plain, leaves, counts, row, extra) in list(self._states)[-num:]
         }
-        who = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
+        identity = {"run_id": self._run_id, "rank": self._log.rank, "num_ranks": self._num_ranks}
         link, rows = self._rows
-        return {**who, "steps": steps, **saved_rows(link, plain_rows(rows, trees.numbers)), "evals": self.evals}
+        return {**identity, "steps": steps, **series_state(link, plain_rows(rows, trees.to_host)), "evals": self.evals}
 
 
 @contextlib.asynccontextmanager
@@ -111,25 +114,25 @@ async def saving_on_exit(
 ) -> AsyncIterator[None]:
     """Save if a block is interrupted: by an error, by cancellation, or by the end of the process.
 
-    A resume of the run folder waits for that. See `lifetime.last_will` for `on_notice`.
+    A resume of the run folder waits for that. See `lifetime.save_on_termination` for `on_notice`.
     """
     with contextlib.nullcontext() if folder is None else folder_lock(folder, is_shared=True):
-        async with lifetime.last_will(save, on_notice):
+        async with lifetime.save_on_termination(save, on_notice):
             yield
 
 
-def write(folder: Path, rank: int, content: Any) -> None:
-    """Write a `LastSteps.content` to a run folder, or raise `CheckpointError`."""
+def write_rank_file(folder: Path, rank: int, content: Any) -> None:
+    """Write a `RecentStates.file_content` to a run folder, or raise `CheckpointError`."""
     run_checkpoints.write(folder / run_checkpoints.FOLDER / f"rank-{rank}.safetensors", content)
 
 
-def files(folder: Path) -> list[Path]:
+def rank_files(folder: Path) -> list[Path]:
     """Return the files that ranks have saved in a run folder, the newest last."""
     return sorted((folder / run_checkpoints.FOLDER).glob("rank-*.safetensors"), key=lambda path: path.stat().st_mtime)
 
 
-def gather(
-    folder: Path, before: RunState | None, evals: Sequence[dict[str, Any]] | None = None
+def merge_into_checkpoint(
+    folder: Path, previous: RunState | None, evals: Sequence[dict[str, Any]] | None = None
 ) -> tuple[RunState | None, int]:
     """Merge the ranks' saved states into a checkpoint, if they are later than the last checkpoint.
 
@@ -137,7 +140,7 @@ def gather(
 
     Args:
         folder: the run folder.
-        before: its last checkpoint, if any.
+        previous: its last checkpoint, if any.
         evals: the rows of all evaluations, if the coordinator knows them; it has then waited for the ranks already.
 
     Returns:
@@ -146,16 +149,16 @@ def gather(
     if evals is None:
         _wait_for_ranks(folder)
     saved: dict[Path, Any] = {}
-    for path in files(folder):
+    for path in rank_files(folder):
         try:
-            content = run_checkpoints.skim(path)
-            RowSeries.restored(run_checkpoints.row_file(folder), content)  # a power loss may have taken its rows
+            content = run_checkpoints.read_lazily(path)
+            RowSeries.from_state(run_checkpoints.row_file(folder), content)  # a power loss may have taken its rows
             saved[path] = content
         except CheckpointError as error:
             logger.info(f"{error}; it is not used")
-    attempts = [[rank for rank in saved.values() if rank["run_id"] == each["run_id"]] for each in saved.values()]
-    step, ranks = max(map(_latest_step, attempts), key=lambda found: found[0], default=(0, []))
-    state, since = before, 0 if before is None else before.step
+    attempts = [[rank for rank in saved.values() if rank["run_id"] == other["run_id"]] for other in saved.values()]
+    step, ranks = max(map(_resumable_step, attempts), key=lambda pair: pair[0], default=(0, []))
+    state, since = previous, 0 if previous is None else previous.step
     if evals is None and step > since and ranks[0]["num_ranks"] is not None:
         step = _step_with_all_rows(folder, ranks, since)
     merged = {rank["rank"] for rank in ranks} if step > since else set()
@@ -163,13 +166,13 @@ def gather(
         if evals is None:
             attempt = [rank for rank in saved.values() if rank["run_id"] == ranks[0]["run_id"]]
             evals = sorted((row for rank in attempt for row in rank["evals"]), key=lambda row: row["step"])
-        known = RowSeries.of(run_checkpoints.row_file(folder), () if before is None else before.evals)
-        first = known[-1]["step"] + 1 if known else 0
-        known.extend(row for row in evals if first <= row["step"] <= step)
-        states = {rank["rank"]: _as_after(step, rank) for rank in sorted(ranks, key=lambda rank: rank["rank"])}
-        merger = RunState(step, states, known)
-        run_checkpoints.save(folder, merger, len(run_checkpoints.saved_steps(folder)) + 1)
-        state = run_checkpoints.skim_step(folder, step)  # the arrays of `merger` are in the ranks' files
+        eval_rows = RowSeries.from_rows(run_checkpoints.row_file(folder), () if previous is None else previous.evals)
+        first = eval_rows[-1]["step"] + 1 if eval_rows else 0
+        eval_rows.extend(row for row in evals if first <= row["step"] <= step)
+        states = {rank["rank"]: _state_after_step(step, rank) for rank in sorted(ranks, key=lambda rank: rank["rank"])}
+        checkpoint = RunState(step, states, eval_rows)
+        run_checkpoints.save(folder, checkpoint, len(run_checkpoints.saved_steps(folder)) + 1)
+        state = run_checkpoints.load_lazily(folder, step)  # the arrays of `checkpoint` are in the ranks' files
     for path, rank in saved.items():
         if rank["rank"] in merged or _last_step(rank) <= max(step, since):
             path.unlink()
@@ -180,10 +183,10 @@ def _last_step(rank: Any) -> int:
     return int(max(rank["steps"], default=0))
 
 
-def _latest_step(ranks: Sequence[Any]) -> tuple[int, Sequence[Any]]:
+def _resumable_step(ranks: Sequence[Any]) -> tuple[int, Sequence[Any]]:
     """Return the last step from which one attempt can resume, or 0, and the ranks that saved that step."""
     if ranks[0]["num_ranks"] is None:
-        ranks = _last_members(ranks)
+        ranks = _last_view_members(ranks)
     elif ranks[0]["num_ranks"] != len(ranks):
         return 0, []
     return max(_common_steps(ranks), default=0), ranks
@@ -210,7 +213,7 @@ def _step_with_all_rows(folder: Path, ranks: Sequence[Any], since: int) -> int:
     return max(steps)
 
 
-def _last_members(ranks: Sequence[Any]) -> list[Any]:
+def _last_view_members(ranks: Sequence[Any]) -> list[Any]:
     """Return the elastic worker that came furthest, and the members of its view that have a step in common with it."""
     front, *others = sorted(ranks, key=_last_step, reverse=True)
     chosen, common = [front], set(front["steps"])
@@ -220,18 +223,18 @@ def _last_members(ranks: Sequence[Any]) -> list[Any]:
     return chosen
 
 
-def _as_after(step: int, rank: Any) -> dict[str, Any]:
+def _state_after_step(step: int, rank: Any) -> dict[str, Any]:
     """Return the state that a rank would have sent to the coordinator after a step."""
-    held = rank["steps"][step]
-    rows = [row for row in rank["rows"] if row["step"] < step] + held["log"]["rows"]
-    log = dict(held["log"])
-    link = RowLink(*rank.get(STORED, ()))._replace(num_rows=log.pop("num_rows", len(rows)) - len(rows))
-    return {"step": step, **held, "log": log | saved_rows(link, rows)}
+    snapshot = rank["steps"][step]
+    rows = [row for row in rank["rows"] if row["step"] < step] + snapshot["log"]["rows"]
+    log = dict(snapshot["log"])
+    link = RowLink(*rank.get(LINK_KEY, ()))._replace(num_rows=log.pop("num_rows", len(rows)) - len(rows))
+    return {"step": step, **snapshot, "log": log | series_state(link, rows)}
 
 
 def _wait_for_ranks(folder: Path) -> None:
     """Wait for ranks that are still saving."""
-    end = time.perf_counter() + lifetime.LAST_WILL_TIMEOUT
+    end = time.perf_counter() + lifetime.FINAL_SAVE_TIMEOUT
     while time.perf_counter() < end:
         with folder_lock(folder) as is_ours:
             if is_ours is not False:

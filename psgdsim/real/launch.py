@@ -15,14 +15,14 @@ from psgdsim.real.launchers.launch import (
     Child,
     Launcher,
     OnExit,
-    asked_rank,
     check_system,
-    invitation,
     kept_template,
-    some_template,
     stop,
 )
 from psgdsim.real.launchers.launch import OnOutput as Log
+from psgdsim.real.launchers.launch import ensure_fork_server as some_template
+from psgdsim.real.launchers.launch import join_instructions as invitation
+from psgdsim.real.launchers.launch import requested_rank as asked_rank
 
 __all__ = [
     "JOIN_TIMEOUT",

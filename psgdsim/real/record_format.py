@@ -24,17 +24,17 @@ from psgdsim.base.lazy import jax, np
 FOLDER: Final = "record"
 FORMAT: Final = 1
 
-Call = Literal[
+CallKind = Literal[
     "begin", "start", "now", "compute", "read", "send", "recv", "sleep", "gather", "wait", "restore", "checkpoint",
     "is_last", "consult", "saved_local", "end",
 ]  # fmt: skip
 """A method of a node or of a job; the `start` of a coroutine; or the first and the last entry of a process."""
 
-_HEAD: Final = struct.Struct("<II")
-_NAME: Final = re.compile(r"rank-(\d+)\.(\d+)\.bin")
+_CHUNK_HEADER: Final = struct.Struct("<II")
+_FILE_NAME: Final = re.compile(r"rank-(\d+)\.(\d+)\.bin")
 
 
-class Entry(msgspec.Struct, array_like=True, gc=False):
+class RecordEntry(msgspec.Struct, array_like=True, gc=False):
     """The result of one call.
 
     Attributes:
@@ -48,57 +48,57 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
         error: the name and the arguments of the exception that the call raised, if any.
     """
 
-    call: Call
+    call: CallKind
     number: int
     time: float
     answer: Any = None
     error: tuple[str, list[Any]] | None = None
 
 
-def hashes(tree: Any) -> list[int]:
+def leaf_hashes(tree: Any) -> list[int]:
     """Return the crc32 of each leaf of a pytree; 0 for one that is no array."""
 
-    def of(array: Any) -> int:
+    def checksum(array: Any) -> int:
         if is_key(array):
             array = jax.random.key_data(array)
         return zlib.crc32(np.asarray(array).ravel().view(np.uint8).data)
 
-    return [of(leaf) if hasattr(leaf, "dtype") else 0 for leaf in jax.tree.leaves(tree)]
+    return [checksum(leaf) if hasattr(leaf, "dtype") else 0 for leaf in jax.tree.leaves(tree)]
 
 
-def chunk(entries: Sequence[Entry]) -> bytes:
+def encode_chunk(entries: Sequence[RecordEntry]) -> bytes:
     """Encode entries as one chunk of a record file."""
     body = msgspec.msgpack.encode(entries)
-    return _HEAD.pack(len(body), zlib.crc32(body)) + body
+    return _CHUNK_HEADER.pack(len(body), zlib.crc32(body)) + body
 
 
-def read(path: Path) -> Iterator[Entry]:
+def read(path: Path) -> Iterator[RecordEntry]:
     """Yield the entries of a file; a last chunk that was cut short is left out.
 
     Raises:
         PsgdsimError: it cannot be read, or is damaged.
     """
     try:
-        data, at = memoryview(path.read_bytes()), 0
+        data, offset = memoryview(path.read_bytes()), 0
     except OSError as error:
         raise PsgdsimError(f"{path}: cannot be read: {error.strerror}") from None
-    while at + _HEAD.size <= len(data):
-        length, checksum = _HEAD.unpack_from(data, at)
-        body = data[at + _HEAD.size :][:length]
+    while offset + _CHUNK_HEADER.size <= len(data):
+        length, checksum = _CHUNK_HEADER.unpack_from(data, offset)
+        body = data[offset + _CHUNK_HEADER.size :][:length]
         if len(body) < length:
             return
         if zlib.crc32(body) != checksum:
-            raise PsgdsimError(f"{path}: damaged after byte {at}: its checksum is wrong")
+            raise PsgdsimError(f"{path}: damaged after byte {offset}: its checksum is wrong")
         try:
-            yield from msgspec.msgpack.decode(body, type=list[Entry])
+            yield from msgspec.msgpack.decode(body, type=list[RecordEntry])
         except msgspec.MsgspecError as error:
             raise PsgdsimError(f"{path}: expected a record in format {FORMAT}: {error}") from None
-        at += _HEAD.size + length
+        offset += _CHUNK_HEADER.size + length
 
 
 def files(folder: Path) -> dict[tuple[int, int], Path]:
     """Return the files of a run's record by rank and incarnation, ascending."""
-    names = {path: _NAME.fullmatch(path.name) for path in (folder / FOLDER).glob("rank-*")}
+    names = {path: _FILE_NAME.fullmatch(path.name) for path in (folder / FOLDER).glob("rank-*")}
     return dict(sorted(((int(name[1]), int(name[2])), path) for path, name in names.items() if name))
 
 

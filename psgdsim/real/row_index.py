@@ -16,7 +16,7 @@ import msgspec
 
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.row_file import Row, RowFile
 from psgdsim.base.io.row_series import RowSeries
 from psgdsim.base.log import logger
@@ -27,7 +27,7 @@ from psgdsim.core.trace import RankLog, plain_rows
 SeriesOrigin = tuple[int, int, float]
 
 
-def origin(series: Sequence[Row]) -> SeriesOrigin:
+def series_origin(series: Sequence[Row]) -> SeriesOrigin:
     """Return the rank, step and time of the first row, which all versions of a series share."""
     first = series[0]
     return first["rank"], first["step"], first["time"]
@@ -45,72 +45,74 @@ class RowIndex:
         """Replace the index and its tails."""
         for series in all_series:
             series.flush()
-        data = msgspec.msgpack.encode([series.saved() for series in all_series if series])
+        data = msgspec.msgpack.encode([series.to_state() for series in all_series if series])
         with contextlib.suppress(OSError):
             self._path.parent.mkdir(exist_ok=True)
-            write_whole(self._path, lambda file: file.write(data), is_lasting=False)
+            write_atomically(self._path, lambda file: file.write(data), is_durable=False)
             for tail in run_checkpoints.row_tails(self._folder):
                 tail.unlink()
 
     def append(self, series: RowSeries, rows: Sequence[Row]) -> None:
         """Record the rows that were just appended to a series."""
-        _add_line(self._folder / ROW_TAIL, len(series) - len(rows), rows)
+        _append_to_tail(self._folder / ROW_TAIL, len(series) - len(rows), rows)
 
     def read(self) -> list[RowSeries]:
         """Return all series."""
         if not self._path.exists():
             return []
         try:
-            linked = [RowSeries.restored(self._file, each) for each in msgspec.msgpack.decode(self._path.read_bytes())]
+            linked = [
+                RowSeries.from_state(self._file, saved) for saved in msgspec.msgpack.decode(self._path.read_bytes())
+            ]
         except (OSError, CheckpointError, msgspec.MsgspecError, KeyError, TypeError, ValueError) as error:
             logger.info(f"{self._path}: {error}; the earlier rows of workers that are not in the checkpoint are lost")
             return []
-        found = {origin(series): series for series in linked}
+        by_origin = {series_origin(series): series for series in linked}
         for tail in run_checkpoints.row_tails(self._folder):
-            for start, rows in _lines(tail):
+            for start, rows in _read_tail(tail):
                 if not start:
-                    found.setdefault(origin(rows), RowSeries(self._file))
-                _continue(found, start, rows)
-        return list(found.values())
+                    by_origin.setdefault(series_origin(rows), RowSeries(self._file))
+                _extend_series(by_origin, start, rows)
+        return list(by_origin.values())
 
 
-def _continue(found: Mapping[SeriesOrigin, RowSeries], start: int, rows: Sequence[Row]) -> None:
+def _extend_series(by_origin: Mapping[SeriesOrigin, RowSeries], start: int, rows: Sequence[Row]) -> None:
     """Add the missing `rows`, which begin at index `start`, to their rank's latest earlier series."""
-    rank, _, time = origin(rows)
-    begun = {since: series for (owner, _, since), series in found.items() if owner == rank and since <= time}
-    if begun and start <= len(series := begun[max(begun)]):
+    rank, _, time = series_origin(rows)
+    earlier = {since: series for (owner, _, since), series in by_origin.items() if owner == rank and since <= time}
+    if earlier and start <= len(series := earlier[max(earlier)]):
         # Only the coordinator counts the processes of earlier attempts.
         process = {key: last[key] for last in series[-1:] for key in last.keys() & {"incarnation"}}
         series.extend(row | process for row in rows[len(series) - start :])
 
 
-def _add_line(tail: Path, start: int, rows: Sequence[Row]) -> None:
+def _append_to_tail(tail: Path, start: int, rows: Sequence[Row]) -> None:
     with contextlib.suppress(OSError), tail.open("a", encoding="utf-8") as file:
         file.write(f"{json.dumps([start, rows])}\n")
 
 
-def _lines(tail: Path) -> Iterator[tuple[int, list[Row]]]:
+def _read_tail(tail: Path) -> Iterator[tuple[int, list[Row]]]:
     """Yield the lines of a tail, up to one that a kill has cut short."""
     with contextlib.suppress(OSError, ValueError):
         yield from map(json.loads, tail.read_bytes().splitlines())
 
 
-def _tail_of(folder: Path, rank: int) -> Path:
+def _tail_path(folder: Path, rank: int) -> Path:
     return folder / f"{ROW_TAIL}-{rank}"
 
 
-def leave_tail(folder: Path, log: RankLog) -> None:
+def save_tail(folder: Path, log: RankLog) -> None:
     """Save the rows that a rank still holds, because the coordinator may lack them."""
     start, rows = log.num_released, log.rows[:]
     if rows and log.keeps_rows:
-        _add_line(_tail_of(folder, log.rank), start, plain_rows(rows, trees.numbers))
+        _append_to_tail(_tail_path(folder, log.rank), start, plain_rows(rows, trees.to_host))
 
 
 def last_step_with_all_rows(folder: Path, servers: Collection[int]) -> float:
     """Return the servers' last step that the coordinator heard of; infinity if all workers have left their tails."""
     all_series = RowIndex(folder, run_checkpoints.row_file(folder)).read()
     last_steps = {series[-1]["rank"]: series[-1]["step"] for series in all_series}
-    if all(rank in servers or _tail_of(folder, rank).exists() for rank in last_steps):
+    if all(rank in servers or _tail_path(folder, rank).exists() for rank in last_steps):
         return math.inf
     return min((int(last_steps[rank]) for rank in servers if rank in last_steps), default=math.inf)
 
@@ -118,4 +120,4 @@ def last_step_with_all_rows(folder: Path, servers: Collection[int]) -> float:
 def create_index(folder: Path, processes: Iterable[Sequence[Row]]) -> None:
     """Write the index of a run that has none, given the rows of each process."""
     file = run_checkpoints.row_file(folder)
-    RowIndex(folder, file).write([RowSeries.of(file, rows) for rows in processes])
+    RowIndex(folder, file).write([RowSeries.from_rows(file, rows) for rows in processes])

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 
-def whose(summaries: Iterable[Mapping[str, Any]]) -> str:
+def metric_label_suffix(summaries: Iterable[Mapping[str, Any]]) -> str:
     """Return a suffix such as ` of the small model` for metric labels; empty without `timed_as`."""
     return next((f" of {summary['metrics_of']}" for summary in summaries if "metrics_of" in summary), "")
 
@@ -25,7 +25,7 @@ def model_rows(summary: Mapping[str, Any]) -> dict[str, str]:
 
 def model_warnings(summaries: Iterable[Mapping[str, Any]]) -> Iterator[str]:
     """Yield a warning if some runs have their metrics and their times from different models."""
-    if owner := whose(summaries):
+    if owner := metric_label_suffix(summaries):
         yield f"with timed_as, losses and accuracies are those{owner}; times and bytes are the large model's"
 
 

@@ -6,13 +6,13 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Literal, SupportsFloat
 
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.lazy import np
 from psgdsim.base.log import logger, warn
 from psgdsim.compat.summaries import former_worker_seconds, is_of_early_release
-from psgdsim.core.privacy import EPSILON
-from psgdsim.report.large_models import whose
-from psgdsim.report.personal import column_of
+from psgdsim.core.privacy import EPSILON_COLUMN
+from psgdsim.report.large_models import metric_label_suffix
+from psgdsim.report.personal import metric_column
 from psgdsim.runs.results import StoredRun, progress
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.stored import scenario_data
@@ -86,9 +86,9 @@ def speedups(
     return {size: rows_per_second(result, all_models=all_models) / unit for size, result in by_size.items()}
 
 
-def label_of(metric: str, results: Iterable[StoredRun] = ()) -> str:
+def metric_label(metric: str, results: Iterable[StoredRun] = ()) -> str:
     """Return the label that plots and tables give a metric of the given runs."""
-    return METRICS.get(metric, metric) + whose(result.summary for result in results)
+    return METRICS.get(metric, metric) + metric_label_suffix(result.summary for result in results)
 
 
 def added_metrics(results: Iterable[StoredRun]) -> list[str]:
@@ -112,9 +112,9 @@ def is_minimised(results: Iterable[StoredRun], metric: str) -> bool:
     return metric not in ("test_accuracy", "test_accuracy_mean") and "max" not in goals
 
 
-def value_of(result: StoredRun, metric: str) -> float:
+def metric_value(result: StoredRun, metric: str) -> float:
     """Return the final value of a metric, or the mean over the steps of a recorded value; NaN if there is none."""
-    metric = column_of(result, metric)
+    metric = metric_column(result, metric)
     if is_evaluated([result], metric):
         value = result.summary["final"].get(metric)
         return math.nan if value is None else float(value)
@@ -128,25 +128,25 @@ def best_value(result: StoredRun, metric: str) -> float:
     return float(best.reduce(metric_over(result, metric, "step")[1], initial=math.nan))
 
 
-def own_target(results: Iterable[StoredRun]) -> tuple[str, float] | None:
+def scenario_target(results: Iterable[StoredRun]) -> tuple[str, float] | None:
     """Return the metric and the value at which the scenarios of all runs stop; None if they differ or have none."""
-    found = set()
+    targets = set()
     for data in (scenario_data(result.folder) for result in results):
         target = data.get("target") or {"metric": "test_accuracy", "value": data.get("target_accuracy")}
-        is_budget = target["metric"] == EPSILON and data.get("strategy", {}).get("privacy") is not None
-        found.add(None if is_budget or target["value"] is None else (str(target["metric"]), float(target["value"])))
-    return found.pop() if len(found) == 1 else None
+        is_budget = target["metric"] == EPSILON_COLUMN and data.get("strategy", {}).get("privacy") is not None
+        targets.add(None if is_budget or target["value"] is None else (str(target["metric"]), float(target["value"])))
+    return targets.pop() if len(targets) == 1 else None
 
 
 def first_metric(results: Collection[StoredRun], among: Iterable[str] = METRICS) -> str | None:
     """Return the first metric in `among` for which any of the runs has a value."""
 
-    def has(result: StoredRun, metric: str) -> bool:
+    def has_metric(result: StoredRun, metric: str) -> bool:
         if not is_evaluated([result], metric):
             return metric in recorded_metrics([result]) and bool(np.isfinite(result.steps[metric]).any())
         return result.summary["final"].get(metric) is not None or any(map(math.isfinite, result.evals.get(metric, ())))
 
-    return next((metric for metric in among if any(has(result, metric) for result in results)), None)
+    return next((metric for metric in among if any(has_metric(result, metric) for result in results)), None)
 
 
 def check_target(target: object, metric: str | None) -> None:
@@ -167,7 +167,7 @@ def require_metric(results: Collection[StoredRun], metric: str, instead: str) ->
         why = f"have only a loss: use {instead}" if first_metric(results) else "have no evaluation with numbers"
         raise PsgdsimError(f"expected runs with a {METRICS[metric]}; these {why}")
     known = [*METRICS, *added_metrics(results), *recorded_metrics(results)]
-    why = "it is empty in all of them" if metric in known else nearest(metric, known)
+    why = "it is empty in all of them" if metric in known else name_hint(metric, known)
     raise PsgdsimError(f"expected runs with the metric {metric!r} in evals.csv or steps.csv; {why}")
 
 
@@ -175,7 +175,7 @@ def middle_run(results: Sequence[StoredRun], metric: str) -> StoredRun:
     """Return the run with the median final value of a metric, so that the plotted curve is an actual run."""
 
     def merit(result: StoredRun) -> float:
-        value = value_of(result, metric)
+        value = metric_value(result, metric)
         if math.isnan(value):
             return -math.inf
         return -value if is_minimised(results, metric) else value
@@ -185,8 +185,8 @@ def middle_run(results: Sequence[StoredRun], metric: str) -> StoredRun:
 
 def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray, np.ndarray]:
     """Return the quantity and the best model's metric at each evaluation, or a recorded value's mean in each step."""
-    metric = column_of(result, metric)
-    steps, times, values = (_evaluated if is_evaluated([result], metric) else _recorded)(result, metric)
+    metric = metric_column(result, metric)
+    steps, times, values = (_evaluation_series if is_evaluated([result], metric) else _step_series)(result, metric)
     if x == "step":
         return steps, values
     if x == "time" or not len(steps):
@@ -196,18 +196,18 @@ def metric_over(result: StoredRun, metric: str, x: Quantity) -> tuple[np.ndarray
     if x == "samples":
         return _samples_until(result, steps, times), values
     rows = result.steps
-    if (kept := _only_kept_rank(rows)) is not None:  # assume that the others send at the same pace
-        sent = np.interp(steps, rows["step"][kept], rows["bytes"][kept], 0) / max(1, rows["bytes"][kept].max())
+    if (traced := _traced_rank_mask(rows)) is not None:  # assume that the others send at the same pace
+        sent = np.interp(steps, rows["step"][traced], rows["bytes"][traced], 0) / max(1, rows["bytes"][traced].max())
         return sent * result.summary["bytes"]["total"] / 1e6, values
-    return progress.sent_until(result, steps, times) / 1e6, values
+    return progress.cumulative_bytes(result, steps, times) / 1e6, values
 
 
 def _over_epsilon(result: StoredRun, steps: np.ndarray, values: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the epsilon and the metric's value at each step that was evaluated with a finite epsilon."""
-    evaluated, _, epsilons = _evaluated(result, EPSILON)
+    evaluated, _, epsilons = _evaluation_series(result, EPSILON_COLUMN)
     has_number = np.isfinite(epsilons)
-    _, own, others = np.intersect1d(steps, evaluated[has_number], return_indices=True)
-    return epsilons[has_number][others], values[own]
+    _, value_indices, epsilon_indices = np.intersect1d(steps, evaluated[has_number], return_indices=True)
+    return epsilons[has_number][epsilon_indices], values[value_indices]
 
 
 def require_epsilon(results: Mapping[str, Sequence[StoredRun]]) -> None:
@@ -227,13 +227,13 @@ def _samples_until(result: StoredRun, steps: np.ndarray, times: np.ndarray) -> n
     share: np.ndarray = steps / max(1, result.summary["steps"])
     # In early releases only a strategy wrote such a column.
     has_counts = "samples" in rows and not is_of_early_release(result.summary)
-    if has_counts and len(rows["step"]) and _only_kept_rank(rows) is None:
+    if has_counts and len(rows["step"]) and _traced_rank_mask(rows) is None:
         counts = np.bincount(progress.model_steps(result, steps, times), np.nan_to_num(rows["samples"]), len(steps) + 1)
         share = share[-1] * counts[:-1].cumsum() / counts[:-1].sum() if counts[:-1].any() else share
     return np.asarray(total / progress.num_models(result) * share)
 
 
-def _evaluated(result: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _evaluation_series(result: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the steps, the times [s] and the best model's values of the evaluations."""
     evals = result.evals
     order = np.argsort(evals["step"], kind="stable")
@@ -243,7 +243,7 @@ def _evaluated(result: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, 
     return steps, np.maximum.reduceat(evals["time"][order], starts), best.reduceat(column[order], starts)
 
 
-def _recorded(result: StoredRun, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _step_series(result: StoredRun, name: str) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return the steps, the times [s] and the means over ranks of the steps that have a recorded value."""
     if name not in recorded_metrics([result]) or not len(result.steps[name]):
         return np.zeros(0, int), np.zeros(0), np.zeros(0)
@@ -253,10 +253,10 @@ def _recorded(result: StoredRun, name: str) -> tuple[np.ndarray, np.ndarray, np.
     return steps[is_known], times[is_known], values[is_known]
 
 
-def _only_kept_rank(rows: Mapping[str, np.ndarray]) -> np.ndarray | None:
+def _traced_rank_mask(rows: Mapping[str, np.ndarray]) -> np.ndarray | None:
     """Return a mask of the rows of the one rank whose steps `trace: off` keeps; None for other runs."""
     ranks, counts = np.unique(rows["rank"], return_counts=True)
     if (counts > 1).sum() != 1:
         return None
-    kept = rows["rank"] == ranks[counts.argmax()]
-    return kept if (rows["step"][~kept] > 1).any() else None
+    traced = rows["rank"] == ranks[counts.argmax()]
+    return traced if (rows["step"][~traced] > 1).any() else None

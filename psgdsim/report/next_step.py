@@ -8,49 +8,51 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base.system import shell
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.core.run_checkpoints import saved_steps
 from psgdsim.scenario.stored import resume_obstacle
 
 _BATCH_TIME: Final = "20 ms"
 
-COMPUTE: Final = f"{{kind: constant, time: {_BATCH_TIME}}}"
+SUGGESTED_COMPUTE: Final = f"{{kind: constant, time: {_BATCH_TIME}}}"
 """The `compute` that is suggested for a scenario without one."""
 
 _EVENT: Final = re.compile(rb'"cat": ?"(?:compute|send)"')
 _HEAD_NBYTES: Final = 2**20
 
 
-def next_step(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: bool) -> str | None:
+def suggest_next_command(summary: Mapping[str, Any], folder: Path, *, has_free_gradients: bool) -> str | None:
     """Return a line that suggests the next command; None if the run has only an error to show."""
     status = summary.get("status")
     if status == "running":
-        return _line("watch it", _call("dashboard", folder, function="load_run"))
+        return _format_hint("watch it", _format_command("dashboard", folder, function="load_run"))
     if status != "completed" and saved_steps(folder):
-        return _line("continue it", _call("resume", folder))
+        return _format_hint("continue it", _format_command("resume", folder))
     if status == "killed" and not resume_obstacle(folder):
-        return _line("start it again", _call("resume", folder))
+        return _format_hint("start it again", _format_command("resume", folder))
     if status in ("failed", "killed") or not summary.get("steps"):
         return None
-    return _about_results(folder, is_script="script" in summary, has_free_gradients=has_free_gradients)
+    return _suggest_analysis(folder, is_script="script" in summary, has_free_gradients=has_free_gradients)
 
 
-def _about_results(folder: Path, *, is_script: bool, has_free_gradients: bool) -> str:
+def _suggest_analysis(folder: Path, *, is_script: bool, has_free_gradients: bool) -> str:
     if has_free_gradients:
-        change = f"compute={COMPUTE}"
-        call = _call("explain", folder, f" --what-if {shell.quote(change)}", f", {change!r}", "what_if")
-        return _line(f"try {_BATCH_TIME} per gradient", call)
+        change = f"compute={SUGGESTED_COMPUTE}"
+        call = _format_command("explain", folder, f" --what-if {shell.quote(change)}", f", {change!r}", "what_if")
+        return _format_hint(f"try {_BATCH_TIME} per gradient", call)
     if is_script or _has_timeline(folder):
-        return _line("see where the time went", _call("explain", folder))
-    return _line("see plots of it", _call("report", folder, arguments=', out="report.html"', function="save_report"))
+        return _format_hint("see where the time went", _format_command("explain", folder))
+    return _format_hint(
+        "see plots of it", _format_command("report", folder, arguments=', out="report.html"', function="save_report")
+    )
 
 
-def _line(purpose: str, command: str) -> str:
+def _format_hint(purpose: str, command: str) -> str:
     return f"next, {purpose}: {command}"
 
 
-def _call(command: str, folder: Path, options: str = "", arguments: str = "", function: str = "") -> str:
-    return for_caller(
+def _format_command(command: str, folder: Path, options: str = "", arguments: str = "", function: str = "") -> str:
+    return cli_or_python(
         f"psgdsim {command} {shell.quote(folder)}{options}",
         f"psgdsim.{function or command}({str(folder)!r}{arguments})",
     )

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.stored import has_personal_models
 
-OF_CLIENTS: Final = {name: name + SUFFIXES[0] for name in ("test_accuracy", "test_loss")}
+CLIENT_MEAN_COLUMNS: Final = {name: name + STATISTIC_SUFFIXES[0] for name in ("test_accuracy", "test_loss")}
 """The column with the mean over the clients, for each column of the server's model."""
 
 
@@ -18,27 +18,35 @@ def is_personal(result: StoredRun) -> bool:
     return has_personal_models(result.folder)
 
 
-def _has_scores(result: StoredRun) -> bool:
-    return not {*OF_CLIENTS.values()}.isdisjoint(result.summary.get("metrics", ()))
+def _has_client_scores(result: StoredRun) -> bool:
+    return not {*CLIENT_MEAN_COLUMNS.values()}.isdisjoint(result.summary.get("metrics", ()))
 
 
-def judging(results: Collection[StoredRun], metric: str) -> str:
+def default_metric(results: Collection[StoredRun], metric: str) -> str:
     """Return `metric`, or its mean over the clients if a run has scores of personal models."""
-    return OF_CLIENTS.get(metric, metric) if any(_has_scores(x) and is_personal(x) for x in results) else metric
+    return (
+        CLIENT_MEAN_COLUMNS.get(metric, metric)
+        if any(_has_client_scores(x) and is_personal(x) for x in results)
+        else metric
+    )
 
 
-def column_of(result: StoredRun, metric: str) -> str:
+def metric_column(result: StoredRun, metric: str) -> str:
     """Return a run's column for a metric; if all clients have one model, its score stands in for their mean."""
-    plain = metric.removesuffix(SUFFIXES[0])
-    return plain if metric in OF_CLIENTS.values() and not _has_scores(result) and not is_personal(result) else metric
+    plain = metric.removesuffix(STATISTIC_SUFFIXES[0])
+    return (
+        plain
+        if metric in CLIENT_MEAN_COLUMNS.values() and not _has_client_scores(result) and not is_personal(result)
+        else metric
+    )
 
 
 def personal_warnings(results: Collection[StoredRun], metric: str | None) -> Iterator[str]:
     """Yield warnings about how runs with personal models are scored."""
-    own = [each for each in results if is_personal(each)]
-    if not all(map(_has_scores, own)):
+    personal_runs = [run for run in results if is_personal(run)]
+    if not all(map(_has_client_scores, personal_runs)):
         yield "runs with local_parameters have only the scores of the server's untrained copy: set evaluate.per_worker"
-    if own and metric in OF_CLIENTS.values():
-        shared = any(column_of(each, str(metric)) != metric for each in results)
+    if personal_runs and metric in CLIENT_MEAN_COLUMNS.values():
+        shared = any(metric_column(run, str(metric)) != metric for run in results)
         suffix = "; runs without evaluate.per_worker have their one model's score there" if shared else ""
         yield f"personal models are judged by {metric}, the mean of the clients' scores{suffix}"

@@ -12,8 +12,8 @@ from dataclasses import fields
 from functools import cached_property, wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from psgdsim.base.display import Block, Displayed, as_lines
-from psgdsim.base.terminal import Page
+from psgdsim.base.display import DisplayableResult, DisplayBlock, as_lines
+from psgdsim.base.terminal import TextLayout
 from psgdsim.report import views
 from psgdsim.report.compare import formats, table
 from psgdsim.report.explain import Explanation, explain
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 _Arguments = ParamSpec("_Arguments")
-_Result = TypeVar("_Result", bound=Displayed)
+_Result = TypeVar("_Result", bound=DisplayableResult)
 _PlainResult = results.StoredRun | sweeps.StoredSweep | table.RankedTable
 
 
-class RunResult(results.StoredRun, Displayed):
+class RunResult(results.StoredRun, DisplayableResult):
     """The results of a run, which are partial if the run is still running or was killed.
 
     Tables are read from the run folder on first use. A table that does not exist raises a `PsgdsimError`. The run
@@ -50,11 +50,11 @@ class RunResult(results.StoredRun, Displayed):
         """Find the run's bottlenecks, as `psgdsim.explain` does."""
         return explain(self)
 
-    def _blocks(self) -> Iterable[Block]:
-        return views.of_run(self)
+    def _blocks(self) -> Iterable[DisplayBlock]:
+        return views.run_blocks(self)
 
 
-class SweepResult(sweeps.StoredSweep, Displayed):
+class SweepResult(sweeps.StoredSweep, DisplayableResult):
     """The results of a sweep: prints as a table, iterates over `runs`, and is accepted as a folder.
 
     It keeps its own table, whatever later sweeps add to the folder.
@@ -82,11 +82,11 @@ class SweepResult(sweeps.StoredSweep, Displayed):
         """Draw the runs, such as with `plot("speedup")`; the options are those of `psgdsim.plot`."""
         return plot(self, kind=kind, **options)
 
-    def _blocks(self) -> Iterable[Block]:
-        return views.of_sweep(self)
+    def _blocks(self) -> Iterable[DisplayBlock]:
+        return views.sweep_blocks(self)
 
 
-class Comparison(table.RankedTable, Displayed):
+class Comparison(table.RankedTable, DisplayableResult):
     """A ranking, best row first: prints like `psgdsim compare`, and is accepted in place of its folders.
 
     Attributes:
@@ -104,7 +104,7 @@ class Comparison(table.RankedTable, Displayed):
         scenarios: for each row, the name of its scenario.
     """
 
-    def text(self, page: Page) -> str:
+    def text(self, page: TextLayout) -> str:
         """Return the table and the notes as text for a terminal or a file."""
         return "\n".join([formats.as_table(self, page=page), *as_lines(self.notes(), page)])
 
@@ -112,7 +112,7 @@ class Comparison(table.RankedTable, Displayed):
         """Draw the runs, by default the time to the comparison's target; the options are those of `psgdsim.plot`."""
         return plot(self, kind=kind, **options)
 
-    def _blocks(self) -> Iterable[Block]:
+    def _blocks(self) -> Iterable[DisplayBlock]:
         return formats.as_blocks(self)
 
 
@@ -125,7 +125,7 @@ def _as_public(result_class: type[_Result], plain: _PlainResult) -> _Result:
     return result
 
 
-def _returning(
+def _with_public_result(
     result_class: type[_Result], function: Callable[_Arguments, _PlainResult]
 ) -> Callable[_Arguments, _Result]:
     """Return a function with the same arguments and docstring, whose result has a public class."""
@@ -140,9 +140,9 @@ def _returning(
     return public
 
 
-run = _returning(RunResult, run_scenario)
-resume = _returning(RunResult, resume_run)
-load_run = _returning(RunResult, results.load_run)
-sweep = _returning(SweepResult, sweeps.sweep)
-load_sweep = _returning(SweepResult, sweeps.load_sweep)
-compare = _returning(Comparison, table.compare)
+run = _with_public_result(RunResult, run_scenario)
+resume = _with_public_result(RunResult, resume_run)
+load_run = _with_public_result(RunResult, results.load_run)
+sweep = _with_public_result(SweepResult, sweeps.sweep)
+load_sweep = _with_public_result(SweepResult, sweeps.load_sweep)
+compare = _with_public_result(Comparison, table.compare)

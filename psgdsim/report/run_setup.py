@@ -15,10 +15,10 @@ from psgdsim.strategies.catalogue.methods import METHODS
 
 Spec = Mapping[str, Any]
 
-_TELLING: Final = [key for method in METHODS for key in method.summary_keys]
+_SUMMARY_KEYS: Final = [key for method in METHODS for key in method.summary_keys]
 """The settings that are named if they have a value, besides the first one of a part."""
 
-_OF_LINKS: Final = {
+_LINK_FORMATS: Final = {
     "bandwidth": "{}",
     "uplink": "uplink {}",
     "latency": "latency {}",
@@ -44,18 +44,18 @@ def method_name(strategy: Spec, codec: Spec) -> str:
 
 
 def _part_name(spec: Spec) -> str:
-    given = spec.get("codecs") or spec.get("codec")
-    if inner := [each for each in (given if isinstance(given, list) else [given]) if isinstance(each, Mapping)]:
+    codecs = spec.get("codecs") or spec.get("codec")
+    if inner := [codec for codec in (codecs if isinstance(codecs, list) else [codecs]) if isinstance(codec, Mapping)]:
         return f"{spec['kind']} of {' and '.join(map(_part_name, inner))}"
-    spec = {**spec, **{name: spec[name].get("kind") for name in _TELLING if isinstance(spec.get(name), Mapping)}}
-    settings = ", ".join(f"{name}: {as_yaml(spec[name])}" for name in _essential(spec))
+    spec = {**spec, **{name: spec[name].get("kind") for name in _SUMMARY_KEYS if isinstance(spec.get(name), Mapping)}}
+    settings = ", ".join(f"{name}: {as_yaml(spec[name])}" for name in _essential_keys(spec))
     return f"{spec['kind']} ({settings})" if settings else str(spec["kind"])
 
 
-def _essential(spec: Spec) -> list[str]:
+def _essential_keys(spec: Spec) -> list[str]:
     """Return the names of a part's essential settings. Factories begin with the one that matters most."""
     first = [name for name in spec if name not in ("kind", "accumulation")][:1]
-    names = [name for name in dict.fromkeys([*first, *_TELLING]) if isinstance(spec.get(name), str | int | float)]
+    names = [name for name in dict.fromkeys([*first, *_SUMMARY_KEYS]) if isinstance(spec.get(name), str | int | float)]
     idle = {
         "ratio": "k" in names,  # `k` replaces the ratio
         "proximal": not spec.get("proximal"),
@@ -71,9 +71,9 @@ def network_name(topology: Spec) -> str:
         >>> network_name({"kind": "star", "bandwidth": "1 Gbit/s", "latency": "1 ms", "multicast": "native"})
         'star, 1 Gbit/s, latency 1 ms'
     """
-    values = {name: topology[name] or "unlimited bandwidth" for name in _OF_LINKS if name in topology}
+    values = {name: topology[name] or "unlimited bandwidth" for name in _LINK_FORMATS if name in topology}
     values["uplink"] = topology.get("uplink")  # null means the bandwidth, not "no limit"
-    links = [_OF_LINKS[name].format(value) for name, value in values.items() if isinstance(value, str)]
+    links = [_LINK_FORMATS[name].format(value) for name, value in values.items() if isinstance(value, str)]
     return ", ".join([topology["kind"], *links])
 
 

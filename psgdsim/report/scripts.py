@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.report.units import bytes_text
 
-MAX_TEXT: Final = 40
+MAX_CODE_LENGTH: Final = 40
 """The most characters of a line of code that are shown."""
 
 MAX_ROWS: Final = 5
 
-NOTABLE: Final = 0.005
+MIN_WAIT_SHARE: Final = 0.005
 """Lines that are waited for less than this share of the time are left out, unless they are first."""
 
 
-class Wait(NamedTuple):
+class ScriptWait(NamedTuple):
     """A line of a script whose call the ranks have waited for.
 
     Attributes:
@@ -36,22 +36,24 @@ class Wait(NamedTuple):
         return f"{self.op} at {self.place}"
 
 
-def waits_of(summary: Mapping[str, Any]) -> tuple[Wait, ...]:
+def script_waits(summary: Mapping[str, Any]) -> tuple[ScriptWait, ...]:
     """Return the script lines at which a run waited, longest wait first; empty without a script."""
-    whole = summary.get("time_s") or 1.0
-    listed = summary.get("script", {}).get("waits", ())
-    found = [Wait(each["seconds"] / whole, *(each[key] for key in Wait._fields[1:])) for each in listed]
-    return (*found[:1], *(each for each in found[1:] if each.part >= NOTABLE))
+    total_time = summary.get("time_s") or 1.0
+    entries = summary.get("script", {}).get("waits", ())
+    waits = [
+        ScriptWait(entry["seconds"] / total_time, *(entry[key] for key in ScriptWait._fields[1:])) for entry in entries
+    ]
+    return (*waits[:1], *(wait for wait in waits[1:] if wait.part >= MIN_WAIT_SHARE))
 
 
-def waits_table(waits: tuple[Wait, ...]) -> Table:
+def waits_table(waits: tuple[ScriptWait, ...]) -> TextTable:
     """Return a table of the first `MAX_ROWS` waits."""
-    rows = [(f"{100 * each.part:.0f} %", each.op, each.place, _shortened(each.text)) for each in waits[:MAX_ROWS]]
-    return Table(("waited", "for", "at", "code"), rows, right=(0,))
+    rows = [(f"{100 * wait.part:.0f} %", wait.op, wait.place, _truncate_code(wait.text)) for wait in waits[:MAX_ROWS]]
+    return TextTable(("waited", "for", "at", "code"), rows, right=(0,))
 
 
-def _shortened(text: str) -> str:
-    return text if len(text) <= MAX_TEXT else f"{text[: MAX_TEXT - 3]}..."
+def _truncate_code(text: str) -> str:
+    return text if len(text) <= MAX_CODE_LENGTH else f"{text[: MAX_CODE_LENGTH - 3]}..."
 
 
 def script_rows(summary: Mapping[str, Any]) -> dict[str, str]:
@@ -63,6 +65,6 @@ def script_rows(summary: Mapping[str, Any]) -> dict[str, str]:
     if script["peak_nbytes"] is not None:
         capacity = f" of {bytes_text(script['capacity'])}" if script["capacity"] else ""
         rows["peak memory"] = f"{bytes_text(script['peak_nbytes'])}{capacity} per device, with activations"
-    for wait in waits_of(summary)[:1]:
+    for wait in script_waits(summary)[:1]:
         rows["waited most for"] = f"{wait}, {100 * wait.part:.0f} % of the time"
     return rows

@@ -7,15 +7,15 @@ from collections.abc import Collection, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.lazy import np
 from psgdsim.core.columns import ACTIVITIES, Activity
-from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.report.compare.groups import Run
-from psgdsim.report.compare.speedup import Curve, baselines, curves_of, speedup
+from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
+from psgdsim.report.compare.groups import LabelledRun
+from psgdsim.report.compare.speedup import ScalingCurve, baselines_by_mode, scaling_curves, speedup_measure
 from psgdsim.report.metrics import Quantity, metric_over, worker_seconds
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
+from psgdsim.runs.results.summary import CLIENT_COLUMN, WORKER_COLUMNS
 
 AXIS_LABELS: Final[dict[Quantity, str]] = {
     "time": "time [s]",
@@ -26,10 +26,10 @@ AXIS_LABELS: Final[dict[Quantity, str]] = {
 }
 
 MAX_POINTS: Final = 400
-MAX_SPANS: Final = 40
+MAX_TIME_BINS: Final = 40
 
 
-class Band(NamedTuple):
+class SeedBand(NamedTuple):
     """A metric's mean and range over the seeds at each x; `num` counts the seeds that are still running."""
 
     x: np.ndarray
@@ -39,7 +39,7 @@ class Band(NamedTuple):
     num: np.ndarray
 
 
-def band(runs: Sequence[StoredRun], metric: str, x: Quantity) -> Band:
+def seed_band(runs: Sequence[StoredRun], metric: str, x: Quantity) -> SeedBand:
     """Return a metric's band over seeds at the longest run's evaluations; other runs are interpolated.
 
     A run that has ended keeps its last value, and one that diverges ends the band. Dropping such runs would make the
@@ -47,7 +47,7 @@ def band(runs: Sequence[StoredRun], metric: str, x: Quantity) -> Band:
     """
     curves = [curve for run in runs if len((curve := metric_over(run, metric, x))[0])]
     if not curves:
-        return Band(*np.zeros((5, 0)))
+        return SeedBand(*np.zeros((5, 0)))
     curves = [(xs, np.where(np.isfinite(values), values, np.nan)) for xs, values in curves]
     grid = max((xs for xs, _ in curves), key=lambda xs: (xs[-1], len(xs)))
 
@@ -58,15 +58,15 @@ def band(runs: Sequence[StoredRun], metric: str, x: Quantity) -> Band:
 
     start = max(xs[0] for xs, _ in curves)
     points = grid[grid >= start]
-    each = np.array([on_grid(*curve) for curve in curves])[:, grid >= start]
+    by_seed = np.array([on_grid(*curve) for curve in curves])[:, grid >= start]
     if start not in points:  # the longest run need not be the last to begin
         points = np.append(start, points)
-        each = np.insert(each, 0, [np.interp(start, *curve) for curve in curves], axis=1)
+        by_seed = np.insert(by_seed, 0, [np.interp(start, *curve) for curve in curves], axis=1)
     num = np.sum([points <= xs[-1] for xs, _ in curves], axis=0)
-    return Band(points, each.mean(0), each.min(0), each.max(0), num)
+    return SeedBand(points, by_seed.mean(0), by_seed.min(0), by_seed.max(0), num)
 
 
-def losses(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:
+def loss_curve(run: StoredRun) -> tuple[np.ndarray, np.ndarray]:
     """Return times [s] and training losses: means over the steps of all ranks that ended around the same time."""
     rows = run.steps
     if not len(rows["time"]):
@@ -91,20 +91,22 @@ def worker_curves(run: StoredRun, metric: str) -> tuple[np.ndarray, np.ndarray, 
         PsgdsimError: the run has no values of this metric per worker.
     """
     table, evals = run.worker_evals, run.evals
-    names = [name for name in table if name not in (*WORKER_COLUMNS, CLIENT)]
+    names = [name for name in table if name not in (*WORKER_COLUMNS, CLIENT_COLUMN)]
     if metric not in names:
-        raise PsgdsimError(f"{run.folder}: no values per worker of {metric!r}; {nearest(metric, names)}")
-    is_first, of_first = evals["model"] == 0, table["model"] == 0
+        raise PsgdsimError(f"{run.folder}: no values per worker of {metric!r}; {name_hint(metric, names)}")
+    is_first, is_first_row = evals["model"] == 0, table["model"] == 0
     steps = np.intersect1d(evals["step"], table["step"])  # the tables of an active run may differ in length
     is_first &= np.isin(evals["step"], steps)
-    of_first &= np.isin(table["step"], steps)
-    each = np.full((len(steps), 1 + table["worker"].max()), np.nan)
-    each[np.searchsorted(steps, table["step"][of_first]), table["worker"][of_first]] = table[metric][of_first]
-    statistics = {suffix[1:].replace("_", " "): evals[metric + suffix][is_first] for suffix in SUFFIXES}
-    return evals["time"][is_first], each, statistics
+    is_first_row &= np.isin(table["step"], steps)
+    by_worker = np.full((len(steps), 1 + table["worker"].max()), np.nan)
+    by_worker[np.searchsorted(steps, table["step"][is_first_row]), table["worker"][is_first_row]] = table[metric][
+        is_first_row
+    ]
+    statistics = {suffix[1:].replace("_", " "): evals[metric + suffix][is_first] for suffix in STATISTIC_SUFFIXES}
+    return evals["time"][is_first], by_worker, statistics
 
 
-def shares(run: StoredRun) -> tuple[list[int], dict[Activity, np.ndarray]]:
+def activity_shares(run: StoredRun) -> tuple[list[int], dict[Activity, np.ndarray]]:
     """Return the ranks and each one's share of time [%] per activity; no ranks if steps are missing."""
     rows = run.steps
     ranks = np.unique(rows["rank"])
@@ -126,7 +128,7 @@ def breakdown(settings: Collection[Sequence[StoredRun]]) -> dict[Activity, list[
     return {name: [100 * sum(share(run, name) for run in runs) / len(runs) for runs in settings] for name in ACTIVITIES}
 
 
-def staleness(runs: Sequence[StoredRun]) -> dict[int, float]:
+def staleness_shares(runs: Sequence[StoredRun]) -> dict[int, float]:
     """Return the share of the runs' gradients [%] with each age [updates]; empty for synchronous runs."""
     counts = Counter[int]()
     for run in runs:
@@ -145,15 +147,15 @@ def link_utilisation(run: StoredRun) -> tuple[np.ndarray, list[str], np.ndarray]
 
 
 def busiest_links(run: StoredRun, num: int) -> tuple[np.ndarray, dict[str, np.ndarray]]:
-    """Return the midpoints of at most `MAX_SPANS` time bins [s], and the utilisation [%] of the busiest links."""
+    """Return the midpoints of at most `MAX_TIME_BINS` time bins [s], and the utilisation [%] of the busiest links."""
     edges, names, used = link_utilisation(run)
-    firsts = np.arange(0, len(used), -(-len(used) // MAX_SPANS))
+    firsts = np.arange(0, len(used), -(-len(used) // MAX_TIME_BINS))
     wide = edges[[*firsts, -1]]
     load = 100 * np.add.reduceat(np.diff(edges)[:, None] * used, firsts) / np.diff(wide)[:, None]
     return (wide[:-1] + wide[1:]) / 2, {name: load[:, names.index(name)] for name in list(run.summary["links"])[:num]}
 
 
-def speedup_curves(runs: Sequence[Run]) -> dict[str, Curve]:
+def speedup_curves(runs: Sequence[LabelledRun]) -> dict[str, ScalingCurve]:
     """Return the speed-up over ranks of each setting, with its margin over seeds.
 
     All curves have one baseline, the fastest setting on one rank, so that the higher curve is the faster one.
@@ -161,7 +163,7 @@ def speedup_curves(runs: Sequence[Run]) -> dict[str, Curve]:
     Raises:
         PsgdsimError: there is no run of one rank that took time.
     """
-    return curves_of(runs, speedup(baselines(runs)))
+    return scaling_curves(runs, speedup_measure(baselines_by_mode(runs)))
 
 
 def sizes_to_name(sizes: Sequence[int]) -> Sequence[int]:

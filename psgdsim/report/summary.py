@@ -9,26 +9,26 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.display import Block, Table
+from psgdsim.base.display import DisplayBlock, TextTable
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.terminal import Style
-from psgdsim.base.text_tables import Styled, Verbatim
-from psgdsim.core.views.rules import listed, named
+from psgdsim.base.terminal import TextStyle
+from psgdsim.base.text_tables import StyledText, VerbatimText
+from psgdsim.core.views.rules import describe_ranks, format_rank_list
 from psgdsim.report.large_models import model_rows
-from psgdsim.report.next_step import COMPUTE, next_step
+from psgdsim.report.next_step import SUGGESTED_COMPUTE, suggest_next_command
 from psgdsim.report.run_setup import has_free_gradients, method_name, network_name
 from psgdsim.report.scripts import script_rows
 from psgdsim.report.units import bytes_text, number_text
 from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.stored import scenario_data
 
-MAX_SPANS: Final = 4
+MAX_RANK_RANGES: Final = 4
 """With more ranges of ranks, the summary only counts the devices."""
 
 MAX_LOSSES: Final = 4
 """The number of losses of workers that the summary names."""
 
-Row = tuple[str, str]
+SummaryRow = tuple[str, str]
 
 _ENGINES: Final = {
     "event-driven": "simulation of every computation and message",
@@ -37,16 +37,16 @@ _ENGINES: Final = {
     "time only": "simulation of the time only, without training",
 }
 
-_STYLES: Final[dict[str, Style]] = {"completed": "good", "stopped": "warning", "failed": "error", "killed": "error"}
+_STYLES: Final[dict[str, TextStyle]] = {"completed": "good", "stopped": "warning", "failed": "error", "killed": "error"}
 
 
 def summary_blocks(
-    summary: Mapping[str, Any], folder: Path, *, above: Iterable[Row] = (), below: Iterable[Row] = ()
-) -> Iterator[Block]:
+    summary: Mapping[str, Any], folder: Path, *, above: Iterable[SummaryRow] = (), below: Iterable[SummaryRow] = ()
+) -> Iterator[DisplayBlock]:
     """Yield a run's summary table between the rows `above` and `below`, then the command to try next."""
     rows = summary_rows(summary, _stored_scenario(folder))
-    yield Table((), [*above, *rows.items(), *below, ("folder", Verbatim(str(folder)))])
-    if line := next_step(summary, folder, has_free_gradients="compute" in rows):
+    yield TextTable((), [*above, *rows.items(), *below, ("folder", VerbatimText(str(folder)))])
+    if line := suggest_next_command(summary, folder, has_free_gradients="compute" in rows):
         yield line
 
 
@@ -66,47 +66,47 @@ def summary_rows(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> dic
     has_own_clock = is_real and (scenario.get("real") or {}).get("emulate", "none") == "none"
     rows = {
         "status": status and styled_status(status),
-        "mode": _mode(summary, is_emulated=is_real and not has_own_clock),
-        "method": _method(scenario),
+        "mode": _format_mode(summary, is_emulated=is_real and not has_own_clock),
+        "method": _format_method(scenario),
         **script_rows(summary),
-        "workers": _workers(summary),
-        "network": _network(summary, scenario, has_own_clock=has_own_clock),
-        "compute": None if has_own_clock else _free_gradients(scenario),
-        "devices": _devices(summary.get("devices") or [], is_by_rank=is_real),
-        "steps": _steps(summary),
-        "measured time" if is_real else "simulated time": _seconds(summary.get("time_s")),
-        "wall time": _wall_time(summary.get("wall_s"), is_real=is_real),
-        "per step": _step(summary),
-        "models": _models(summary.get("num_models")),
-        "resumed": "; ".join(map(_resumed, summary.get("resumed", ()))) or None,
-        "restarts": _restarts(summary.get("restarts")),
-        **_membership(summary.get("membership")),
-        "ranks out": _ranks_out(summary),
+        "workers": _format_workers(summary),
+        "network": _format_network(summary, scenario, has_own_clock=has_own_clock),
+        "compute": None if has_own_clock else _free_gradients_hint(scenario),
+        "devices": _format_devices(summary.get("devices") or [], is_by_rank=is_real),
+        "steps": _format_steps(summary),
+        "measured time" if is_real else "simulated time": _format_seconds(summary.get("time_s")),
+        "wall time": _format_wall_time(summary.get("wall_s"), is_real=is_real),
+        "per step": _format_step_time(summary),
+        "models": _format_models(summary.get("num_models")),
+        "resumed": "; ".join(map(_format_resume, summary.get("resumed", ()))) or None,
+        "restarts": _format_restarts(summary.get("restarts")),
+        **_membership_rows(summary.get("membership")),
+        "ranks out": _format_absent_ranks(summary),
         "lost workers": _lost_workers(summary.get("lost_workers", ())),
-        **_efficiency(summary),
+        **_efficiency_rows(summary),
         **model_rows(summary),
-        "per device": _memory(summary.get("device_memory")),
-        "test accuracy": _number(final.get("test_accuracy"), ".4f"),
-        "test loss": _number(final.get("test_loss"), ".6g"),
-        "train loss": _number(final.get("train_loss"), ".6g"),
-        "perplexity": _number(final.get("test_perplexity"), ".4g"),
-        **{name: _number(final.get(name), ".6g") for name in summary.get("metrics", ())},
-        **_privacy(summary.get("privacy")),
+        "per device": _format_memory(summary.get("device_memory")),
+        "test accuracy": _format_number(final.get("test_accuracy"), ".4f"),
+        "test loss": _format_number(final.get("test_loss"), ".6g"),
+        "train loss": _format_number(final.get("train_loss"), ".6g"),
+        "perplexity": _format_number(final.get("test_perplexity"), ".4g"),
+        **{name: _format_number(final.get(name), ".6g") for name in summary.get("metrics", ())},
+        **_privacy_rows(summary.get("privacy")),
         "best": "{metric} {value:.6g} after step {step}".format(**summary["best"]) if "best" in summary else None,
-        "bytes sent": _nbytes(sent.get("total")),
-        "on hosts' links": _on_links(summary),
+        "bytes sent": _format_nbytes(sent.get("total")),
+        "on hosts' links": _format_link_bytes(summary),
         "besides": checkpoint_note(summary, scenario),
-        "trade-off": _trade_off(summary, scenario),
+        "trade-off": _format_trade_off(summary, scenario),
     }
     return {name: value for name, value in rows.items() if value is not None}
 
 
 def styled_status(status: str) -> str:
     """Return the status of a run in its colour."""
-    return Styled(status, _STYLES.get(status))
+    return StyledText(status, _STYLES.get(status))
 
 
-def _mode(summary: Mapping[str, Any], *, is_emulated: bool) -> str | None:
+def _format_mode(summary: Mapping[str, Any], *, is_emulated: bool) -> str | None:
     if summary.get("mode") == "real":
         return "real processes, with emulated links and compute times" if is_emulated else "real processes"
     if "script" in summary:
@@ -114,13 +114,13 @@ def _mode(summary: Mapping[str, Any], *, is_emulated: bool) -> str | None:
     return summary.get("mode") and _ENGINES.get(summary.get("engine", ""), "simulation")
 
 
-def _method(scenario: Mapping[str, Any]) -> str | None:
+def _format_method(scenario: Mapping[str, Any]) -> str | None:
     if not scenario.get("strategy"):
         return None
     return method_name(scenario["strategy"], scenario.get("codec") or {"kind": "identity"})
 
 
-def _workers(summary: Mapping[str, Any]) -> str | None:
+def _format_workers(summary: Mapping[str, Any]) -> str | None:
     if "world_size" not in summary:
         return None
     num = summary.get("num_servers", 0)
@@ -130,7 +130,7 @@ def _workers(summary: Mapping[str, Any]) -> str | None:
     return f"{workers}, and {num} server{'s' if num > 1 else ''}"
 
 
-def _network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own_clock: bool) -> str | None:
+def _format_network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own_clock: bool) -> str | None:
     if not scenario.get("topology"):
         return None
     if not has_own_clock:
@@ -142,41 +142,41 @@ def _network(summary: Mapping[str, Any], scenario: Mapping[str, Any], *, has_own
     return f"{'loopback on one machine' if is_local else 'that of the machines'}, not the scenario's topology"
 
 
-def _free_gradients(scenario: Mapping[str, Any]) -> str | None:
+def _free_gradients_hint(scenario: Mapping[str, Any]) -> str | None:
     if not has_free_gradients(scenario):
         return None
-    return f"gradients take no time; to change that, add compute: {COMPUTE}"
+    return f"gradients take no time; to change that, add compute: {SUGGESTED_COMPUTE}"
 
 
-def _steps(summary: Mapping[str, Any]) -> str | None:
+def _format_steps(summary: Mapping[str, Any]) -> str | None:
     if summary.get("steps") is None:
         return None
     return f"{summary['steps']}, ended by {summary['ended_by']}" if "ended_by" in summary else str(summary["steps"])
 
 
-def _wall_time(seconds: float | None, *, is_real: bool) -> str | None:
+def _format_wall_time(seconds: float | None, *, is_real: bool) -> str | None:
     if seconds is None:
         return None
     how = "with the start of the ranks" if is_real else "while simulating"
     return f"{number_text(seconds)} s, measured {how}"
 
 
-def _step(summary: Mapping[str, Any]) -> str | None:
+def _format_step_time(summary: Mapping[str, Any]) -> str | None:
     if "step_s" not in summary:
         return None
     basis = "in a long run" if summary["step_basis"] == "steady" else "on average"
-    return f"{_seconds(summary['step_s'])} {basis}; utilisation {number_text(100 * summary['utilisation'])} %"
+    return f"{_format_seconds(summary['step_s'])} {basis}; utilisation {number_text(100 * summary['utilisation'])} %"
 
 
-def _nbytes(nbytes: int | None) -> str | None:
+def _format_nbytes(nbytes: int | None) -> str | None:
     if nbytes is None:
         return None
     return f"{nbytes:,d}" if nbytes < 1000 else f"{nbytes:,d} ({bytes_text(nbytes)})"
 
 
-def _on_links(summary: Mapping[str, Any]) -> str | None:
+def _format_link_bytes(summary: Mapping[str, Any]) -> str | None:
     sent = summary.get("bytes") or {}
-    text = _nbytes(sent.get("link_total"))
+    text = _format_nbytes(sent.get("link_total"))
     if text is None or not sent["relay_total"]:
         return text
     if "relay" in summary:
@@ -185,7 +185,7 @@ def _on_links(summary: Mapping[str, Any]) -> str | None:
     return f"{text}, with the copies of multicasts that {maker} made"
 
 
-def _trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str | None:
+def _format_trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str | None:
     """Return the bytes and the computation of a run with redundancy, relative to a ring all-reduce."""
     ratios = summary.get("versus_ring") or {}
     if not (bytes_ratio := ratios.get("bytes_ratio")):
@@ -204,17 +204,17 @@ def _trade_off(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> str |
     return f"{factor} times fewer bytes than {rings}, for {computation}"
 
 
-def _models(num: int | None) -> str | None:
+def _format_models(num: int | None) -> str | None:
     return None if num is None else f"{num}, trained at once; the metrics are those of the best"
 
 
-def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
+def _format_devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
     """Return the devices of a run in one line: with their ranks, or only counted by model if there are many.
 
     Example:
-        >>> _devices(["cpu", "cpu", "gpu 0 (A100)", "cpu"], is_by_rank=True)
+        >>> _format_devices(["cpu", "cpu", "gpu 0 (A100)", "cpu"], is_by_rank=True)
         'cpu: ranks 0-1, 3; gpu 0 (A100): rank 2'
-        >>> _devices([f"gpu {rank % 8} (A100)" for rank in range(64)], is_by_rank=True)
+        >>> _format_devices([f"gpu {rank % 8} (A100)" for rank in range(64)], is_by_rank=True)
         'gpu (A100): 64 ranks'
     """
     if {*names} <= {"cpu"}:  # nothing to tell
@@ -225,7 +225,7 @@ def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
     for name, group in itertools.groupby(range(len(names)), key=names.__getitem__):
         first, *others = group
         spans.setdefault(name, []).append(f"{first}-{others[-1]}" if others else str(first))
-    if is_by_rank and sum(map(len, spans.values())) <= MAX_SPANS:
+    if is_by_rank and sum(map(len, spans.values())) <= MAX_RANK_RANGES:
         nouns = {name: "ranks" if names.count(name) > 1 else "rank" for name in spans}
         return "; ".join(f"{name}: {nouns[name]} {', '.join(spans[name])}" for name in spans)
     models = Counter(re.sub(r" \S+ \(", " (", name, count=1) for name in names)
@@ -233,25 +233,25 @@ def _devices(names: Sequence[str], *, is_by_rank: bool) -> str | None:
     return "; ".join(f"{model}: {num} {unit}{'s' if num > 1 else ''}" for model, num in models.items())
 
 
-def _privacy(found: Mapping[str, Any] | None) -> dict[str, str]:
-    if found is None or found.get("epsilon") is None:
+def _privacy_rows(privacy: Mapping[str, Any] | None) -> dict[str, str]:
+    if privacy is None or privacy.get("epsilon") is None:
         return {}
-    earlier = "; it was {earlier_epsilon:.4g} for the initial weights" if "earlier_epsilon" in found else ""
-    return {"epsilon": ("{epsilon:.4g} at delta {delta:g}, with noise {noise:g}" + earlier).format(**found)}
+    earlier = "; it was {earlier_epsilon:.4g} for the initial weights" if "earlier_epsilon" in privacy else ""
+    return {"epsilon": ("{epsilon:.4g} at delta {delta:g}, with noise {noise:g}" + earlier).format(**privacy)}
 
 
-def _membership(found: Mapping[str, Any] | None) -> dict[str, Any]:
-    if found is None or not found["steps_committed"]:
+def _membership_rows(membership: Mapping[str, Any] | None) -> dict[str, Any]:
+    if membership is None or not membership["steps_committed"]:
         return {}
-    num_changes = len(found["views"]) - 1
+    num_changes = len(membership["views"]) - 1
     return {
-        "active workers": f"{number_text(found['mean_workers'])} on average; changes of membership: {num_changes}",
-        "steps repeated": str(found["steps_repeated"]),
-        "time lost": f"{number_text(found['detect_s'])} s detecting, {number_text(found['recover_s'])} s recovering",
+        "active workers": f"{number_text(membership['mean_workers'])} on average; changes of membership: {num_changes}",
+        "steps repeated": str(membership["steps_repeated"]),
+        "time lost": f"{number_text(membership['detect_s'])} s detecting, {number_text(membership['recover_s'])} s recovering",
     }
 
 
-def _ranks_out(summary: Mapping[str, Any]) -> str | None:
+def _format_absent_ranks(summary: Mapping[str, Any]) -> str | None:
     """List an elastic run's ranks that were lost or joined late, and the ranks missing at the end."""
     views = (summary.get("membership") or {}).get("views")
     if not views:
@@ -262,7 +262,7 @@ def _ranks_out(summary: Mapping[str, Any]) -> str | None:
     if not out:
         return None
     at_end = everyone.difference(views[-1]["members"])
-    return f"{listed(out)}; at the end: {listed(at_end) or 'none'}"
+    return f"{format_rank_list(out)}; at the end: {format_rank_list(at_end) or 'none'}"
 
 
 def _lost_workers(losses: Sequence[Mapping[str, Any]]) -> str | None:
@@ -277,16 +277,16 @@ def _missed_rounds(loss: Mapping[str, Any]) -> str:
     before = loss["after_round"]
     match loss["missed_rounds"]:
         case 0:
-            what = f"left after round {before} and missed none"
+            absence = f"left after round {before} and missed none"
         case 1:
-            what = f"missed round {before + 1}"
+            absence = f"missed round {before + 1}"
         case num_rounds:
-            what = f"missed rounds {before + 1} to {before + num_rounds}"
+            absence = f"missed rounds {before + 1} to {before + num_rounds}"
     ending = "" if loss["is_back"] else " (not back)"
-    return f"{named(loss['ranks'])} {what}{ending}"
+    return f"{describe_ranks(loss['ranks'])} {absence}{ending}"
 
 
-def _memory(nbytes: Mapping[str, int] | None) -> str | None:
+def _format_memory(nbytes: Mapping[str, int] | None) -> str | None:
     if nbytes is None:
         return None
     parts = ", ".join(f"{name} {nbytes[name] / 1e9:.4g}" for name in ("parameters", "gradients", "optimizer"))
@@ -294,26 +294,28 @@ def _memory(nbytes: Mapping[str, int] | None) -> str | None:
     return f"{nbytes['total'] / 1e9:.4g}{capacity} GB without activations: {parts}"
 
 
-def _efficiency(summary: Mapping[str, Any]) -> dict[str, Any]:
-    found = summary.get("membership") or {"efficiency": summary.get("efficiency"), "baseline": "simulated"}
-    efficiency = _number(found["efficiency"], ".3f")
-    return {"efficiency": efficiency and f"{efficiency} of the samples per second without faults ({found['baseline']})"}
+def _efficiency_rows(summary: Mapping[str, Any]) -> dict[str, Any]:
+    source = summary.get("membership") or {"efficiency": summary.get("efficiency"), "baseline": "simulated"}
+    efficiency = _format_number(source["efficiency"], ".3f")
+    return {
+        "efficiency": efficiency and f"{efficiency} of the samples per second without faults ({source['baseline']})"
+    }
 
 
-def _restarts(found: Sequence[Mapping[str, Any]] | None) -> str | None:
-    if not found:
+def _format_restarts(restarts: Sequence[Mapping[str, Any]] | None) -> str | None:
+    if not restarts:
         return None
-    lost, waited = (sum(each[name] for each in found) for name in ("lost_steps", "wait_s"))
-    return f"{len(found)} from checkpoints; steps lost: {lost}; {waited:.6g} s of waiting"
+    lost, waited = (sum(restart[name] for restart in restarts) for name in ("lost_steps", "wait_s"))
+    return f"{len(restarts)} from checkpoints; steps lost: {lost}; {waited:.6g} s of waiting"
 
 
-def _resumed(loss: Mapping[str, Any]) -> str:
+def _format_resume(loss: Mapping[str, Any]) -> str:
     return f"after step {loss['after_step']} (steps lost: {loss['lost_steps']}, ranks anew: {len(loss['lost_ranks'])})"
 
 
-def _seconds(value: Any) -> str | None:
+def _format_seconds(value: Any) -> str | None:
     return None if value is None else f"{value:.6g} s"
 
 
-def _number(value: Any, form: str) -> str | None:
+def _format_number(value: Any, form: str) -> str | None:
     return None if value is None else format(value, form)

@@ -11,13 +11,21 @@ from functools import lru_cache
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from psgdsim.core.trace import LONG_RUN_STEPS, Event, RankReport
+from psgdsim.core.trace import LONG_RUN_STEPS, RankReport, TraceEvent
 
-_TRACKS: Final = {"compute": 0, "encode": 0, "pause": 0, "send": 100, "receive": 200, "fault": 300, "change": 400}
-_BLOCK: Final = 100
+_FIRST_TRACK_IDS: Final = {
+    "compute": 0,
+    "encode": 0,
+    "pause": 0,
+    "send": 100,
+    "receive": 200,
+    "fault": 300,
+    "change": 400,
+}
+_TRACKS_PER_BLOCK: Final = 100
 """The number of tracks of one kind with consecutive ids; each further block starts 1000 ids later."""
 
-_PIECE: Final = 1024
+_EVENTS_PER_CHUNK: Final = 1024
 """The number of events that are converted to text at once."""
 
 _NUM_SAMPLES: Final = 1000
@@ -27,17 +35,17 @@ _COUNTERS: Final = {"loss": ("training", "loss"), "bytes": ("bytes", "sent"), "s
 """Columns of a step's row, and the two words of their counter's name in Perfetto."""
 
 
-class _Slice(NamedTuple):
+class _TraceSlice(NamedTuple):
     """An event on its track, in whole nanoseconds (Perfetto's resolution), so that rounding causes no overlap."""
 
     start: int
     end: int
     track: int
-    event: Event
+    event: TraceEvent
 
 
 def chrome_trace(
-    reports: Sequence[RankReport], network: Sequence[Event] = (), world_size: int | None = None
+    reports: Sequence[RankReport], network: Sequence[TraceEvent] = (), world_size: int | None = None
 ) -> dict[str, Any]:
     """Return a run's trace: one process per rank, with tracks for compute, send, receive and faults, and counters.
 
@@ -53,7 +61,7 @@ def chrome_trace(
         A JSON-able object in the trace event format; times in microseconds.
     """
     rows: list[dict[str, Any]] = []
-    arrows = _Arrows(reports)
+    arrows = _FlowArrows(reports)
     for report in reports:
         is_server = world_size is not None and report.rank >= world_size
         name = f"rank {report.rank}"
@@ -61,31 +69,31 @@ def chrome_trace(
             name += " (server)"
         if report.host:
             name += f" on {report.host}"
-        rows += _rows(report.rank, name, report.events, arrows)
-        rows += _counters(report) if report.events else ()
+        rows += _process_events(report.rank, name, report.events, arrows)
+        rows += _counter_events(report) if report.events else ()
     if network:
-        rows += _rows(max(len(reports), world_size or 0), "network", network, arrows)
-    rows.sort(key=_order)
+        rows += _process_events(max(len(reports), world_size or 0), "network", network, arrows)
+    rows.sort(key=_sort_key)
     dropped = sum(report.dropped_events for report in reports)
     return {"displayTimeUnit": "ms", "otherData": {"dropped_events": dropped}, "traceEvents": rows}
 
 
-def json_pieces(trace: Mapping[str, Any]) -> Iterator[str]:
+def json_chunks(trace: Mapping[str, Any]) -> Iterator[str]:
     """Yield the JSON text of a `chrome_trace` in chunks; a single string would double the memory use."""
     yield json.dumps({**trace, "traceEvents": []}).removesuffix("]}")
     events = trace["traceEvents"]
-    for start in range(0, len(events), _PIECE):
+    for start in range(0, len(events), _EVENTS_PER_CHUNK):
         separator = ", " if start > 0 else ""
-        yield separator + json.dumps(events[start : start + _PIECE])[1:-1]
+        yield separator + json.dumps(events[start : start + _EVENTS_PER_CHUNK])[1:-1]
     yield "]}"
 
 
-def _order(row: Mapping[str, Any]) -> tuple[float, bool]:
+def _sort_key(row: Mapping[str, Any]) -> tuple[float, bool]:
     """Return a row's sort key: metadata first, then by time, with the start of an arrow before its end."""
     return row.get("ts", -1.0), "flow_in" in row
 
 
-def _counters(report: RankReport) -> Iterator[dict[str, Any]]:
+def _counter_events(report: RankReport) -> Iterator[dict[str, Any]]:
     """Yield the counter events for a rank's loss, bytes and staleness; in a long run, for some steps only."""
     stride = len(report.rows) // _NUM_SAMPLES if len(report.rows) > LONG_RUN_STEPS else 1
     for step in report.rows[::stride]:
@@ -95,7 +103,7 @@ def _counters(report: RankReport) -> Iterator[dict[str, Any]]:
                 yield {"ph": "C", "pid": report.rank, "tid": 0, "name": name, "ts": time, "args": {unit: value}}
 
 
-class _Arrows:
+class _FlowArrows:
     """The ids of the flow arrows, one per sent message; the arrows of a multicast share their start."""
 
     def __init__(self, reports: Sequence[RankReport]) -> None:
@@ -106,7 +114,7 @@ class _Arrows:
             for numbers in (self._begins, self._ends):
                 numbers[rank, event.peer, event.name].append(number)
 
-    def of(self, rank: int, event: Event) -> dict[str, Any]:
+    def flow_fields(self, rank: int, event: TraceEvent) -> dict[str, Any]:
         """Return a slice's fields for the arrow that starts or ends at it."""
         if event.kind == "send":
             return {"bind_id": self._begins[rank, event.peer, event.name].popleft(), "flow_out": True}
@@ -119,30 +127,36 @@ class _Arrows:
 
 
 @lru_cache(4096)
-def _without_numbers(tag: str) -> str:
+def _strip_numbers(tag: str) -> str:
     """Return a message's tag without its step and part numbers."""
     return re.sub(r"[ .]*\d+", "", tag) or tag
 
 
-def _rows(pid: int, process: str, events: Iterable[Event], arrows: _Arrows) -> Iterator[dict[str, Any]]:
+def _process_events(
+    pid: int, process: str, events: Iterable[TraceEvent], arrows: _FlowArrows
+) -> Iterator[dict[str, Any]]:
     yield {"ph": "M", "pid": pid, "tid": 0, "name": "process_name", "args": {"name": process}}
     yield {"ph": "M", "pid": pid, "tid": 0, "name": "process_sort_index", "args": {"sort_index": pid}}
     named: set[int] = set()
-    for start, end, track, event in _slices(events):
+    for start, end, track, event in _assign_tracks(events):
         if track not in named:
             named.add(track)
-            name = next(kind for kind, first in _TRACKS.items() if first == track % 1000 // _BLOCK * _BLOCK)
+            name = next(
+                kind
+                for kind, first in _FIRST_TRACK_IDS.items()
+                if first == track % 1000 // _TRACKS_PER_BLOCK * _TRACKS_PER_BLOCK
+            )
             yield {"ph": "M", "pid": pid, "tid": track, "name": "thread_name", "args": {"name": name}}
         yield {
             "ph": "X",
             "pid": pid,
             "tid": track,
             "cat": event.kind,
-            "name": _without_numbers(event.name) if event.kind in ("send", "receive") else event.name,
+            "name": _strip_numbers(event.name) if event.kind in ("send", "receive") else event.name,
             "ts": _microseconds(start),
             "dur": _microseconds(end - start),
-            "args": _details(event),
-            **arrows.of(pid, event),
+            "args": _event_args(event),
+            **arrows.flow_fields(pid, event),
         }
 
 
@@ -152,37 +166,37 @@ def _microseconds(nanoseconds: int) -> float:
     return time if int(time * 1000) == nanoseconds else math.nextafter(time, math.inf)
 
 
-def _slices(events: Iterable[Event]) -> Iterator[_Slice]:
+def _assign_tracks(events: Iterable[TraceEvent]) -> Iterator[_TraceSlice]:
     """Assign each event to the first track of its kind that is free when it starts."""
     timed = ((round(event.start * 1e9), round(event.end * 1e9), event) for event in events)
-    rows = {first: _Rows() for first in _TRACKS.values()}
-    for start, end, event in sorted(timed, key=lambda each: each[:2]):
-        first = _TRACKS[event.kind]
-        block, place = divmod(rows[first].take(start, end), _BLOCK)
-        yield _Slice(start, end, 1000 * block + first + place, event)
+    rows = {first: _TrackAllocator() for first in _FIRST_TRACK_IDS.values()}
+    for start, end, event in sorted(timed, key=lambda entry: entry[:2]):
+        first = _FIRST_TRACK_IDS[event.kind]
+        block, place = divmod(rows[first].reserve(start, end), _TRACKS_PER_BLOCK)
+        yield _TraceSlice(start, end, 1000 * block + first + place, event)
 
 
-class _Rows:
+class _TrackAllocator:
     """The tracks for one kind of event."""
 
     def __init__(self) -> None:
-        self._num = 0
+        self._num_tracks = 0
         self._free: list[int] = []
         self._taken: list[tuple[int, int]] = []  # (end time, track)
 
-    def take(self, start: int, end: int) -> int:
+    def reserve(self, start: int, end: int) -> int:
         """Reserve and return the first track that is free at `start`, until `end`; starts must never decrease."""
         while self._taken and self._taken[0][0] <= start:
             heappush(self._free, heappop(self._taken)[1])
         if not self._free:
-            self._free.append(self._num)
-            self._num += 1
+            self._free.append(self._num_tracks)
+            self._num_tracks += 1
         row = heappop(self._free)
         heappush(self._taken, (end, row))
         return row
 
 
-def _details(event: Event) -> dict[str, Any]:
+def _event_args(event: TraceEvent) -> dict[str, Any]:
     details: dict[str, Any] = {"step": event.step} if event.step else {}
     if event.nbytes:
         details["nbytes"] = event.nbytes

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, place
+from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.lazy import jax, np
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.warnings.idle_keys import idle_keys
-from psgdsim.scenario.warnings.slow_broadcast import may_be_slow
+from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
+from psgdsim.scenario.warnings.slow_broadcast import broadcast_may_be_slow
 
 
 def is_needed(scenario: Scenario) -> bool:
@@ -27,7 +27,7 @@ def is_needed(scenario: Scenario) -> bool:
         and all(spec.part.module.startswith("psgdsim.") for spec in parts)
         and not (scenario.codec.build().is_structured or scenario.optimizer.build().is_structured)
     )
-    return not is_plain or may_be_slow(scenario) or any(idle_keys(scenario))
+    return not is_plain or broadcast_may_be_slow(scenario) or any(idle_key_warnings(scenario))
 
 
 def dry_run(scenario: Scenario) -> Experiment:
@@ -36,19 +36,19 @@ def dry_run(scenario: Scenario) -> Experiment:
     Raises:
         PsgdsimError: `run` would refuse the scenario, or fail in its first gradient.
     """
-    from psgdsim.sim.refusals import check_simulated
+    from psgdsim.sim.refusals import check_sim_support
 
     experiment = build(scenario, is_timed=False)
     if experiment.task.model.is_opaque and scenario.compute.build().flop_rate is not None:
         build(scenario)  # it refuses unless the operations follow from the model's size
-    check_simulated(experiment)
+    check_sim_support(experiment)
     try:
         _trace_gradient(experiment)
     except PsgdsimError as error:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
     except Exception as error:  # a user's model may raise anything
         message = f"{type(error).__name__}: {error}".splitlines()[0]
-        raise ScenarioError(f"scenario {scenario.name!r}: model: {message}{place(error)}") from error
+        raise ScenarioError(f"scenario {scenario.name!r}: model: {message}{error_location(error)}") from error
     return experiment
 
 

@@ -14,18 +14,18 @@ from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import CheckpointError, ScenarioError
 from psgdsim.base.log import log_progress, logger, messages_to
 from psgdsim.core import run_checkpoints
-from psgdsim.core.trace import Outcome, Progress, Watcher
-from psgdsim.runs.folder import Start, create, discard, record_device, write_results
+from psgdsim.core.trace import Outcome, ProgressCallback, StatusWatcher
+from psgdsim.runs.folder import RunStart, create_run_folder, discard_run_folder, record_device, write_results
 from psgdsim.runs.preflight import refuse_if_ended, workload_of
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.identity import Identity, identify, settings_of
-from psgdsim.runs.results.provenance import is_before
+from psgdsim.runs.results.identity import RunIdentity, identify, settings_of
+from psgdsim.runs.results.provenance import is_older_version
 from psgdsim.runs.results.traffic import COUNTS_LINKS_SINCE
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.building.privacy import has_noise_for_length
+from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.cluster import placement
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.warnings.rules import warnings_after, warnings_before
 
@@ -44,8 +44,8 @@ class PreparedRun(NamedTuple):
 
     workload: Workload
     experiment: Experiment
-    identity: Identity
-    machines: Hosts | None
+    identity: RunIdentity
+    machines: HostsFile | None
     stage: Callable[[str], None] | None
     started: float
 
@@ -54,8 +54,8 @@ class PreparedRun(NamedTuple):
 def prepare(
     resolved: Scenario,
     mode: Mode,
-    start: Start,
-    machines: Hosts | None = None,
+    start: RunStart,
+    machines: HostsFile | None = None,
     stage: Callable[[str], None] | None = None,
 ) -> Iterator[PreparedRun]:
     """Read the inputs of a scenario and build its experiment; call `execute` within the block."""
@@ -66,12 +66,17 @@ def prepare(
     with workload.set_up_process(machines):
         identity = start.identity or identify(resolved, mode)  # hash first, so later edits do not count as read
         experiment = workload.build(start)
-        identity = replace(identity, derived={**identity.derived, **_derived(resolved, experiment.scenario)})
+        identity = replace(identity, derived={**identity.derived, **_derived_settings(resolved, experiment.scenario)})
         yield PreparedRun(workload, experiment, identity, machines, stage, started)
 
 
 def execute(
-    prepared: PreparedRun, folder: Path, start: Start, progress: Progress | None = None, *, is_named: bool = True
+    prepared: PreparedRun,
+    folder: Path,
+    start: RunStart,
+    progress: ProgressCallback | None = None,
+    *,
+    is_named: bool = True,
 ) -> StoredRun:
     """Create the run folder, train from `start`, and write the results; `log.txt` gets all messages meanwhile.
 
@@ -81,34 +86,36 @@ def execute(
     with _open_run(prepared, folder, start, progress) as run:
         if not is_named:
             log_progress(f"run folder: {folder}")
-        with messages_to(run.live.add_line, logging.DEBUG), workload.own_devices(run.experiment):
-            early_warnings = _warn_before(workload, run)
+        with messages_to(run.live.add_line, logging.DEBUG), workload.device_context(run.experiment):
+            early_warnings = _warn_before_training(workload, run)
             outcome = workload.train(run)
-            _warn_after(run.experiment, outcome)
+            _warn_after_training(run.experiment, outcome)
             outcome.warnings[:0] = early_warnings
-            summary = _conclude(prepared, run, outcome)
-            run.live.enter("saving")
+            summary = _build_summary(prepared, run, outcome)
+            run.live.enter_stage("saving")
         write_results(run.live, summary, outcome)
         if outcome.error is None and (checkpoint := run.experiment.scenario.checkpoint) is not None:
-            run_checkpoints.prune_whole(folder, summary["steps"], checkpoint.keep, run.live.spared)
+            run_checkpoints.prune_intact(folder, summary["steps"], checkpoint.keep, run.live.protected_steps)
     return StoredRun(folder, summary, outcome.error)
 
 
 @contextmanager
-def _open_run(prepared: PreparedRun, folder: Path, start: Start, progress: Progress | None) -> Iterator[ActiveRun]:
+def _open_run(
+    prepared: PreparedRun, folder: Path, start: RunStart, progress: ProgressCallback | None
+) -> Iterator[ActiveRun]:
     """Create the run folder for a block; remove it again if the block rejects the scenario."""
     if prepared.workload.mode == "sim" and start.state is not None:  # real ranks get their states piece by piece
-        start = start._replace(state=start.state._replace(ranks=run_checkpoints.in_memory(start.state.ranks)))
+        start = start._replace(state=start.state._replace(ranks=run_checkpoints.load_arrays(start.state.ranks)))
     experiment = replace(prepared.experiment, resumed=start.state)
     is_new = not folder.exists()
-    with prepared.workload.own_devices(experiment):
-        live = create(folder, experiment, prepared.identity, start, prepared.stage)
-    if isinstance(progress, Watcher):
+    with prepared.workload.device_context(experiment):
+        live = create_run_folder(folder, experiment, prepared.identity, start, prepared.stage)
+    if isinstance(progress, StatusWatcher):
         live.on_status = progress.note
     try:
         yield ActiveRun(experiment, start, prepared.machines, live, progress)
     except ScenarioError:  # nothing was started
-        discard(live, is_new=is_new)
+        discard_run_folder(live, is_new=is_new)
         raise
     except BaseException:
         live.end()
@@ -116,43 +123,43 @@ def _open_run(prepared: PreparedRun, folder: Path, start: Start, progress: Progr
     live.end()
 
 
-def _warn_before(workload: Workload, run: ActiveRun) -> list[Diagnostic]:
+def _warn_before_training(workload: Workload, run: ActiveRun) -> list[Diagnostic]:
     """Show the description of a run and the warnings that are known before training; return the warnings."""
     experiment = run.experiment
     warnings = [*run.start.warnings, *workload.mode_warnings(), *warnings_before(experiment)]
     if run.machines is not None:
-        warnings += with_code("placement", placement.differences(experiment.scenario, run.machines))
+        warnings += with_code("placement", placement.placement_warnings(experiment.scenario, run.machines))
     for line in (*workload.describe(experiment), *warnings):
         logger.info(line)
     return warnings
 
 
-def _warn_after(experiment: Experiment, outcome: Outcome) -> None:
+def _warn_after_training(experiment: Experiment, outcome: Outcome) -> None:
     if experiment.task.schedule.last_step:
         outcome.warnings += warnings_after(experiment, outcome)
     for line in outcome.warnings:
         logger.info(line)
 
 
-def _conclude(prepared: PreparedRun, run: ActiveRun, outcome: Outcome) -> dict[str, Any]:
+def _build_summary(prepared: PreparedRun, run: ActiveRun, outcome: Outcome) -> dict[str, Any]:
     """Record the device, and return the workload's summary with the entries that depend on the starting point."""
     start = run.start
     record_device(prepared.identity, outcome, run.live)
-    if start.move:
-        outcome.warnings.append(start.move)
+    if start.move_warning:
+        outcome.warnings.append(start.move_warning)
     wall = start.totals.wall + time.perf_counter() - prepared.started
-    summary = prepared.workload.conclude(run, outcome, wall)
-    summary |= _origin(start, outcome)
-    if start.move or is_before(prepared.identity.version, COUNTS_LINKS_SINCE):
+    summary = prepared.workload.finalize(run, outcome, wall)
+    summary |= _reuse_entries(start, outcome)
+    if start.move_warning or is_older_version(prepared.identity.version, COUNTS_LINKS_SINCE):
         summary["bytes"].pop("link_total", None)
     return summary
 
 
-def continued(resolved: Scenario, folder: Path, start: Start) -> StoredRun | None:
+def extend_shorter_run(resolved: Scenario, folder: Path, start: RunStart) -> StoredRun | None:
     """Simulate a scenario from the last checkpoint of a shorter run; return None if that fails."""
-    source = start.head_start.source
+    source = start.reused_run.source
     assert source is not None
-    if has_noise_for_length(resolved):
+    if noise_depends_on_rounds(resolved):
         return None
     try:
         state = run_checkpoints.load(source, max(run_checkpoints.saved_steps(source), default=0))
@@ -164,15 +171,15 @@ def continued(resolved: Scenario, folder: Path, start: Start) -> StoredRun | Non
         return None
 
 
-def _origin(start: Start, outcome: Outcome) -> dict[str, str]:
+def _reuse_entries(start: RunStart, outcome: Outcome) -> dict[str, str]:
     """Return the summary entry that names the reused run, if any."""
-    source = start.head_start.source
+    source = start.reused_run.source
     if source is not None and start.state is not None:
         return {"continued_from": source.name}
     return {"values_from": outcome.values_from} if outcome.values_from else {}
 
 
-def _derived(resolved: Scenario, built: Scenario) -> dict[str, Any]:
+def _derived_settings(resolved: Scenario, built: Scenario) -> dict[str, Any]:
     """Return the settings that building the experiment has replaced."""
     before, after = settings_of(resolved), settings_of(built)
     return {key: after.get(key) for key in before | after if after.get(key) != before.get(key)}

@@ -10,23 +10,23 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base import meaning
-from psgdsim.base.errors import PsgdsimError, ScenarioError, listed, nearest
+from psgdsim.base.errors import PsgdsimError, ScenarioError, format_list, name_hint
 from psgdsim.base.log import logger, messages_to, warn
-from psgdsim.base.meaning import Meaning, Stage
+from psgdsim.base.meaning import ModelMetadata, TrainingStage
 from psgdsim.base.types import Params
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.core.task import Task
 from psgdsim.models import weights
 from psgdsim.models.base import Model
 from psgdsim.runs.results import StoredRun, load_run, personal
 from psgdsim.runs.results.read import objects_for
-from psgdsim.runs.results.trained import scaled_outputs, task_of, with_state
+from psgdsim.runs.results.trained import rebuild_task, scaled_outputs_note, with_running_stats
 from psgdsim.runs.sweeps import load_sweep
-from psgdsim.runs.sweeps.table import TABLE
+from psgdsim.runs.sweeps.table import TABLE_FILE
 from psgdsim.runs.tracking.follow import follow
 from psgdsim.runs.tracking.trackers import check
-from psgdsim.scenario.building.meaning import meaning_of, of_run
-from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.building.meaning import run_metadata, task_metadata
+from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data
 
 FORMATS: Final = {
@@ -55,7 +55,7 @@ def export(
         >>> export("runs/ring", to="tensorboard")  # doctest: +SKIP
     """
     names = check(to)
-    is_sweep = (Path(folder) / TABLE).exists()
+    is_sweep = (Path(folder) / TABLE_FILE).exists()
     runs = load_sweep(folder).runs if is_sweep else [load_run(folder)]
     for i, run in enumerate(runs):
         for name in names:
@@ -66,7 +66,7 @@ def export(
                 raise PsgdsimError(f"{run.folder}: {name}: {error}") from error
 
 
-@holding_code
+@pins_digests
 def save_model(
     folder: str | os.PathLike[str],
     out: str | os.PathLike[str],
@@ -106,17 +106,17 @@ def save_model(
         >>> psgdsim.save_model("runs/lora", "adapter", to="peft")  # doctest: +SKIP
     """
     if to not in FORMATS:
-        raise ScenarioError(f"no format is called {to!r}; {nearest(to, FORMATS)}")
+        raise ScenarioError(f"no format is called {to!r}; {name_hint(to, FORMATS)}")
     run, path = load_run(folder), Path(out)
     if path.exists():
         raise ScenarioError(
-            f"{path}: exists; an export never overwrites: choose another {for_caller('--out', 'out=')} or remove it"
+            f"{path}: exists; an export never overwrites: choose another {cli_or_python('--out', 'out=')} or remove it"
         )
     if client is not None and best:
         raise ScenarioError("expected either the best model or a client's; a run keeps only the last personal models")
     with messages_to(announce):
         params = _shared_params(run, best=best) if client is None else run.params
-    task = task_of(run.folder, objects_for(folder, model, data), needs_data=to != "safetensors")
+    task = rebuild_task(run.folder, objects_for(folder, model, data), needs_data=to != "safetensors")
     if client is not None:
         with messages_to(announce):
             params = _personal_params(run, task, str(client))
@@ -126,10 +126,10 @@ def save_model(
         raise ScenarioError(f"{run.folder}: the format {to} needs {FORMATS[to]}; this run has {', '.join(writers)}")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as beside, messages_to(announce):
-            writers[to](with_state(run.folder, task, params), Path(beside, path.name))
-            _keep_meaning(Path(beside, path.name), _meaning(run, task, to, client))
-            Path(beside, path.name).rename(path)
+        with tempfile.TemporaryDirectory(prefix=f".{path.name}.", dir=path.parent) as staging, messages_to(announce):
+            writers[to](with_running_stats(run.folder, task, params), Path(staging, path.name))
+            _write_metadata(Path(staging, path.name), _export_metadata(run, task, to, client))
+            Path(staging, path.name).rename(path)
     except (OSError, ValueError) as error:
         raise PsgdsimError(f"{path}: cannot be written: {getattr(error, 'strerror', None) or error}") from None
 
@@ -137,47 +137,49 @@ def save_model(
 def _personal_params(run: StoredRun, task: Task, client: str) -> Params:
     """Return the parameters of a client, given by name or rank, and log which client was chosen."""
     world_size = run.summary["world_size"]
-    named = run.clients or meaning_of(task, world_size).ranks  # runs of 0.13 and earlier have kept no names
+    named = run.clients or task_metadata(task, world_size).ranks  # runs of 0.13 and earlier have kept no names
     ranks = {str(rank): rank for rank in range(world_size)}
     known = named if named.keys() & ranks.keys() else named | ranks
     if client not in known and named:
-        raise ScenarioError(f"{run.folder}: client: no client is called {client!r}; {nearest(client, named)}")
+        raise ScenarioError(f"{run.folder}: client: no client is called {client!r}; {name_hint(client, named)}")
     if client not in known:
         raise ScenarioError(f"{run.folder}: client: expected a rank of 0 to {world_size - 1}; got {client}")
     if names := [name for name, rank in named.items() if rank == known[client]]:
-        logger.info(f"the personal model of rank {known[client]}, which has the data of {listed(names)}")
+        logger.info(f"the personal model of rank {known[client]}, which has the data of {format_list(names)}")
     return run.client_params(client if client in run.clients else known[client])
 
 
-def _meaning(run: StoredRun, task: Task, to: str, client: int | str | None) -> Meaning:
+def _export_metadata(run: StoredRun, task: Task, to: str, client: int | str | None) -> ModelMetadata:
     """Return the model metadata of an export, without the clients' names."""
     prepared = task.model.setup.prepared
-    found = replace(
-        meaning_of(task),
+    metadata = replace(
+        task_metadata(task),
         has_units=prepared is not None and to in prepared.formats_with_units,
-        stages=of_run(run.folder).stages,
+        stages=run_metadata(run.folder).stages,
     )
-    return found if client is None else found.after(Stage(run.summary["steps"]))  # local parameters get no noise
+    return (
+        metadata if client is None else metadata.after(TrainingStage(run.summary["steps"]))
+    )  # local parameters get no noise
 
 
-def _keep_meaning(path: Path, kept: Meaning) -> None:
+def _write_metadata(path: Path, metadata: ModelMetadata) -> None:
     """Add the model metadata to an export, and log how inputs and outputs are scaled."""
     if path.is_dir():
-        (path / meaning.FILE).write_text(kept.as_json(), encoding="utf-8")
+        (path / meaning.METADATA_FILE).write_text(metadata.as_json(), encoding="utf-8")
     else:
-        weights.add_meaning(path, kept)
-    if kept.inputs is not None:
+        weights.write_metadata(path, metadata)
+    if metadata.inputs is not None:
         logger.info("its inputs are scaled; the file's metadata has their names, means and spreads under `meaning`")
-    if kept.target is not None and kept.has_units:
-        logger.info(f"its last layer undoes scale_target, so it gives {kept.target.names[0]} itself")
-    elif kept.target is not None:
-        warn("export-differs", scaled_outputs(kept.target))
+    if metadata.target is not None and metadata.has_units:
+        logger.info(f"its last layer undoes scale_target, so it gives {metadata.target.names[0]} itself")
+    elif metadata.target is not None:
+        warn("export-differs", scaled_outputs_note(metadata.target))
 
 
 def _shared_params(run: StoredRun, *, best: bool) -> Params:
     """Return the last or the best parameters."""
-    if (file := run.folder / personal.FILE).exists() and personal.parameters_of(personal.read(file)):
-        client_flag = for_caller("--client", "client=")
+    if (file := run.folder / personal.FILE).exists() and personal.local_parameters(personal.read(file)):
+        client_flag = cli_or_python("--client", "client=")
         warn(
             "personal-models",
             f"the server's model has the initial values of local_parameters; {client_flag} saves a personal one",

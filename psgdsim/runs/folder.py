@@ -16,76 +16,80 @@ from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
-from psgdsim.core.metrics.base import values_of
+from psgdsim.core.metrics.base import metric_values
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import Outcome
 from psgdsim.runs import results
-from psgdsim.runs.head_start import HeadStart, TaskCache
+from psgdsim.runs.head_start import ReusedRun, TaskCache
 from psgdsim.runs.results import backup, recovery
-from psgdsim.runs.results.identity import AS_WRITTEN, Identity, device_kinds
-from psgdsim.runs.results.live import Live
-from psgdsim.runs.results.summary import facts
-from psgdsim.runs.results.totals import STATUS_KEY, Totals
+from psgdsim.runs.results.identity import AS_WRITTEN, RunIdentity, device_kinds
+from psgdsim.runs.results.live import LiveResultsWriter
+from psgdsim.runs.results.summary import initial_entries
+from psgdsim.runs.results.totals import STATUS_KEY, RunTotals
 from psgdsim.scenario.experiment import Experiment
 
 
-class Start(NamedTuple):
+class RunStart(NamedTuple):
     """The starting point of a run.
 
     Attributes:
-        written: the scenario as the user wrote it.
+        scenario_text: the scenario as the user wrote it.
         state: the checkpoint of a run that is resumed; None for one that starts from the beginning.
         identity: the identity of a resumed run.
-        spared: steps whose checkpoints must be kept.
+        protected_steps: steps whose checkpoints must be kept.
         warnings: warnings about resuming the run.
-        head_start: the other run that `state` is from; without a state, a run that may have computed the same values.
-        losses: the work that a real run has lost to each interruption.
+        reused_run: the other run that `state` is from; without a state, a run that may have computed the same values.
+        interruptions: the work that a real run has lost to each interruption.
         cache: the task that an earlier run of the same sweep worker has left.
         totals: the totals of a resumed run's earlier commands.
-        move: the warning for a real run that began on other machines, and continues on this one.
+        move_warning: the warning for a real run that began on other machines, and continues on this one.
     """
 
-    written: str
+    scenario_text: str
     state: RunState | None = None
-    identity: Identity | None = None
-    spared: frozenset[int] = frozenset()
+    identity: RunIdentity | None = None
+    protected_steps: frozenset[int] = frozenset()
     warnings: tuple[Diagnostic, ...] = ()
-    head_start: HeadStart = HeadStart()
-    losses: tuple[Any, ...] = ()
+    reused_run: ReusedRun = ReusedRun()
+    interruptions: tuple[Any, ...] = ()
     cache: TaskCache | None = None
-    totals: Totals = Totals()
-    move: Diagnostic | None = None
+    totals: RunTotals = RunTotals()
+    move_warning: Diagnostic | None = None
 
 
-def create(
+def create_run_folder(
     folder: Path,
     experiment: Experiment,
-    identity: Identity,
-    start: Start,
+    identity: RunIdentity,
+    start: RunStart,
     stage: Callable[[str], None] | None,
-) -> Live:
+) -> LiveResultsWriter:
     """Create the run folder and write the files that are known before the run."""
-    _make(folder)
+    _make_folder(folder)
     try:
         recovery.remove_drafts(folder)
         identity.write(folder)
-        results.write_text(folder / AS_WRITTEN, start.written)
+        results.write_text(folder / AS_WRITTEN, start.scenario_text)
         results.write_text(folder / backup.SCENARIO, scenario.dump(experiment.scenario))  # now it can be resumed
         backup.continue_output(folder)
-        if start.state is not None and start.head_start.source is not None:
-            _copy_rows(start.head_start.source, folder)
-        keeping = experiment.scenario.checkpoint
-        num_kept = 1 if keeping is None else keeping.keep
+        if start.state is not None and start.reused_run.source is not None:
+            _copy_rows(start.reused_run.source, folder)
+        checkpointing = experiment.scenario.checkpoint
+        num_kept = 1 if checkpointing is None else checkpointing.keep
         if identity.mode == "real":  # needs the second-to-last checkpoint until the results are written
             num_kept = max(num_kept, 2)
         limits = {name: getattr(experiment.task.schedule, name) for name in ("last_step", "max_time")}
-        known = {**facts(experiment, identity.mode), **limits, "is_lock_step": experiment.strategy.is_lock_step}
+        status = {
+            **initial_entries(experiment, identity.mode),
+            **limits,
+            "is_lock_step": experiment.strategy.is_lock_step,
+        }
         if start.totals.wall:
-            known |= {"wall_s": start.totals.wall, STATUS_KEY: start.totals.status()}
-        live = Live(folder, known, stage, num_kept)
+            status |= {"wall_s": start.totals.wall, STATUS_KEY: start.totals.status_entry()}
+        live = LiveResultsWriter(folder, status, stage, num_kept)
     except OSError as error:
         raise PsgdsimError(f"{folder}: cannot write the run's results: {error.strerror}") from None
-    live.spared.update(start.spared)
+    live.protected_steps.update(start.protected_steps)
     live.meaning = experiment.meaning
     return live
 
@@ -98,23 +102,23 @@ def _copy_rows(source: Path, folder: Path) -> None:
         shutil.copyfile(original, run_checkpoints.row_file(folder).path)
 
 
-def _make(folder: Path) -> None:
+def _make_folder(folder: Path) -> None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
 
 
-def discard(live: Live, *, is_new: bool) -> None:
+def discard_run_folder(live: LiveResultsWriter, *, is_new: bool) -> None:
     """Remove the files of a run that was rejected, and its folder if that was created for it."""
     live.discard()
-    for name in backup.SETTINGS:
+    for name in backup.SETTINGS_FILES:
         (live.run_folder / name).unlink()
     if is_new:
         live.run_folder.rmdir()
 
 
-def record_device(identity: Identity, outcome: Outcome, live: Live) -> None:
+def record_device(identity: RunIdentity, outcome: Outcome, live: LiveResultsWriter) -> None:
     """Record the kind of device that has computed; warn if a resumed run began on another."""
     device = device_kinds(outcome.devices) or identity.device
     if identity.device not in ("", device):
@@ -130,7 +134,7 @@ def record_device(identity: Identity, outcome: Outcome, live: Live) -> None:
         replace(identity, device=device).write(live.run_folder)
 
 
-def write_results(live: Live, summary: dict[str, Any], outcome: Outcome) -> None:
+def write_results(live: LiveResultsWriter, summary: dict[str, Any], outcome: Outcome) -> None:
     """Write the final files of a run; mark the outcome as failed if some cannot be written."""
     folder, lines = live.run_folder, chain(live.lines, _eval_lines(outcome), _traceback(outcome.error))
     missing = results.write_outcome(folder, summary, outcome, lines, live.release, live.meaning)
@@ -154,6 +158,6 @@ def _traceback(error: Exception | None) -> list[str]:
 def _eval_lines(outcome: Outcome) -> Iterator[str]:
     return (
         f"{row['time']:.6f} s  step {row['step']}  model {row['model']}  "
-        + "  ".join(f"{name} {value:.6g}" for name, value in values_of(row).items() if value is not None)
+        + "  ".join(f"{name} {value:.6g}" for name, value in metric_values(row).items() if value is not None)
         for row in outcome.evals
     )

@@ -15,30 +15,30 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.log import logger
 from psgdsim.base.system.processes import after_fork, start_module
 from psgdsim.base.xla.internals import has_started_backend
-from psgdsim.core.trace import Progress
-from psgdsim.runs.folder import Start
+from psgdsim.core.trace import ProgressCallback
+from psgdsim.runs.folder import RunStart
 from psgdsim.runs.results import StoredRun, load_run
-from psgdsim.runs.worker import FOLLOW, MODULE, Reply, Request
+from psgdsim.runs.worker import FOLLOW_FLAG, MODULE, RunReply, RunRequest
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.reading.own_parts import unlisted_modules
 
-_forks: list[bool] = []
+_jax_started_at_fork: list[bool] = []
 """For each fork that led to this process, whether jax had started before it."""
 
 
-after_fork(lambda: _forks.append(has_started_backend()))
+after_fork(lambda: _jax_started_at_fork.append(has_started_backend()))
 
 
 def is_needed() -> bool:
     """Whether this process is a fork of one in which jax has computed."""
-    return any(_forks)
+    return any(_jax_started_at_fork)
 
 
 def simulate(
     resolved: Scenario,
-    start: Start,
+    start: RunStart,
     folder: Path,
-    progress: Progress | None,
+    progress: ProgressCallback | None,
     stage: Callable[[str], None] | None,
 ) -> StoredRun:
     """Simulate a scenario in a new process, which ends with this one; see `psgdsim.run` for the arguments.
@@ -50,18 +50,20 @@ def simulate(
 
     listeners: dict[str, Callable[..., None] | None] = {"progress": progress, "message": logger.info, "stage": stage}
     variables = environments(None, 1, kernel_flags(resolved, is_real=False))[0]
-    reply = Reply("the process that was to simulate has died")
+    reply = RunReply("the process that was to simulate has died")
     modules = unlisted_modules(resolved)
     warnings = [(warning.label, str(warning)) for warning in start.warnings]
-    request = Request(scenario.dump(resolved), start.written, "sim", str(folder), warnings=warnings, modules=modules)
-    with start_module(MODULE, FOLLOW, variables=variables) as process:
+    request = RunRequest(
+        scenario.dump(resolved), start.scenario_text, "sim", str(folder), warnings=warnings, modules=modules
+    )
+    with start_module(MODULE, FOLLOW_FLAG, variables=variables) as process:
         assert process.stdin is not None
         assert process.stdout is not None
-        process.stdin.write(request.line())
+        process.stdin.write(request.to_json_line())
         process.stdin.close()
         for sent in map(json.loads, process.stdout):
             if isinstance(sent, dict):
-                reply = Reply(**sent)
+                reply = RunReply(**sent)
             elif (listener := listeners[sent[0]]) is not None:
                 listener(*sent[1:])
     kind = ScenarioError if reply.kind == ScenarioError.__name__ else PsgdsimError

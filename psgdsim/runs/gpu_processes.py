@@ -23,19 +23,19 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.objects import objects_of
 from psgdsim.scenario.reading.own_parts import with_all_plugins
 from psgdsim.sim.values.fork import serve
-from psgdsim.sim.values.forks import asked_processes
+from psgdsim.sim.values.forks import requested_processes
 
 
-def offer_gpus(experiment: Experiment) -> None:
+def enable_gpu_processes(experiment: Experiment) -> None:
     """Let a simulation start processes for a model on a GPU, if `PSGDSIM_TORCH_PROCESSES` asks for several."""
     host = experiment.task.model.host
     if not IS_LINUX or host is None or not host.device.startswith("cuda") or not (gpus := visible_gpus()):
         return
-    asked = asked_processes()
+    requested = requested_processes()
     need = "" if plugins.default_platform() == "cpu" else " with JAX_PLATFORMS=cpu"
-    if asked is None and len(gpus) > 1:
+    if requested is None and len(gpus) > 1:
         logger.info(f"model: one of {len(gpus)} GPUs computes; {PROCESSES_VARIABLE}={len(gpus)}{need} uses all")
-    if asked is None or asked == 1:
+    if requested is None or requested == 1:
         return
     if need:
         warn("device-choice", f"model: {PROCESSES_VARIABLE} works only{need}; one GPU computes")
@@ -43,11 +43,11 @@ def offer_gpus(experiment: Experiment) -> None:
     if (reason := why_not_importable(objects_of(experiment.scenario), [experiment.scenario])) is not None:
         warn("device-choice", f"model: {PROCESSES_VARIABLE} needs other processes, but {reason}; one GPU computes")
         return
-    logger.info(f"model: up to {asked} processes compute, on the GPUs {', '.join(gpus[:asked])}")
-    host.start_process = partial(_start, scenario.dump(with_all_plugins(experiment.scenario)), gpus)
+    logger.info(f"model: up to {requested} processes compute, on the GPUs {', '.join(gpus[:requested])}")
+    host.start_process = partial(_start_process, scenario.dump(with_all_plugins(experiment.scenario)), gpus)
 
 
-def _start(text: str, gpus: Sequence[str], number: int, files: Sequence[int]) -> subprocess.Popen[str]:
+def _start_process(text: str, gpus: Sequence[str], number: int, files: Sequence[int]) -> subprocess.Popen[str]:
     variables = {"CUDA_VISIBLE_DEVICES": gpus[number % len(gpus)], "JAX_PLATFORMS": "cpu"}
     process = start_module(__name__, *files, variables=variables, pass_fds=files, stdout=None, process_group=0)
     assert process.stdin is not None

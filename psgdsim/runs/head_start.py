@@ -1,6 +1,6 @@
 """Reuse of a finished run within a sweep: either its first steps, or all its values by retiming.
 
-Sweeps, their workers and `execute` pass a `HeadStart` and a `TaskCache` along, and need not know how they are used.
+Sweeps, their workers and `execute` pass a `ReusedRun` and a `TaskCache` along, and need not know how they are used.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from psgdsim.core.trace import Journal, Outcome
-from psgdsim.runs.results.identity import CODE, Identity, settings_of
+from psgdsim.core.trace import Outcome, RunJournal
+from psgdsim.runs.results.identity import CODE_PREFIXES, RunIdentity, settings_of
 from psgdsim.runs.retiming import retime
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.calibration import Clock
@@ -21,10 +21,10 @@ from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.schema import TIME_KEYS
 
 if TYPE_CHECKING:
-    from psgdsim.sim.values.shapes import Shapes
+    from psgdsim.sim.values.shapes import ShapeBackend
 
 
-class HeadStart(NamedTuple):
+class ReusedRun(NamedTuple):
     """The finished run whose work a new run reuses, if any.
 
     Attributes:
@@ -41,13 +41,13 @@ class HeadStart(NamedTuple):
         return {"source": source, "may_skip": self.may_skip}
 
     @classmethod
-    def from_document(cls, document: Mapping[str, Any] | None) -> HeadStart:
+    def from_document(cls, document: Mapping[str, Any] | None) -> ReusedRun:
         """Parse the result of `document`; None means that no run is reused."""
         if document is None or document["source"] is None:
             return cls()
         return cls(Path(document["source"]), document["may_skip"])
 
-    def outcome(self, experiment: Experiment, journal: Journal, cache: TaskCache | None) -> Outcome | None:
+    def retimed_outcome(self, experiment: Experiment, journal: RunJournal, cache: TaskCache | None) -> Outcome | None:
         """Return an experiment's outcome with the values of `source`; None if the values must be computed."""
         if self.source is None:
             return None
@@ -55,7 +55,7 @@ class HeadStart(NamedTuple):
         shapes = cache.take_shapes()
         outcome = retime(experiment, self.source, journal, shapes, may_skip=self.may_skip)
         if outcome is not None:
-            cache.keep(self.source, experiment, shapes)
+            cache.store(self.source, experiment, shapes)
         return outcome
 
 
@@ -63,33 +63,37 @@ class TaskCache:
     """The task of a sweep worker's previous retimed run; loading and tracing take longer than retiming."""
 
     def __init__(self) -> None:
-        self._kept: _Retimed | None = None
+        self._cached: _CachedTask | None = None
 
     def experiment(self, scenario: Scenario, source: Path | None, clock: Clock) -> Experiment | None:
         """Return an experiment with the cached task if the values match; otherwise clear the cache."""
-        kept = self._kept
-        if kept and kept.source == source and untimed_settings(kept.experiment.scenario) == untimed_settings(scenario):
-            return with_clock(kept.experiment, scenario, clock)
-        self._kept = None
+        cached = self._cached
+        if (
+            cached
+            and cached.source == source
+            and untimed_settings(cached.experiment.scenario) == untimed_settings(scenario)
+        ):
+            return with_clock(cached.experiment, scenario, clock)
+        self._cached = None
         return None
 
-    def take_shapes(self) -> Shapes:
+    def take_shapes(self) -> ShapeBackend:
         """Return the cached traces and clear the cache: if retiming fails, the task trains and may gain state."""
-        from psgdsim.sim.values.shapes import Shapes
+        from psgdsim.sim.values.shapes import ShapeBackend
 
-        kept = self._kept
-        self._kept = None
-        return Shapes() if kept is None else kept.shapes
+        cached = self._cached
+        self._cached = None
+        return ShapeBackend() if cached is None else cached.shapes
 
-    def keep(self, source: Path, experiment: Experiment, shapes: Shapes) -> None:
+    def store(self, source: Path, experiment: Experiment, shapes: ShapeBackend) -> None:
         """Keep the task of a run that has taken its values from `source`."""
-        self._kept = _Retimed(source, experiment, shapes)
+        self._cached = _CachedTask(source, experiment, shapes)
 
 
-class _Retimed(NamedTuple):
+class _CachedTask(NamedTuple):
     source: Path
     experiment: Experiment
-    shapes: Shapes
+    shapes: ShapeBackend
 
 
 def untimed_settings(scenario: Scenario) -> dict[str, Any]:
@@ -97,11 +101,12 @@ def untimed_settings(scenario: Scenario) -> dict[str, Any]:
     return {name: value for name, value in settings_of(scenario).items() if name not in TIME_KEYS}
 
 
-def values_key(untimed: Mapping[str, Any], identity: Identity) -> str:
+def values_key(untimed: Mapping[str, Any], identity: RunIdentity) -> str:
     """Return the key of the values, given `Workload.value_settings`; files that only the clock reads do not count."""
     text = json.dumps(untimed)
     is_read = {
-        name: name.startswith((*CODE, script_files.PREFIX)) or json.dumps(name) in text for name in identity.inputs
+        name: name.startswith((*CODE_PREFIXES, script_files.PREFIX)) or json.dumps(name) in text
+        for name in identity.inputs
     }
     inputs = {name: digest for name, digest in identity.inputs.items() if is_read[name]}
     return replace(identity, settings=untimed, inputs=inputs).key

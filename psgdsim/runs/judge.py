@@ -8,14 +8,14 @@ from typing import Final
 
 from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.errors import PeerLost, PsgdsimError, RankFailed, StrategyError
-from psgdsim.base.io.row_series import chained
+from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.log import logger
-from psgdsim.core.metrics.base import PROBLEM
+from psgdsim.core.metrics.base import ERROR_KEY
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.results.summary import last_evaluation, scored_rank
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.scenario.warnings.rules import divergence
+from psgdsim.scenario.warnings.rules import divergence_warning
 
 MAX_DRIFT: Final = 1e-3
 """The largest `Outcome.drift` that rounding explains."""
@@ -23,8 +23,8 @@ MAX_DRIFT: Final = 1e-3
 MAX_LAG: Final = 0.1
 """The share of a mean step by which a worker may end a step after its servers without counting as a straggler."""
 
-UNREPLICATED: Final = "Strategy(..., models=Models(is_replicated=False))"
-SERVER_ONLY: Final = (
+UNREPLICATED_HINT: Final = "Strategy(..., models=Models(is_replicated=False))"
+SERVER_ONLY_HINT: Final = (
     "write Strategy(..., is_lock_step=False), and let workers call node.end_step(step) instead of node.checkpoint"
 )
 
@@ -32,55 +32,60 @@ SERVER_ONLY: Final = (
 def check_divergence(experiment: Experiment, outcome: Outcome) -> None:
     """Fail a run that has diverged in updates that were never checked, or in the very last one."""
     if experiment.scenario.on_nonfinite == "fail" and outcome.error is None:
-        how = divergence(experiment, outcome)
-        outcome.error = None if how is None else PsgdsimError(how)
+        reason = divergence_warning(experiment, outcome)
+        outcome.error = None if reason is None else PsgdsimError(reason)
 
 
-def judge(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
+def validate_outcome(experiment: Experiment, mode: Mode, outcome: Outcome) -> None:
     """Validate a run that seems to have completed, or explain why losing a rank ended it."""
     if outcome.error is None:
-        outcome.error = _disagreement(experiment, mode, outcome) or _early_end(experiment, outcome)
-        outcome.error = outcome.error or _failed_metric(outcome)
-        _say_whose_model(experiment, outcome)
+        outcome.error = _replica_mismatch(experiment, mode, outcome) or _early_end_error(experiment, outcome)
+        outcome.error = outcome.error or _metric_error(outcome)
+        _log_scored_rank(experiment, outcome)
         _warn_of_stragglers(experiment, outcome)
-    elif _is_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
-        kind, why = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
-        outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {why}")
+    elif _is_rank_loss(outcome.error) and not experiment.strategy.recovery.survives_loss:
+        kind, reason = experiment.scenario.strategy.kind, experiment.strategy.recovery.needs_all
+        outcome.error.add_note(f"strategy {kind!r} cannot continue without a rank: {reason}")
 
 
-def _failed_metric(outcome: Outcome) -> PsgdsimError | None:
+def _metric_error(outcome: Outcome) -> PsgdsimError | None:
     """Return an error if a metric failed in the last evaluation."""
-    problems = [row[PROBLEM] for row in last_evaluation(outcome.evals) if PROBLEM in row]
+    problems = [row[ERROR_KEY] for row in last_evaluation(outcome.evals) if ERROR_KEY in row]
     return PsgdsimError(problems[0]) if problems else None
 
 
-def _is_loss(error: Exception) -> bool:
+def _is_rank_loss(error: Exception) -> bool:
     """Whether a rank was lost after start-up."""
     return isinstance(error, PeerLost) or (isinstance(error, RankFailed) and error.where != "start-up")
 
 
-def _disagreement(experiment: Experiment, mode: Mode, outcome: Outcome) -> StrategyError | None:
+def _replica_mismatch(experiment: Experiment, mode: Mode, outcome: Outcome) -> StrategyError | None:
     """Return an error if ranks that should hold the same parameters do not; after an unforeseen end, only warn."""
-    digests = _digests(experiment, outcome)
+    digests = _replica_digests(experiment, outcome)
     first = min(digests, default=0)
-    odd = [rank for rank, digest in digests.items() if digest != digests[first]]
-    if not odd or _is_rounding(experiment, mode, outcome):
+    differing = [rank for rank, digest in digests.items() if digest != digests[first]]
+    if not differing or _is_rounding(experiment, mode, outcome):
         return None
-    rank = max(odd) if max(odd) >= experiment.world_size else min(odd)  # a server tells more about the cause
+    rank = (
+        max(differing) if max(differing) >= experiment.world_size else min(differing)
+    )  # a server tells more about the cause
     size = f", by up to {outcome.drift:.2g} of their size" if 0 < outcome.drift < math.inf else ""
-    found = f"rank {rank} ends with other parameters than rank {first}{size}"
+    problem = f"rank {rank} ends with other parameters than rank {first}{size}"
     if experiment.task.schedule.is_stopped(outcome.evals):  # `Node.is_last` cannot tell a program to finish its round
         outcome.warnings.append(
             Diagnostic(
-                "different-replicas", f"{found}; the run has scored the model of rank {first}, and ended within a round"
+                "different-replicas",
+                f"{problem}; the run has scored the model of rank {first}, and ended within a round",
             )
         )
         logger.info(outcome.warnings[-1])
         return None
-    return StrategyError(f"{found}, but the strategy declares equal replicas; {_remedy(experiment, outcome, rank)}")
+    return StrategyError(
+        f"{problem}, but the strategy declares equal replicas; {_mismatch_advice(experiment, outcome, rank)}"
+    )
 
 
-def _digests(experiment: Experiment, outcome: Outcome) -> dict[int, str]:
+def _replica_digests(experiment: Experiment, outcome: Outcome) -> dict[int, str]:
     """Return the digests of the replicas, by rank; a fault may have kept some ranks from the last step."""
     replicas = set(experiment.strategy.replicas(experiment.world_size))
     if outcome.membership is not None:
@@ -103,18 +108,18 @@ def _is_rounding(experiment: Experiment, mode: Mode, outcome: Outcome) -> bool:
     return may_round and not outcome.drift > MAX_DRIFT  # NaN: the run has diverged, and says so
 
 
-def _remedy(experiment: Experiment, outcome: Outcome, rank: int) -> str:
+def _mismatch_advice(experiment: Experiment, outcome: Outcome, rank: int) -> str:
     """Return advice for a strategy whose replica on `rank` differs."""
     if experiment.scenario.strategy.part.is_built_in:
         return "the machines' arithmetic differs"
     if 0 < outcome.drift <= MAX_DRIFT:
-        return f"let all ranks add in the same order, or write {UNREPLICATED}"
+        return f"let all ranks add in the same order, or write {UNREPLICATED_HINT}"
     if rank >= experiment.world_size:
-        return f"to score the server's model, {SERVER_ONLY}"
-    return f"if each worker has a model of its own, write {UNREPLICATED}"
+        return f"to score the server's model, {SERVER_ONLY_HINT}"
+    return f"if each worker has a model of its own, write {UNREPLICATED_HINT}"
 
 
-def _say_whose_model(experiment: Experiment, outcome: Outcome) -> None:
+def _log_scored_rank(experiment: Experiment, outcome: Outcome) -> None:
     """Name the rank whose model is scored, if a user's strategy has several that differ."""
     strategy = experiment.strategy
     ranks = experiment.counting_ranks
@@ -124,7 +129,7 @@ def _say_whose_model(experiment: Experiment, outcome: Outcome) -> None:
     rank = scored_rank(experiment, outcome)
     line = f"the ranks have models of their own, and evaluations score that of rank {rank}"
     if strategy.num_servers and rank < experiment.world_size:
-        line += f", a worker; to score the server's model, {SERVER_ONLY}"
+        line += f", a worker; to score the server's model, {SERVER_ONLY_HINT}"
     logger.info(line)
 
 
@@ -138,7 +143,7 @@ def _warn_of_stragglers(experiment: Experiment, outcome: Outcome) -> None:
                 "scored-worker",
                 "a server ended steps without some workers, but this run scores a worker's model, so it waits for "
                 f"them: the last server finished at {server_end:.3g} s, and the last worker at {outcome.time:.3g} s; "
-                f"to time the server's model,{single} {SERVER_ONLY}",
+                f"to time the server's model,{single} {SERVER_ONLY_HINT}",
             )
         )
         logger.info(outcome.warnings[-1])
@@ -158,10 +163,10 @@ def _have_servers_run_ahead(experiment: Experiment, outcome: Outcome) -> bool:
     return any(0 <= server_ends[row["step"]] < row["time"] - max_lag for row in rows)
 
 
-def _early_end(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
+def _early_end_error(experiment: Experiment, outcome: Outcome) -> StrategyError | None:
     """Return an error if the programs ended although no stop rule says so."""
     schedule = experiment.task.schedule
-    steps = experiment.num_steps(chained(report.rows for report in outcome.reports))
+    steps = experiment.num_steps(chain_rows(report.rows for report in outcome.reports))
     if steps and (schedule.max_time is not None or schedule.is_stopped(outcome.evals)):
         return None
     if steps >= schedule.last_step:

@@ -7,17 +7,17 @@ from contextlib import AbstractContextManager
 from psgdsim.base.log import warn
 from psgdsim.base.system import budget
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 
 
-def within_limits(resolved: Scenario, mode: str, machines: Hosts | None) -> AbstractContextManager[None]:
+def within_limits(resolved: Scenario, mode: str, machines: HostsFile | None) -> AbstractContextManager[None]:
     """Return a block that keeps to the limit on threads; warn if the ranks' shares of the memory are too small."""
     starts_ranks = mode == "real" and machines is None and resolved.real.processes == "local"
     num_ranks = resolved.num_ranks if starts_ranks else 0
-    if num_ranks * budget.LEAST_PROCESS_NBYTES > budget.own_memory():
+    if num_ranks * budget.UNSHARED_PROCESS_NBYTES > budget.memory_budget():
         warn(
             "low-memory",
-            f"{num_ranks} ranks need at least {budget.LEAST_PROCESS_NBYTES / 1e9:g} GB each, and this run has "
-            f"{budget.own_memory() / 1e9:.3g} GB; if the system kills one, lower world_size or ask for more memory",
+            f"{num_ranks} ranks need at least {budget.UNSHARED_PROCESS_NBYTES / 1e9:g} GB each, and this run has "
+            f"{budget.memory_budget() / 1e9:.3g} GB; if the system kills one, lower world_size or ask for more memory",
         )
-    return budget.fitting_thread_limit(num_ranks)
+    return budget.fit_thread_limit(num_ranks)

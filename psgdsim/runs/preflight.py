@@ -7,10 +7,10 @@ from datetime import datetime
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.wording import for_caller, for_real_mode
+from psgdsim.base.wording import cli_or_python, real_mode_advice
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.of_scripts.workload import ScriptWorkload
-from psgdsim.runs.restarts import for_resuming
+from psgdsim.runs.restarts import resume_command
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.recovery import is_unused
 from psgdsim.runs.strategy_workload import StrategyWorkload
@@ -18,7 +18,7 @@ from psgdsim.runs.workload import Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.privacy import ends_at_epsilon
 from psgdsim.scenario.cluster import placement
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment, limit_key
 from psgdsim.scenario.stored import resume_obstacle
 
@@ -34,24 +34,24 @@ def check(
     resolved: Scenario,
     mode: Mode,
     out: str | os.PathLike[str] | None,
-    hosts: str | os.PathLike[str] | Hosts | None = None,
+    hosts: str | os.PathLike[str] | HostsFile | None = None,
     *,
     is_for_slurm: bool = False,
-) -> tuple[Path, Hosts | None]:
+) -> tuple[Path, HostsFile | None]:
     """Validate a new run; return its folder and its machines. See `psgdsim.run` for the arguments."""
     workload_of(resolved, mode).check(has_hosts=hosts is not None, is_for_slurm=is_for_slurm)
     machines = read_hosts(hosts, mode, resolved)
     return _choose_folder(resolved.name, mode, out), machines
 
 
-def read_hosts(path: str | os.PathLike[str] | Hosts | None, mode: Mode, resolved: Scenario) -> Hosts | None:
+def read_hosts(path: str | os.PathLike[str] | HostsFile | None, mode: Mode, resolved: Scenario) -> HostsFile | None:
     """Return the machines of a hosts file, if given; raise if they cannot hold all ranks."""
     if path is None:
         return None
     if mode != "real":
-        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {for_real_mode()}")
-    machines = path if isinstance(path, Hosts) else find_hosts(path)
-    placement.place(resolved, machines)
+        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {real_mode_advice()}")
+    machines = path if isinstance(path, HostsFile) else find_hosts(path)
+    placement.place_ranks(resolved, machines)
     return machines
 
 
@@ -60,7 +60,7 @@ def refuse_if_ended(folder: Path, experiment: Experiment) -> None:
     saved = experiment.resumed
     schedule = experiment.task.schedule
     resolved = experiment.scenario
-    to_continue = f"to continue, {for_caller('--set', 'let overrides= set')}"
+    to_continue = f"to continue, {cli_or_python('--set', 'let overrides= set')}"
     if saved is not None and schedule.last_step <= saved.step:
         if ends_at_epsilon(resolved) and limit_key(resolved, schedule) == "target":
             spent = f"{folder}: the run has spent its epsilon by step {saved.step}"
@@ -90,18 +90,18 @@ def _choose_folder(name: str, mode: str, out: str | os.PathLike[str] | None) -> 
     except OSError as error:
         raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
     if is_taken:
-        other = f"choose another {for_caller('--out', 'out=')} or remove it"
-        raise PsgdsimError(f"{folder}: not empty; a run never overwrites: {other}{_about_content(folder)}")
+        other = f"choose another {cli_or_python('--out', 'out=')} or remove it"
+        raise PsgdsimError(f"{folder}: not empty; a run never overwrites: {other}{_existing_run_advice(folder)}")
     return folder
 
 
-def _about_content(folder: Path) -> str:
+def _existing_run_advice(folder: Path) -> str:
     """Return advice on resuming or opening the run that is already in a folder, if any."""
     if resume_obstacle(folder):
         return ""
     if (folder / "live").exists():
-        return f"; {for_caller('`psgdsim resume`', for_resuming(folder))} completes its run if that was killed"
+        return f"; {cli_or_python('`psgdsim resume`', resume_command(folder))} completes its run if that was killed"
     status = read_summary(folder).get("status")
     if status in ("stopped", "failed"):
-        return f"; its run has {status}, and {for_resuming(folder)} continues it"
-    return for_caller("", f"; psgdsim.load_run({str(folder)!r}) opens its run") if status == "completed" else ""
+        return f"; its run has {status}, and {resume_command(folder)} continues it"
+    return cli_or_python("", f"; psgdsim.load_run({str(folder)!r}) opens its run") if status == "completed" else ""

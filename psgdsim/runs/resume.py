@@ -16,31 +16,37 @@ from psgdsim import scenario
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError, ResumeMismatchError, ScenarioError
-from psgdsim.base.io.row_series import STORED
+from psgdsim.base.io.row_series import LINK_KEY
 from psgdsim.base.log import logger
 from psgdsim.base.system.streams import occupy_standard_streams
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.compat.checkpoints import former_processes
 from psgdsim.compat.folders import input_warnings
-from psgdsim.compat.settings import continued_warnings, overridden_sections
+from psgdsim.compat.settings import overridden_sections, resume_warnings
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.stop_rules import Schedule
-from psgdsim.core.trace import Progress
+from psgdsim.core.trace import ProgressCallback
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard
-from psgdsim.runs.console import Console, console
+from psgdsim.runs.console import ConsoleCallbacks, console
 from psgdsim.runs.execute import PreparedRun, execute, prepare
-from psgdsim.runs.folder import Start
+from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.preflight import read_hosts, refuse_if_ended
-from psgdsim.runs.restarts import describe_loss, earlier_losses, is_final, last_checkpoint, note_losses
+from psgdsim.runs.restarts import (
+    describe_interruption,
+    is_final_checkpoint,
+    last_checkpoint,
+    read_interruptions,
+    write_interruptions,
+)
 from psgdsim.runs.results import StoredRun, backup, recovery
 from psgdsim.runs.results.identity import (
     AS_WRITTEN,
-    CODE,
-    Identity,
+    CODE_PREFIXES,
+    RunIdentity,
     identify,
     read_identity,
     settings_of,
@@ -48,25 +54,25 @@ from psgdsim.runs.results.identity import (
 from psgdsim.runs.results.progress import step_times
 from psgdsim.runs.results.provenance import is_outdated, versions_of
 from psgdsim.runs.results.read import objects_for
-from psgdsim.runs.results.totals import Totals
-from psgdsim.runs.run import checked
+from psgdsim.runs.results.totals import RunTotals
+from psgdsim.runs.run import raise_if_failed
 from psgdsim.runs.strategy_workload import check_collectives
 from psgdsim.scenario import PartSpec, Scenario
-from psgdsim.scenario.building.privacy import has_noise_for_length
+from psgdsim.scenario.building.privacy import noise_depends_on_rounds
 from psgdsim.scenario.file_digests import (
     has_changed,
 )
-from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.inputs import input_files
-from psgdsim.scenario.reading.objects import Data, Objects, WithObjects, is_of_object, objects_of
+from psgdsim.scenario.reading.objects import Data, SourceWithObjects, UserObjects, is_object_kind, objects_of
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
-from psgdsim.scenario.schema import CHANGEABLE, STOP_RULES
-from psgdsim.scenario.stored import old_meanings, resume_obstacle, scenario_data
+from psgdsim.scenario.schema import CHANGEABLE_ON_RESUME, STOP_RULES
+from psgdsim.scenario.stored import legacy_override_notes, resume_obstacle, scenario_data
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, write
 
 
-@holding_code
+@pins_digests
 def resume(
     folder: str | os.PathLike[str],
     *,
@@ -75,7 +81,7 @@ def resume(
     overrides: Overrides = (),
     hosts: str | os.PathLike[str] | None = None,
     quiet: bool = False,
-    progress: Progress | bool | None = None,
+    progress: ProgressCallback | bool | None = None,
     announce: Callable[[str], None] | None = None,
     stage: Callable[[str], None] | None = None,
     check: bool = True,
@@ -109,18 +115,18 @@ def resume(
             its scenario or data has changed; or it failed again.
     """
     objects = objects_for(folder, model, data)
-    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown, ExitStack() as until_done:
-        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, shown, until_done, reuse=reuse)
-    return checked(result, check=check)
+    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks, ExitStack() as stack:
+        result = _resume(Path(folder), objects, assignments_of(overrides), hosts, callbacks, stack, reuse=reuse)
+    return raise_if_failed(result, check=check)
 
 
 def _resume(
     path: Path,
-    objects: Objects,
+    objects: UserObjects,
     overrides: Sequence[str],
     hosts: str | os.PathLike[str] | None,
-    shown: Console,
-    until_done: ExitStack,
+    callbacks: ConsoleCallbacks,
+    stack: ExitStack,
     *,
     reuse: bool,
 ) -> StoredRun:
@@ -128,12 +134,12 @@ def _resume(
         raise PsgdsimError(f"{path}: {obstacle}")
     before = recovery.reopen(path)
     state, reached, damaged = _last_state(before)
-    stored, resolved, start = _continuation(before, state, objects, overrides)
+    stored, resolved, start = _plan_resume(before, state, objects, overrides)
     if reuse and overrides and resolved == stored and _is_completed_as(before, start.identity):
         logger.info(f"{path}: reusing its run, which has already completed with these overrides")
         return replace(before, _objects=objects_of(resolved))
     if state is not None and (before.summary["status"] == "completed" or resolved.max_time != stored.max_time):
-        _refuse_if_late(before, state, resolved)
+        _check_max_time(before, state, resolved)
     mode = before.summary["mode"]
     machines = read_hosts(hosts, mode, resolved)
     if fork_guard.is_needed():
@@ -142,41 +148,43 @@ def _resume(
     if mode == "real":
         check_collectives(resolved)
         require_importable(objects_of(resolved), [resolved], "real mode")
-    prepared = until_done.enter_context(prepare(resolved, mode, start, machines, shown.stage))
-    if recovery.find(path).summary.get("wall_s") != before.summary.get("wall_s"):  # reading the data may take minutes
+    prepared = stack.enter_context(prepare(resolved, mode, start, machines, callbacks.stage))
+    if recovery.load_partial_run(path).summary.get("wall_s") != before.summary.get(
+        "wall_s"
+    ):  # reading the data may take minutes
         raise PsgdsimError(f"{path}: another process has resumed the run meanwhile")
     state = _starting_state(before, state, prepared, has_new_rules=_has_new_stop_rules(stored, resolved))
     how = "no checkpoint; the run starts from the beginning" if state is None else f"resumes after step {state.step}"
     logger.info(f"{path}: {how}")
     spared = damaged | ({state.step} if state is not None and before.summary["status"] == "completed" else set())
-    start = start._replace(totals=_earlier_totals(before, _step(state)))
+    start = start._replace(totals=_earlier_totals(before, _saved_step(state)))
     if mode == "real":
-        loss = describe_loss(before.summary["status"], state, reached, resolved.num_ranks)
-        start = start._replace(losses=(*earlier_losses(path), loss))
-        if machines is None and (move := _move(before, resolved)):
-            start = start._replace(move=Diagnostic("changed-machines", move))
-            logger.info(start.move)
+        loss = describe_interruption(before.summary["status"], state, reached, resolved.num_ranks)
+        start = start._replace(interruptions=(*read_interruptions(path), loss))
+        if machines is None and (move := _move_warning(before, resolved)):
+            start = start._replace(move_warning=Diagnostic("changed-machines", move))
+            logger.info(start.move_warning)
         _index_former_workers(before, state)
 
     def attempt(first: RunState | None) -> StoredRun:
-        begin = start._replace(state=first, spared=spared)
-        return replace(_attempt(prepared, path, begin, shown.progress), _objects=objects_of(resolved))
+        begin = start._replace(state=first, protected_steps=spared)
+        return replace(_execute_with_backup(prepared, path, begin, callbacks.progress), _objects=objects_of(resolved))
 
-    return _under_corrections(attempt, state, before)
+    return _resume_or_start_over(attempt, state, before)
 
 
-def _move(run: StoredRun, resolved: Scenario) -> str:
+def _move_warning(run: StoredRun, resolved: Scenario) -> str:
     """Return a warning if a run from several machines continues with processes on this one; otherwise nothing."""
     names = dict.fromkeys(re.findall(r"\((\S+), process", " ".join(run.summary.get("machines", ()))))
     if len(names) < 2 or resolved.real.processes != "local":
         return ""
     return (
         f"the run was on {len(names)} machines, and continues on this one alone, so its times mix both; "
-        f"{for_caller('--hosts FILE', 'hosts=')} resumes a run on its machines"
+        f"{cli_or_python('--hosts FILE', 'hosts=')} resumes a run on its machines"
     )
 
 
-def _under_corrections(
+def _resume_or_start_over(
     attempt: Callable[[RunState | None], StoredRun], state: RunState | None, run: StoredRun
 ) -> StoredRun:
     """Resume from a state; start over if a later release has corrected the steps before that state."""
@@ -189,7 +197,7 @@ def _under_corrections(
     return attempt(None)
 
 
-def _is_completed_as(run: StoredRun, wanted: Identity | None) -> bool:
+def _is_completed_as(run: StoredRun, wanted: RunIdentity | None) -> bool:
     """Whether a run has completed, and with the inputs and the code that it would continue with."""
     stored = read_identity(run.folder)
     if stored is None or wanted is None:
@@ -197,18 +205,22 @@ def _is_completed_as(run: StoredRun, wanted: Identity | None) -> bool:
     return run.summary["status"] == "completed" and stored.key == wanted.key
 
 
-def _attempt(prepared: PreparedRun, path: Path, start: Start, progress: Progress | None) -> StoredRun:
+def _execute_with_backup(
+    prepared: PreparedRun, path: Path, start: RunStart, progress: ProgressCallback | None
+) -> StoredRun:
     """Execute a run while its earlier results are set aside."""
-    backup.set_aside(path)
-    run_checkpoints.remove_after(path, _step(start.state), start.spared)  # this attempt may end after another step
-    note_losses(path, start.losses)  # write now, because this process may be killed too
+    backup.back_up_results(path)
+    run_checkpoints.remove_after(
+        path, _saved_step(start.state), start.protected_steps
+    )  # this attempt may end after another step
+    write_interruptions(path, start.interruptions)  # write now, because this process may be killed too
     try:
         result = execute(prepared, path, start, progress)
     except BaseException:
-        backup.settle(path)
-        note_losses(path, start.losses[:-1])
+        backup.commit_or_restore(path)
+        write_interruptions(path, start.interruptions[:-1])
         raise
-    result = replace(result, folder=backup.settle(path))
+    result = replace(result, folder=backup.commit_or_restore(path))
     if result.error is not None and result.folder != path:
         result.error.add_note(f"{path} keeps its earlier results; the same command continues from its last checkpoint")
     return result
@@ -217,11 +229,11 @@ def _attempt(prepared: PreparedRun, path: Path, start: Start, progress: Progress
 def _last_state(run: StoredRun) -> tuple[RunState | None, int, frozenset[int]]:
     """Return the latest state, if any, the last step known to have finished, and the steps of damaged checkpoints."""
     state, reached = last_checkpoint(run.folder), 0
-    damaged = frozenset(step for step in run_checkpoints.saved_steps(run.folder) if step > _step(state))
+    damaged = frozenset(step for step in run_checkpoints.saved_steps(run.folder) if step > _saved_step(state))
     if run.summary["mode"] == "real":
         from psgdsim.real import last_steps
 
-        state, reached = last_steps.gather(run.folder, state)
+        state, reached = last_steps.merge_into_checkpoint(run.folder, state)
     if state is None and damaged:
         raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; remove the damaged ones to start over")
     if state is None and run.summary["status"] == "completed":
@@ -230,10 +242,10 @@ def _last_state(run: StoredRun) -> tuple[RunState | None, int, frozenset[int]]:
             "scenario again with the new limit, and with that key to extend it later"
         )
         raise PsgdsimError(f"{run.folder}: no checkpoint to resume from; {advice}")
-    return state, max(_step(state), reached, run.summary["steps"]), damaged - {_step(state)}
+    return state, max(_saved_step(state), reached, run.summary["steps"]), damaged - {_saved_step(state)}
 
 
-def _step(state: RunState | None) -> int:
+def _saved_step(state: RunState | None) -> int:
     return 0 if state is None else state.step
 
 
@@ -258,10 +270,10 @@ def _starting_state(
     elif _is_past_end(last, schedule):
         raise ScenarioError(
             f"{run.folder}: the run is already past its limit at its checkpoint of step {last.step}; "
-            f"{for_caller('--set', 'let overrides= set')} a later one"
+            f"{cli_or_python('--set', 'let overrides= set')} a later one"
         )
     elif prepared.workload.mode == "real" or has_new_rules:
-        while last is not None and is_final(last, schedule, is_real=prepared.workload.mode == "real"):
+        while last is not None and is_final_checkpoint(last, schedule, is_real=prepared.workload.mode == "real"):
             last = last_checkpoint(run.folder, before=last.step)
     return last
 
@@ -275,13 +287,13 @@ def _is_past_end(state: RunState, schedule: Schedule) -> bool:
     return state.step > schedule.last_step or schedule.is_target_met(earlier()) or schedule.is_stalled(earlier())
 
 
-def _earlier_totals(run: StoredRun, step: int) -> Totals:
+def _earlier_totals(run: StoredRun, step: int) -> RunTotals:
     """Return a run's totals up to a step, which may belong to a failed extension of the run."""
-    failed = backup.read_summary(run.folder / backup.FAILED)
+    failed = backup.read_summary(run.folder / backup.FAILED_FOLDER)
     is_extension = run.summary["steps"] < step and failed.get("wall_s", 0.0) > run.summary.get("wall_s", 0.0)
-    totals = Totals.of(failed if is_extension else run.summary).until(step)
+    totals = RunTotals.from_summary(failed if is_extension else run.summary).up_to_step(step)
     # A simulation replays its clock from the beginning, and so finds its restarts and views again.
-    return totals if run.summary["mode"] == "real" else Totals(totals.wall, totals.compiling)
+    return totals if run.summary["mode"] == "real" else RunTotals(totals.wall, totals.compiling)
 
 
 def _index_former_workers(run: StoredRun, state: RunState | None) -> None:
@@ -290,33 +302,33 @@ def _index_former_workers(run: StoredRun, state: RunState | None) -> None:
 
     if state is None or (run.folder / run_checkpoints.ROW_INDEX).exists():
         return
-    if any(STORED in rank["log"] for rank in state.ranks.values()):
+    if any(LINK_KEY in rank["log"] for rank in state.ranks.values()):
         return
     with contextlib.suppress(PsgdsimError):  # a run that was killed early has no tables
         if "members" in run.steps:
             create_index(run.folder, former_processes(run.steps, state.ranks))
 
 
-def _continuation(
-    run: StoredRun, state: RunState | None, objects: Objects, overrides: Sequence[str]
-) -> tuple[Scenario, Scenario, Start]:
+def _plan_resume(
+    run: StoredRun, state: RunState | None, objects: UserObjects, overrides: Sequence[str]
+) -> tuple[Scenario, Scenario, RunStart]:
     """Return the stored scenario, the scenario with the new stop rules, and the starting point.
 
     Raises:
         ScenarioError: the run would not be the one that was saved.
     """
-    began = read_identity(run.folder)
-    if began is not None:
-        began.require_parts()
-    source = WithObjects(run.folder / "scenario.yaml", _as_stored(run.folder, objects))
-    old = old_meanings(run.folder)
+    original = read_identity(run.folder)
+    if original is not None:
+        original.require_parts()
+    source = SourceWithObjects(run.folder / "scenario.yaml", _with_stored_kinds(run.folder, objects))
+    old = legacy_override_notes(run.folder)
     before, now = (scenario.read(source, [*old, *changes]) for changes in ((), overrides))
     for key in type(now).model_fields:
-        if key not in CHANGEABLE and getattr(now, key) != getattr(before, key):
+        if key not in CHANGEABLE_ON_RESUME and getattr(now, key) != getattr(before, key):
             raise ScenarioError(
-                f"{key}: a resumed run keeps its settings; expected a change of {', '.join(sorted(CHANGEABLE))} at most"
+                f"{key}: a resumed run keeps its settings; expected a change of {', '.join(sorted(CHANGEABLE_ON_RESUME))} at most"
             )
-    if has_noise_for_length(now) and (now.max_steps, now.epochs) != (before.max_steps, before.epochs):
+    if noise_depends_on_rounds(now) and (now.max_steps, now.epochs) != (before.max_steps, before.epochs):
         raise ScenarioError(
             f"{run.folder}: strategy.privacy.epsilon has set the noise for the run's length: expected the same "
             "max_steps and epochs; a run with strategy.privacy.noise can be extended"
@@ -324,64 +336,68 @@ def _continuation(
     identity = identify(now, run.summary["mode"])
     warnings = [
         *with_code("changed-schedule", _schedule_warnings(before, now)),
-        *with_code("outdated-run", continued_warnings(old)),
+        *with_code("outdated-run", resume_warnings(old)),
     ]
-    if began is None:
+    if original is None:
         warnings += with_code("changed-input", input_warnings(run.folder, input_files(now)))
         identity = replace(identity, version=FIRST_VERSION)
     else:
-        sections = overridden_sections({**began.settings, **began.derived}, old)
-        began = replace(began, derived={**began.derived, **sections})
-        _refuse_edits(run.folder, began, before)
-        warnings += with_code("changed-input", _changed_plugins(run.folder, began, identity))
-        identity = _continued(began, identity)
-    warnings += with_code("outdated-run", _corrections(run))
-    return before, now, Start(_as_written(run.folder, began, now), state, identity, warnings=tuple(warnings))
+        sections = overridden_sections({**original.settings, **original.derived}, old)
+        original = replace(original, derived={**original.derived, **sections})
+        _refuse_edits(run.folder, original, before)
+        warnings += with_code("changed-input", _check_changed_inputs(run.folder, original, identity))
+        identity = _resumed_identity(original, identity)
+    warnings += with_code("outdated-run", _correction_warnings(run))
+    return (
+        before,
+        now,
+        RunStart(_updated_scenario_text(run.folder, original, now), state, identity, warnings=tuple(warnings)),
+    )
 
 
-def _as_stored(folder: Path, objects: Objects) -> Objects:
+def _with_stored_kinds(folder: Path, objects: UserObjects) -> UserObjects:
     """Return the objects with the `kind` that the run has stored, even if they were renamed since."""
-    stored = {key: replace(given, kind=scenario_data(folder)[key]["kind"]) for key, given in objects.items()}
-    for key, given in stored.items():
-        if not is_of_object(given.kind):
-            raise ScenarioError(f"{key}: a resumed run keeps its settings; expected no {key}= for {given.kind!r}")
+    stored = {key: replace(obj, kind=scenario_data(folder)[key]["kind"]) for key, obj in objects.items()}
+    for key, obj in stored.items():
+        if not is_object_kind(obj.kind):
+            raise ScenarioError(f"{key}: a resumed run keeps its settings; expected no {key}= for {obj.kind!r}")
     return stored
 
 
-def _refuse_edits(folder: Path, began: Identity, stored: Scenario) -> None:
+def _refuse_edits(folder: Path, original: RunIdentity, stored: Scenario) -> None:
     """Refuse a `scenario.yaml` that was edited after the run began."""
-    old, new = {**began.settings, **began.derived}, settings_of(stored)
-    for key in sorted({*old, *new} - CHANGEABLE):
+    old, new = {**original.settings, **original.derived}, settings_of(stored)
+    for key in sorted({*old, *new} - CHANGEABLE_ON_RESUME):
         if old.get(key) != new.get(key):
-            was, got = (as_yaml(each[key]) if key in each else "its default" for each in (old, new))
+            was, got = (as_yaml(settings[key]) if key in settings else "its default" for settings in (old, new))
             raise ScenarioError(f"{folder / 'scenario.yaml'}: {key}: expected {was}, as the run began; got {got}")
 
 
-def _changed_plugins(folder: Path, began: Identity, now: Identity) -> Iterator[str]:
+def _check_changed_inputs(folder: Path, original: RunIdentity, now: RunIdentity) -> Iterator[str]:
     """Refuse data that has changed; warn of a changed plugin or object, which may be the fix that the run needs."""
     for name, digest in now.inputs.items():
-        if not has_changed(began.inputs, name, digest):
+        if not has_changed(original.inputs, name, digest):
             continue
-        if not name.startswith(CODE):
+        if not name.startswith(CODE_PREFIXES):
             how = "has changed since the run began" if Path(name).exists() else f"is not found from {Path.cwd()}"
             raise ScenarioError(f"{folder}: the input {name} {how}; a run continues only with the same data")
         yield f"{name} has changed since the run began; the results mix both versions"
 
 
-def _continued(began: Identity, now: Identity) -> Identity:
+def _resumed_identity(original: RunIdentity, now: RunIdentity) -> RunIdentity:
     """Return the identity of a resumed run, which equals that of an uninterrupted run unless a plugin has changed."""
-    kept = {key: value for key, value in began.settings.items() if key not in CHANGEABLE}
-    settings = kept | {key: value for key, value in now.settings.items() if key in CHANGEABLE}
-    inputs = dict(began.inputs)
+    fixed = {key: value for key, value in original.settings.items() if key not in CHANGEABLE_ON_RESUME}
+    settings = fixed | {key: value for key, value in now.settings.items() if key in CHANGEABLE_ON_RESUME}
+    inputs = dict(original.inputs)
     for name, digest in now.inputs.items():
         inputs.setdefault(name, digest)
         if has_changed(inputs, name, digest):
             inputs[name] += f"+{digest}"
     settings = dict(sorted(settings.items()))
-    return replace(began, settings=settings, inputs=inputs, plugin_folders=now.plugin_folders, job=now.job)
+    return replace(original, settings=settings, inputs=inputs, plugin_folders=now.plugin_folders, job=now.job)
 
 
-def _corrections(run: StoredRun) -> Iterator[str]:
+def _correction_warnings(run: StoredRun) -> Iterator[str]:
     """Yield a warning if the run began before the last release that corrected results."""
     if is_outdated(run):
         yield (
@@ -390,7 +406,7 @@ def _corrections(run: StoredRun) -> Iterator[str]:
         )
 
 
-def _refuse_if_late(run: StoredRun, state: RunState, resolved: Scenario) -> None:
+def _check_max_time(run: StoredRun, state: RunState, resolved: Scenario) -> None:
     if resolved.max_time is None:
         return
     time = run.summary["time_s"] if run.summary["steps"] <= state.step else 0.0
@@ -419,13 +435,13 @@ def _has_new_stop_rules(before: Scenario, now: Scenario) -> bool:
     return any(getattr(now, key) != getattr(before, key) for key in STOP_RULES)
 
 
-def _as_written(folder: Path, began: Identity | None, now: Scenario) -> str:
+def _updated_scenario_text(folder: Path, original: RunIdentity | None, now: Scenario) -> str:
     """Return the scenario as the user wrote it, with its new stop rules."""
     file = folder / AS_WRITTEN
     new = settings_of(now)
-    if began is None or not file.exists():
+    if original is None or not file.exists():
         return write({"name": now.name, **new})
     text = file.read_text(encoding="utf-8")
-    changed = {key: new.get(key) for key in sorted(CHANGEABLE) if new.get(key) != began.settings.get(key)}
+    changed = {key: new.get(key) for key in sorted(CHANGEABLE_ON_RESUME) if new.get(key) != original.settings.get(key)}
     data = {key: value for key, value in (parse(text, str(file)).data | changed).items() if value is not None}
     return write(data) if changed else text

@@ -12,29 +12,34 @@ from psgdsim.base.io import checkpoint
 from psgdsim.base.lazy import jax
 from psgdsim.compat.summaries import engine_of
 from psgdsim.core.evaluation_log import EvaluationLog
-from psgdsim.core.metrics.base import WORKERS, Best
-from psgdsim.core.stop_rules import Score
-from psgdsim.core.trace import Journal, Outcome
+from psgdsim.core.metrics.base import WORKERS_KEY, BestEvaluation
+from psgdsim.core.stop_rules import TargetScore
+from psgdsim.core.trace import Outcome, RunJournal
 from psgdsim.runs.results import StoredRun, best, load_run, named_params, personal
-from psgdsim.runs.results.summary import CLIENT, WORKER_COLUMNS
+from psgdsim.runs.results.summary import CLIENT_COLUMN, WORKER_COLUMNS
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.experiment import Experiment
 
 if TYPE_CHECKING:
-    from psgdsim.sim.values.shapes import Shapes
+    from psgdsim.sim.values.shapes import ShapeBackend
 
-_WORDS: Final = {"": None, "True": True, "False": False}
+_CSV_LITERALS: Final = {"": None, "True": True, "False": False}
 
 
-def is_time_free(scenario: Scenario) -> bool:
+def is_timing_independent(scenario: Scenario) -> bool:
     """Whether a scenario's values are the same whatever its `TIME_KEYS` are."""
     from psgdsim.sim import ways
 
-    return ways.is_time_free(scenario)
+    return ways.is_timing_independent(scenario)
 
 
 def retime(
-    experiment: Experiment, source: Path, journal: Journal, shapes: Shapes | None = None, *, may_skip: bool = False
+    experiment: Experiment,
+    source: Path,
+    journal: RunJournal,
+    shapes: ShapeBackend | None = None,
+    *,
+    may_skip: bool = False,
 ) -> Outcome | None:
     """Return the outcome of a simulation with the values in a run folder; None if the clock needs the values.
 
@@ -45,19 +50,19 @@ def retime(
     from psgdsim.sim import ways
     from psgdsim.sim.run import FEW_RANKS
     from psgdsim.sim.simulation import Simulation
-    from psgdsim.sim.values.shapes import Shapes
+    from psgdsim.sim.values.shapes import ShapeBackend
 
-    shapes = shapes or Shapes()
+    shapes = shapes or ShapeBackend()
     try:
         run = load_run(source)
-        evals = _evals(run)
+        evals = _read_evals(run)
         is_vectorized = engine_of(run.summary) != "event-driven" and experiment.num_ranks > FEW_RANKS
         if is_vectorized or "skipped_updates" in run.summary:  # with many ranks, that engine beats the clock alone
             return None
         times = {0: 0.0}
         log = EvaluationLog(experiment.task.schedule, None)
 
-        def verdict(step: int, time: float) -> Score:
+        def verdict(step: int, time: float) -> TargetScore:
             if step not in times:
                 log.add(evals.get(step, ()))
             times[step] = time
@@ -70,7 +75,7 @@ def retime(
             return None
         outcome.evals = [row | {"time": times[step]} for step, rows in evals.items() for row in rows]
         outcome.ways.append(ways.RETIMING.name)
-        _fill(outcome, experiment, run, journal)
+        _fill_in_values(outcome, experiment, run, journal)
     except Interrupted:
         raise
     except (PsgdsimError, OSError, LookupError, ValueError):  # the source is damaged
@@ -78,9 +83,9 @@ def retime(
     return outcome
 
 
-def _fill(outcome: Outcome, experiment: Experiment, run: StoredRun, journal: Journal) -> None:
+def _fill_in_values(outcome: Outcome, experiment: Experiment, run: StoredRun, journal: RunJournal) -> None:
     """Fill an outcome's missing values and parameters from a stored run."""
-    recorded = {(row["rank"], row["step"]): row for row in _rows(run.folder / "steps.csv")}
+    recorded = {(row["rank"], row["step"]): row for row in _read_rows(run.folder / "steps.csv")}
     for row in outcome.rows:
         row |= {name: recorded[row["rank"], row["step"]][name] for name, value in row.items() if value is None}
     shapes = [experiment.task.backward.shapes] * len({row["model"] for row in outcome.evals})
@@ -92,30 +97,30 @@ def _fill(outcome: Outcome, experiment: Experiment, run: StoredRun, journal: Jou
     if experiment.strategy.models.is_personal:
         outcome.personal = personal.read(run.folder / personal.FILE)
     if "best" in run.summary:
-        journal.keep_best(Best(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)
+        journal.keep_best(BestEvaluation(**run.summary["best"]), checkpoint.read(run.folder / best.FILE).tree)
 
 
-def _evals(run: StoredRun) -> dict[int, list[dict[str, Any]]]:
+def _read_evals(run: StoredRun) -> dict[int, list[dict[str, Any]]]:
     """Return the rows of a run's evaluations by step, as in `Outcome.evals`."""
     evals: dict[int, list[dict[str, Any]]] = {}
-    for row in _rows(run.folder / "evals.csv"):
+    for row in _read_rows(run.folder / "evals.csv"):
         evals.setdefault(row["step"], []).append(row)
-    for row in _rows(file) if (file := run.folder / "worker_evals.csv").exists() else ():
-        table = evals[row["step"]][row["model"]].setdefault(WORKERS, {})
+    for row in _read_rows(file) if (file := run.folder / "worker_evals.csv").exists() else ():
+        table = evals[row["step"]][row["model"]].setdefault(WORKERS_KEY, {})
         for name, value in row.items():
             if name not in WORKER_COLUMNS[:-1]:
                 table.setdefault(name, []).append(value)
     return evals
 
 
-def _rows(path: Path) -> Iterator[dict[str, Any]]:
+def _read_rows(path: Path) -> Iterator[dict[str, Any]]:
     """Yield the rows of a CSV file with each cell's original type, which reading by column would lose."""
     with path.open(newline="", encoding="utf-8") as file:
         for row in csv.DictReader(file):
-            yield {name: _value(cell) for name, cell in row.items() if name != CLIENT}
+            yield {name: _parse_cell(cell) for name, cell in row.items() if name != CLIENT_COLUMN}
 
 
-def _value(cell: str) -> Any:
-    if cell in _WORDS:
-        return _WORDS[cell]
+def _parse_cell(cell: str) -> Any:
+    if cell in _CSV_LITERALS:
+        return _CSV_LITERALS[cell]
     return int(cell) if cell.lstrip("-").isdecimal() else float(cell)

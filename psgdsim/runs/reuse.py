@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from psgdsim._version import LAST_CORRECTION
-from psgdsim.base.errors import PsgdsimError, listed
+from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.log import logger, warn
 from psgdsim.runs.results import StoredRun, backup, load_run
-from psgdsim.runs.results.identity import Identity, identify, read_identity
+from psgdsim.runs.results.identity import RunIdentity, identify, read_identity
 from psgdsim.runs.results.provenance import is_outdated, versions_of
 from psgdsim.runs.results.remarks import read_remarks
-from psgdsim.runs.sweeps.reuse import is_of_this_device
+from psgdsim.runs.sweeps.reuse import matches_local_device
 from psgdsim.scenario import Scenario
 
 
@@ -29,7 +29,7 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
         return None
     if differences := _differences(run, stored, identify(resolved, "sim")):
         raise PsgdsimError(
-            f"{folder}: its run differs in {listed(differences, 5)}; a run never overwrites: choose another out=, "
+            f"{folder}: its run differs in {format_list(differences, 5)}; a run never overwrites: choose another out=, "
             "leave that out for a new folder, or remove this one"
         )
     logger.info(f"{folder}: reusing its finished simulation, whose scenario and inputs are the same")
@@ -44,11 +44,11 @@ def finished_run(resolved: Scenario, folder: Path) -> StoredRun | None:
     return run
 
 
-def _differences(run: StoredRun, stored: Identity, wanted: Identity) -> list[str]:
+def _differences(run: StoredRun, stored: RunIdentity, wanted: RunIdentity) -> list[str]:
     """Return the keys of the scenario and the names of the inputs that differ."""
     if stored.key == wanted.key:
-        return [] if is_of_this_device(run.folder, stored) else ["its device"]
-    found = []
+        return [] if matches_local_device(run.folder, stored) else ["its device"]
+    names = []
     for old, new in ((stored.settings, wanted.settings), (stored.inputs, wanted.inputs)):
-        found += [key for key in {**old, **new} if old.get(key) != new.get(key)]
-    return found or ["the order of its keys"]
+        names += [key for key in {**old, **new} if old.get(key) != new.get(key)]
+    return names or ["the order of its keys"]

@@ -12,26 +12,26 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.base.system.streams import occupy_standard_streams
-from psgdsim.core.trace import Progress
+from psgdsim.core.trace import ProgressCallback
 from psgdsim.models.base import Model
 from psgdsim.runs import fork_guard, preflight
 from psgdsim.runs.console import console
 from psgdsim.runs.execute import execute, prepare
-from psgdsim.runs.folder import Start
+from psgdsim.runs.folder import RunStart
 from psgdsim.runs.importing import require_importable
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.reuse import finished_run
-from psgdsim.runs.tracking.beside import tracked
+from psgdsim.runs.tracking.beside import track_in_background
 from psgdsim.runs.tracking.trackers import check as check_trackers
 from psgdsim.runs.workload import Mode
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.parts.local_code import holding_code
-from psgdsim.scenario.reading.objects import Data, WithObjects, given_objects, held_objects, objects_of
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.parts.local_code import pins_digests
+from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, objects_of, wrap_objects
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 
 
-@holding_code
+@pins_digests
 def run(
     source: Scenario | Mapping[str, Any] | str | os.PathLike[str],
     *,
@@ -42,11 +42,11 @@ def run(
     overrides: Overrides = (),
     seed: int | None = None,
     quiet: bool = False,
-    progress: Progress | bool | None = None,
+    progress: ProgressCallback | bool | None = None,
     announce: Callable[[str], None] | None = None,
     stage: Callable[[str], None] | None = None,
     track: str | Sequence[str] = (),
-    hosts: str | os.PathLike[str] | Hosts | None = None,
+    hosts: str | os.PathLike[str] | HostsFile | None = None,
     check: bool = True,
     reuse: bool = True,
 ) -> StoredRun:
@@ -91,26 +91,26 @@ def run(
     if mode not in ("sim", "real"):
         raise PsgdsimError(f"mode: expected 'sim' or 'real'; got {mode!r}")
     changes = [*assignments_of(overrides), *([] if seed is None else [f"seed={seed}"])]
-    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as shown:
-        whole = WithObjects(source, held_objects(source) | given_objects(model, data))
-        resolved, written = scenario.read_as_written(whole, changes)
-        whole.say_readings()
+    with console(quiet=quiet, announce=announce, progress=progress, stage=stage) as callbacks:
+        full_source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
+        resolved, written = scenario.read_as_written(full_source, changes)
+        full_source.log_interpretations()
         may_reuse = reuse and mode == "sim" and hosts is None
         if may_reuse and out is not None and (finished := finished_run(resolved, Path(out))):
             if track:
                 logger.info("a reused run is not sent to trackers; with another out=, it runs again and is tracked")
-            return checked(replace(finished, _objects=objects_of(resolved)), check=check)
+            return raise_if_failed(replace(finished, _objects=objects_of(resolved)), check=check)
         folder, machines = preflight.check(resolved, mode, out, hosts)
         trackers = check_trackers(track)
         _prepare_for_children(resolved, mode)
-        start = Start(written, warnings=tuple(whole.notes))
-        with tracked(folder, trackers):
+        start = RunStart(written, warnings=tuple(full_source.notes))
+        with track_in_background(folder, trackers):
             if mode == "sim" and fork_guard.is_needed():
-                result = fork_guard.simulate(resolved, start, folder, shown.progress, shown.stage)
+                result = fork_guard.simulate(resolved, start, folder, callbacks.progress, callbacks.stage)
             else:
-                with prepare(resolved, mode, start, machines, shown.stage) as prepared:
-                    result = execute(prepared, folder, start, shown.progress, is_named=out is not None)
-    return checked(replace(result, _objects=objects_of(resolved)), check=check)
+                with prepare(resolved, mode, start, machines, callbacks.stage) as prepared:
+                    result = execute(prepared, folder, start, callbacks.progress, is_named=out is not None)
+    return raise_if_failed(replace(result, _objects=objects_of(resolved)), check=check)
 
 
 def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
@@ -122,7 +122,7 @@ def _prepare_for_children(resolved: Scenario, mode: Mode) -> None:
         require_importable(objects_of(resolved), [resolved], "a run in a fork that has used jax")
 
 
-def checked(result: StoredRun, *, check: bool) -> StoredRun:
+def raise_if_failed(result: StoredRun, *, check: bool) -> StoredRun:
     """Return a result, or raise its error if it failed and `check` is set."""
     if check and result.error is not None:
         result.error.add_note(f"partial results are in {result.folder}")

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from psgdsim.base.content import VariableWatch, global_generator_digests
-from psgdsim.base.errors import listed
+from psgdsim.base.errors import format_list
 from psgdsim.scenario.experiment import Experiment
 
 
-class SharedVariables:
+class SharedStateCheck:
     """The variables of a strategy's factory and module, and the global generators, as they are before a simulation."""
 
     def __init__(self, experiment: Experiment) -> None:
         strategy = experiment.strategy
-        is_own = not experiment.scenario.strategy.part.is_built_in and experiment.num_ranks > 1
-        self._variables = VariableWatch((strategy.worker, strategy.server)) if is_own else None
-        self._generators = global_generator_digests() if is_own else {}
+        is_watched = not experiment.scenario.strategy.part.is_built_in and experiment.num_ranks > 1
+        self._variables = VariableWatch((strategy.worker, strategy.server)) if is_watched else None
+        self._generators = global_generator_digests() if is_watched else {}
 
     def warnings(self) -> list[str]:
         """Return a warning if a variable or a global generator has changed since the snapshot."""
@@ -26,7 +26,7 @@ class SharedVariables:
         changed = [f"the variable {name!r}" for name in self._variables.changed()]
         changed += drawn
         warning = (
-            f"strategy: its programs change {listed(changed, 3)}, which all ranks share in a simulation, but not in a "
+            f"strategy: its programs change {format_list(changed, 3)}, which all ranks share in a simulation, but not in a "
             "real run. If the result depends on that, keep state in the program's local variables, and draw from "
             "psgdsim.rng.stream(task.seed, 'NAME', node.rank)"
         )

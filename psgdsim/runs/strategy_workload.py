@@ -16,37 +16,37 @@ from psgdsim.base.diagnostics import Diagnostic, no_effect, with_code
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import logger, warn
 from psgdsim.base.system.platforms import require_unix
-from psgdsim.base.wording import for_caller, for_simulation, setting_advice
+from psgdsim.base.wording import cli_or_python, setting_advice, sim_mode_advice
 from psgdsim.base.xla.jit import compile_clock, use_cache_on_disk
 from psgdsim.core.trace import Outcome
 from psgdsim.data.report import example_lines
 from psgdsim.real.launchers import devices
 from psgdsim.real.net.tls import CERTS_VARIABLE
 from psgdsim.runs import dry_run
-from psgdsim.runs.folder import Start
+from psgdsim.runs.folder import RunStart
 from psgdsim.runs.head_start import untimed_settings
-from psgdsim.runs.judge import check_divergence, judge
+from psgdsim.runs.judge import check_divergence, validate_outcome
 from psgdsim.runs.machine_limits import within_limits
-from psgdsim.runs.restarts import Attempts
+from psgdsim.runs.restarts import RestartLoop
 from psgdsim.runs.results.summary import summarize
-from psgdsim.runs.retiming import is_time_free
+from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.runs.without_accelerator import without_accelerator
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.building.memory import check_memory
-from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.cluster.relay import relay_remarks
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.cluster.relay import relay_warnings
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.own_parts import with_all_plugins
 from psgdsim.scenario.schema import NULL_IN_REAL_MODE
 from psgdsim.scenario.warnings.rules import warnings_before
 
-NOT_EMULATED: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
-ON_ENGINE: Final = (
+DISK_RATE_WARNING: Final = "checkpoint.write_rate and read_rate have no effect in emulation, which uses the real disk"
+ENGINE_WARNING: Final = (
     "real.collectives: {engine} chooses its own algorithms, so the last digits differ from a simulation's, "
     "its bytes are modelled as a ring's and not counted, and the token does not protect its messages"
 )
-NOT_SHARDED: Final = "strategy.shard is only simulated: real ranks keep whole models, and compute the same values"
+SHARD_WARNING: Final = "strategy.shard is only simulated: real ranks keep whole models, and compute the same values"
 
 
 class StrategyWorkload(Workload):
@@ -54,7 +54,7 @@ class StrategyWorkload(Workload):
 
     loading_stage = "reading the data"
     _compiled_before: float
-    _attempts: Attempts
+    _attempts: RestartLoop
 
     def check(self, **_placement: bool) -> None:
         """Refuse the settings that real mode cannot follow."""
@@ -73,7 +73,7 @@ class StrategyWorkload(Workload):
         return self.scenario.strategy.kind, lines
 
     @contextmanager
-    def set_up_process(self, machines: Hosts | None, /) -> Iterator[None]:
+    def set_up_process(self, machines: HostsFile | None, /) -> Iterator[None]:
         """Limit the threads of this process and of local ranks, and configure jax."""
         with within_limits(self.scenario, self.mode, machines):
             if _computes_here(self.scenario, self.mode) and devices.gpus():
@@ -82,18 +82,18 @@ class StrategyWorkload(Workload):
             self._compiled_before = compile_clock().seconds
             yield
 
-    def own_devices(self, experiment: Experiment, /) -> AbstractContextManager[None]:
+    def device_context(self, experiment: Experiment, /) -> AbstractContextManager[None]:
         """Keep a coordinator off the accelerators."""
-        return on_own_devices(experiment.scenario, self.mode)
+        return device_context(experiment.scenario, self.mode)
 
-    def build(self, start: Start, /) -> Experiment:
+    def build(self, start: RunStart, /) -> Experiment:
         """Read the data and build the model, unless a sweep's previous run has left them."""
         effective = self.scenario
         if ignored := self._ignored_keys():
             effective = effective.model_copy(update=dict.fromkeys(ignored))
         is_timed = self.mode == "sim" or effective.real.emulate != "none"
-        reused = start.cache and start.cache.experiment(effective, start.head_start.source, time.perf_counter)
-        with on_own_devices(self.scenario, self.mode):
+        reused = start.cache and start.cache.experiment(effective, start.reused_run.source, time.perf_counter)
+        with device_context(self.scenario, self.mode):
             return reused or build(effective, clock=time.perf_counter, is_timed=is_timed)
 
     def _ignored_keys(self) -> list[str]:
@@ -112,16 +112,16 @@ class StrategyWorkload(Workload):
         for key in self._ignored_keys():
             yield no_effect(key, f"in real mode: {NULL_IN_REAL_MODE[key]}")
         if self.scenario.strategy.build().models.shard is not None:
-            yield Diagnostic("no-effect", NOT_SHARDED, "strategy.shard")
+            yield Diagnostic("no-effect", SHARD_WARNING, "strategy.shard")
         if real.collectives != "tcp":
-            yield Diagnostic("modelled-bytes", ON_ENGINE.format(engine=real.collectives))
+            yield Diagnostic("modelled-bytes", ENGINE_WARNING.format(engine=real.collectives))
         if real.emulate != "none" and checkpoint and (checkpoint.write_rate or checkpoint.read_rate):
-            yield Diagnostic("no-effect", NOT_EMULATED, "checkpoint")
+            yield Diagnostic("no-effect", DISK_RATE_WARNING, "checkpoint")
 
     def train(self, run: ActiveRun) -> Outcome:
         """Take the values of an earlier run if possible; otherwise run the mode's driver."""
-        self._attempts = Attempts(run.experiment, run.live, run.start.losses, run.start.totals)
-        outcome = _without_training(run, self.mode)
+        self._attempts = RestartLoop(run.experiment, run.live, run.start.interruptions, run.start.totals)
+        outcome = _outcome_without_training(run, self.mode)
         if outcome is None and self.mode == "sim":
             outcome = _simulate(run)
         elif outcome is None:
@@ -129,9 +129,9 @@ class StrategyWorkload(Workload):
         check_divergence(run.experiment, outcome)
         return outcome
 
-    def conclude(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
+    def finalize(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
         """Compare the replicas, and summarize the run with its best model and its interruptions."""
-        judge(run.experiment, self.mode, outcome)
+        validate_outcome(run.experiment, self.mode, outcome)
         compiling = None
         if self.mode == "sim":
             compiling = run.start.totals.compiling + compile_clock().seconds - self._compiled_before
@@ -148,7 +148,7 @@ class StrategyWorkload(Workload):
     def can_share_values(self) -> bool:
         """Return whether the model has values that no timing can change."""
         resolved = self.scenario
-        return resolved.checkpoint is None and resolved.model.build().has_values and is_time_free(resolved)
+        return resolved.checkpoint is None and resolved.model.build().has_values and is_timing_independent(resolved)
 
     def value_settings(self) -> dict[str, Any]:
         """Return all settings except the timing keys."""
@@ -163,44 +163,44 @@ def _computes_here(resolved: Scenario, mode: Mode) -> bool:
     return resolved.real.emulate != "none" and compute.resolve is not None and compute.flop_rate is None
 
 
-def on_own_devices(resolved: Scenario, mode: Mode) -> AbstractContextManager[None]:
+def device_context(resolved: Scenario, mode: Mode) -> AbstractContextManager[None]:
     """Return a context in which a coordinator leaves the accelerators to the ranks."""
     return nullcontext() if _computes_here(resolved, mode) else without_accelerator()
 
 
-def _without_training(run: ActiveRun, mode: Mode) -> Outcome | None:
+def _outcome_without_training(run: ActiveRun, mode: Mode) -> Outcome | None:
     """Return the outcome of a run that can be retimed from another one, or has no steps; otherwise None."""
     start = run.start
-    if start.state is None and (retimed := start.head_start.outcome(run.experiment, run.live, start.cache)):
+    if start.state is None and (retimed := start.reused_run.retimed_outcome(run.experiment, run.live, start.cache)):
         return retimed
     if run.experiment.task.schedule.last_step != 0:
         return None
     from psgdsim.sim.run import evaluate_only
 
-    run.live.enter("evaluating")
+    run.live.enter_stage("evaluating")
     if mode == "real":
         logger.info("max_steps is 0: the model is evaluated in this process, and no worker is needed")
     return evaluate_only(run.experiment, run.live)
 
 
 def _simulate(run: ActiveRun) -> Outcome:
-    from psgdsim.runs.gpu_processes import offer_gpus
-    from psgdsim.runs.shared_variables import SharedVariables
+    from psgdsim.runs.gpu_processes import enable_gpu_processes
+    from psgdsim.runs.shared_variables import SharedStateCheck
     from psgdsim.sim.run import run_sim
 
-    offer_gpus(run.experiment)
+    enable_gpu_processes(run.experiment)
     model = run.experiment.task.model
     if model.host is not None and model.host.start_process is None:  # several processes need jax on the CPU
-        for line in devices.split_warnings(model):
+        for line in devices.mixed_device_warnings(model):
             warn("device-choice", line)
-    run.live.enter("compiling and simulating")
-    shared = SharedVariables(run.experiment)
+    run.live.enter_stage("compiling and simulating")
+    shared = SharedStateCheck(run.experiment)
     outcome = run_sim(run.experiment, run.progress, run.live)
     outcome.warnings += with_code("shared-variable", shared.warnings())
     return outcome
 
 
-def _run_real_ranks(run: ActiveRun, attempts: Attempts) -> Outcome:
+def _run_real_ranks(run: ActiveRun, attempts: RestartLoop) -> Outcome:
     from psgdsim.real import inputs
     from psgdsim.real.coordinator.run import run_real
     from psgdsim.runs.emulation import group_factory
@@ -214,11 +214,11 @@ def _run_real_ranks(run: ActiveRun, attempts: Attempts) -> Outcome:
         journal=run.live,
         hosts=run.machines,
         output=run.live.run_folder / "output",
-        inputs=inputs.of_coordinator(for_workers, run.experiment.task.dataset, is_local=is_local),
+        inputs=inputs.coordinator_digests(for_workers, run.experiment.task.dataset, is_local=is_local),
         make_group=group_factory(run.experiment, has_hosts=run.machines is not None),
     )
     outcome = attempts.run(lambda resumed, restarts: run_attempt(resumed, text, restarts=restarts))
-    outcome.warnings += with_code("placement", relay_remarks(run.experiment.scenario, run.machines, outcome))
+    outcome.warnings += with_code("placement", relay_warnings(run.experiment.scenario, run.machines, outcome))
     return outcome
 
 
@@ -226,14 +226,14 @@ def _refuse_simulation_only(resolved: Scenario) -> None:
     needs_driver = {"changes": resolved.changes, "faults": any(spec.build().needs_driver for spec in resolved.faults)}
     for key, is_needed in needs_driver.items():
         if is_needed and resolved.real.emulate == "none":
-            emulation = for_caller("--emulate user", setting_advice("real.emulate", "user"))
+            emulation = cli_or_python("--emulate user", setting_advice("real.emulate", "user"))
             raise ScenarioError(
                 f"{key}: real mode cannot carry these out; got {len(getattr(resolved, key))} in scenario "
-                f"{resolved.name!r}: use {emulation}, {for_simulation()}, or {setting_advice(key, '[]')}"
+                f"{resolved.name!r}: use {emulation}, {sim_mode_advice()}, or {setting_advice(key, '[]')}"
             )
     if not resolved.model.build().has_values:
         raise ScenarioError(
-            f"model: {resolved.model.kind!r} has no values that could be trained for real: use {for_simulation()}"
+            f"model: {resolved.model.kind!r} has no values that could be trained for real: use {sim_mode_advice()}"
         )
 
 

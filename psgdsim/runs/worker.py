@@ -1,7 +1,8 @@
 """A process that runs scenarios for a sweep or for `fork_guard`; runs in one process share compiled code.
 
-It reads a `Request` from standard input and writes a `Reply` to standard output, each as a line of JSON. Any launcher
-that can start a command, locally or remotely, can therefore run a sweep. Its argument selects how long it lives:
+It reads a `RunRequest` from standard input and writes a `RunReply` to standard output, each as a line of JSON. Any
+launcher that can start a command, locally or remotely, can therefore run a sweep. Its argument selects how long it
+lives:
 
     (none)     runs requests until standard input closes
     LOCK       runs one request; exits early if the sweep that holds this lock file ends
@@ -34,13 +35,13 @@ if TYPE_CHECKING:
     from psgdsim.scenario import Scenario
 
 MODULE: Final = "psgdsim.runs.worker"
-FOLLOW: Final = "--follow"
+FOLLOW_FLAG: Final = "--follow"
 
-PERIOD: Final = 1.0
+POLL_INTERVAL: Final = 1.0
 """The interval between checks that the sweep is still alive [s]."""
 
 
-class Request(NamedTuple):
+class RunRequest(NamedTuple):
     """A run to execute: the scenario (resolved and as written), mode, folder, hosts and parts of `RunStart`.
 
     `modules` register parts of the scenario, and are not among its `plugins`. `share` is a `budget.MachineShare`.
@@ -56,12 +57,12 @@ class Request(NamedTuple):
     modules: Sequence[str] = ()
     share: Sequence[int] = ()
 
-    def line(self) -> str:
+    def to_json_line(self) -> str:
         """Return the request as one line of JSON."""
         return json.dumps(self._asdict()) + "\n"
 
 
-class Reply(NamedTuple):
+class RunReply(NamedTuple):
     """The message and class name of a run's error, if any, and whether the run has results."""
 
     error: str | None
@@ -76,7 +77,7 @@ def main(arguments: list[str]) -> None:
     def send(value: object) -> None:
         pipe.write(json.dumps(value) + "\n")
 
-    if arguments == [FOLLOW]:
+    if arguments == [FOLLOW_FLAG]:
         from psgdsim.base.system.lifetime import end_with_parent
 
         def event(name: str) -> Callable[..., None]:
@@ -84,54 +85,54 @@ def main(arguments: list[str]) -> None:
 
         end_with_parent()
         with messages_to(event("message")):
-            send(_run(Request(**json.load(sys.stdin)), event("progress"), event("stage"))._asdict())
+            send(_handle_request(RunRequest(**json.load(sys.stdin)), event("progress"), event("stage"))._asdict())
         return
     os.environ.pop(PARENT_VARIABLE, None)  # the parent may be on another machine
     if arguments:
         # Not in the thread: when two threads import the same packages at once, one gets a half-initialized module.
         from psgdsim.runs.results.liveness import is_alive
 
-        Thread(target=_end_unless, args=(partial(is_alive, Path(arguments[0])),), daemon=True).start()
-        request = Request(**json.load(sys.stdin))
+        Thread(target=_exit_when_unneeded, args=(partial(is_alive, Path(arguments[0])),), daemon=True).start()
+        request = RunRequest(**json.load(sys.stdin))
         shutil.rmtree(request.out, ignore_errors=True)  # left by a lost machine
-        send(_run(request)._asdict())
+        send(_handle_request(request)._asdict())
         return
     lines: SimpleQueue[bytes] = SimpleQueue()
-    Thread(target=_listen, args=(reserve_stdin(), lines), daemon=True).start()
+    Thread(target=_queue_requests, args=(reserve_stdin(), lines), daemon=True).start()
     from psgdsim.runs.head_start import TaskCache
 
     cache = TaskCache()
     while True:
-        request = Request(**json.loads(lines.get()))
-        with budget.within(budget.MachineShare(*request.share)):
-            send(_run(request, cache=cache)._asdict())
+        request = RunRequest(**json.loads(lines.get()))
+        with budget.restrict_to_share(budget.MachineShare(*request.share)):
+            send(_handle_request(request, cache=cache)._asdict())
 
 
-def _listen(requests: BinaryIO, lines: SimpleQueue[bytes]) -> None:
+def _queue_requests(requests: BinaryIO, lines: SimpleQueue[bytes]) -> None:
     """Queue requests; when standard input closes, exit immediately, even during a run."""
     for line in requests:
         lines.put(line)
     os._exit(0)
 
 
-def _end_unless(is_needed: Callable[[], bool]) -> None:
+def _exit_when_unneeded(is_needed: Callable[[], bool]) -> None:
     """Exit immediately, even during a run, as soon as the process is no longer needed."""
     while is_needed():
-        time.sleep(PERIOD)
+        time.sleep(POLL_INTERVAL)
     os._exit(1)
 
 
-def _run(
-    request: Request,
+def _handle_request(
+    request: RunRequest,
     progress: Callable[..., None] | None = None,
     stage: Callable[..., None] | None = None,
     cache: TaskCache | None = None,
-) -> Reply:
+) -> RunReply:
     from psgdsim import scenario
     from psgdsim.base.errors import PsgdsimError
     from psgdsim.real.launchers import devices
     from psgdsim.scenario.parts.families import import_plugin
-    from psgdsim.scenario.parts.local_code import holding_code
+    from psgdsim.scenario.parts.local_code import pins_digests
 
     try:
         for module in request.modules:
@@ -139,14 +140,14 @@ def _run(
         resolved = scenario.loads(request.text, request.out)
         if request.mode == "sim":  # the sweep cannot know the GPUs of a cluster's machines
             devices.prepare(resolved, is_real=False)
-        failure = holding_code(carry_out)(request, resolved, progress, stage, cache).error
+        failure = pins_digests(execute_request)(request, resolved, progress, stage, cache).error
     except PsgdsimError as error:
-        return Reply(str(error), type(error).__name__)
-    return Reply(None if failure is None else str(failure), type(failure).__name__, has_results=True)
+        return RunReply(str(error), type(error).__name__)
+    return RunReply(None if failure is None else str(failure), type(failure).__name__, has_results=True)
 
 
-def carry_out(
-    request: Request,
+def execute_request(
+    request: RunRequest,
     resolved: Scenario,
     progress: Callable[..., None] | None = None,
     stage: Callable[..., None] | None = None,
@@ -154,22 +155,22 @@ def carry_out(
 ) -> StoredRun:
     """Run the scenario of a request in this process."""
     from psgdsim.runs import preflight
-    from psgdsim.runs.execute import continued, execute, prepare
-    from psgdsim.runs.folder import Start
-    from psgdsim.runs.head_start import HeadStart
+    from psgdsim.runs.execute import execute, extend_shorter_run, prepare
+    from psgdsim.runs.folder import RunStart
+    from psgdsim.runs.head_start import ReusedRun
     from psgdsim.runs.workload import Mode
-    from psgdsim.scenario.cluster.hosts import Hosts
+    from psgdsim.scenario.cluster.hosts import HostsFile
 
     mode = cast(Mode, request.mode)
-    hosts = Hosts.from_document(request.hosts) if request.hosts else None
+    hosts = HostsFile.from_document(request.hosts) if request.hosts else None
     folder, machines = preflight.check(resolved, mode, request.out, hosts)
-    head_start = HeadStart.from_document(request.head_start)
+    head_start = ReusedRun.from_document(request.head_start)
     warnings = tuple(from_label(label, text) for label, text in request.warnings)
-    start = Start(request.written, warnings=warnings, head_start=head_start, cache=cache)
+    start = RunStart(request.written, warnings=warnings, reused_run=head_start, cache=cache)
     if head_start.source and resolved.checkpoint:
-        if result := continued(resolved, folder, start):
+        if result := extend_shorter_run(resolved, folder, start):
             return result
-        start = Start(request.written)
+        start = RunStart(request.written)
     with prepare(resolved, mode, start, machines, stage) as prepared:
         return execute(prepared, folder, start, progress)
 

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any, Literal
 
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.core.trace import Outcome, Progress
-from psgdsim.runs.folder import Start
-from psgdsim.runs.results.live import Live
+from psgdsim.core.trace import Outcome, ProgressCallback
+from psgdsim.runs.folder import RunStart
+from psgdsim.runs.results.live import LiveResultsWriter
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
 
 Mode = Literal["sim", "real"]
@@ -33,10 +33,10 @@ class ActiveRun:
     """
 
     experiment: Experiment
-    start: Start
-    machines: Hosts | None
-    live: Live
-    progress: Progress | None
+    start: RunStart
+    machines: HostsFile | None
+    live: LiveResultsWriter
+    progress: ProgressCallback | None
 
 
 class Workload(ABC):
@@ -57,16 +57,16 @@ class Workload(ABC):
     def dry_run(self) -> tuple[str, list[str]]:
         """Check as much as possible without training; return a short description, and messages for the user."""
 
-    def set_up_process(self, _machines: Hosts | None, /) -> AbstractContextManager[None]:
+    def set_up_process(self, _machines: HostsFile | None, /) -> AbstractContextManager[None]:
         """Return a context in which this process is configured for the run."""
         return nullcontext()
 
-    def own_devices(self, _experiment: Experiment, /) -> AbstractContextManager[None]:
+    def device_context(self, _experiment: Experiment, /) -> AbstractContextManager[None]:
         """Return a context in which this process uses only the devices that the ranks do not need."""
         return nullcontext()
 
     @abstractmethod
-    def build(self, start: Start, /) -> Experiment:
+    def build(self, start: RunStart, /) -> Experiment:
         """Load the inputs, and return the experiment as far as it is known before training."""
 
     def describe(self, _experiment: Experiment, /) -> list[str]:
@@ -82,7 +82,7 @@ class Workload(ABC):
         """Train, and return the outcome with the error of a failed run."""
 
     @abstractmethod
-    def conclude(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
+    def finalize(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
         """Make the last checks of the outcome of `train`, and return the summary; `wall` is the wall time [s]."""
 
     @abstractmethod

@@ -7,15 +7,15 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, listed, misspelt
-from psgdsim.base.names import Differs
-from psgdsim.base.registry import Part
-from psgdsim.compat.keys import is_old_property
-from psgdsim.scenario.examples import examples, question
+from psgdsim.base.errors import ScenarioError, correct_typo, format_list
+from psgdsim.base.names import RejectedAlias
+from psgdsim.base.registry import RegisteredPart
+from psgdsim.compat.keys import is_legacy_property
+from psgdsim.scenario.examples import examples, read_question
 from psgdsim.scenario.json_schema import keys_schema, parameters_schema
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
-from psgdsim.scenario.reading.advice import misspelt_kind, refusal
-from psgdsim.scenario.reading.keys import keys_of_section, part_called
+from psgdsim.scenario.reading.advice import format_key_refusal, misspelt_kind
+from psgdsim.scenario.reading.keys import find_part, keys_of_section
 from psgdsim.scenario.reading.spelling import standard_key
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import FAMILY_KEY
@@ -28,10 +28,10 @@ FAMILY_OF_KEY: Final = {"data": "datasets"} | {
 }
 """The family for each scenario key, such as `strategy`."""
 
-_ABSURD = 10_000
+_MAX_SHOWN_BOUND = 10_000
 """An upper bound this large is only a sanity check, so it is not shown."""
 
-_NAMES = {
+_TYPE_NAMES = {
     "integer": "int",
     "number": "float",
     "boolean": "bool",
@@ -39,7 +39,7 @@ _NAMES = {
     "array": "list",
     "object": "mapping",
 }
-_ITEMS = {"array": "items", "object": "additionalProperties"}
+_ITEM_KEYWORDS = {"array": "items", "object": "additionalProperties"}
 
 
 @dataclass(frozen=True)
@@ -95,33 +95,35 @@ def catalogue(names: Iterable[str] = (), *, may_be_empty: bool = False) -> list[
     """
     import_installed_plugins()
     rows = []
-    for name in [FAMILY_OF_KEY.get(each, each) for each in names] or FAMILIES:
+    for name in [FAMILY_OF_KEY.get(word, word) for word in names] or FAMILIES:
         if name == SCENARIOS:
-            rows += [PartRow(name, each, question(file), "", str(file), ()) for each, file in examples().items()]
+            rows += [
+                PartRow(name, example, read_question(file), "", str(file), ()) for example, file in examples().items()
+            ]
             continue
-        found = [(name, part) for part in FAMILIES[name]] if name in FAMILIES else _parts_called(name)
-        if not found and not may_be_empty:
-            raise ScenarioError(_unknown(name))
-        rows += [_part_row(family, part) for family, part in found]
+        parts = [(name, part) for part in FAMILIES[name]] if name in FAMILIES else _find_parts(name)
+        if not parts and not may_be_empty:
+            raise ScenarioError(_unknown_name_message(name))
+        rows += [_part_row(family, part) for family, part in parts]
     return rows
 
 
-def _parts_called(name: str) -> list[tuple[str, Part]]:
+def _find_parts(name: str) -> list[tuple[str, RegisteredPart]]:
     """Return `(family, part)` for the parts with this standard name, or else with this alias."""
-    found = [(plural, part) for plural, family in FAMILIES.items() if (part := part_called(family, name))]
-    return [(plural, part) for plural, part in found if part.name == name] or found
+    matches = [(plural, part) for plural, family in FAMILIES.items() if (part := find_part(family, name))]
+    return [(plural, part) for plural, part in matches if part.name == name] or matches
 
 
-def _unknown(name: str) -> str:
+def _unknown_name_message(name: str) -> str:
     for family in FAMILIES.values():
-        if isinstance(meaning := family.meaning_of(name), Differs):
-            return f"{name}: {refusal(meaning, name)}"
-    if isinstance(of_key := keys_of_section(Scenario).meaning_of(name), Differs):
-        return f"{name}: {refusal(of_key, ...)}"
+        if isinstance(meaning := family.resolve_kind(name), RejectedAlias):
+            return f"{name}: {format_key_refusal(meaning, name)}"
+    if isinstance(of_key := keys_of_section(Scenario).meaning_of(name), RejectedAlias):
+        return f"{name}: {format_key_refusal(of_key, ...)}"
     lists = [SCENARIOS, KEYS, *FAMILIES, *FAMILY_OF_KEY, *Scenario.model_fields]
     kinds = (misspelt_kind(family, name) for family in FAMILIES.values())
     # A word halfway between `codes` and `codecs` more likely means the latter.
-    meant = misspelt(name, lists) or misspelt(name, ["codecs"]) or next(filter(None, kinds), None)
+    meant = correct_typo(name, lists) or correct_typo(name, ["codecs"]) or next(filter(None, kinds), None)
     hint = "" if meant is None else f"did you mean {meant!r}? "
     return f"nothing is called {name!r}; {hint}`psgdsim list` shows what there is"
 
@@ -133,36 +135,40 @@ def rows_of_key(name: str) -> list[ParameterRow]:
         return rows
     section, _, inner = key.partition(".")
     parts = catalogue([section]) if inner and section in FAMILY_OF_KEY else []
-    having = {part.kind: row for part in parts for row in part.parameters if row.name == inner}
-    if not having:
+    row_by_kind = {part.kind: row for part in parts for row in part.parameters if row.name == inner}
+    if not row_by_kind:
         return []
-    usual = Counter((row.type, row.help) for row in having.values()).most_common(1)[0][0]
+    usual = Counter((row.type, row.help) for row in row_by_kind.values()).most_common(1)[0][0]
     return [
         ParameterRow(
-            key, usual[0], is_required=False, default="that of the kind", help=f"{usual[1]} In {listed([*having])}."
+            key,
+            usual[0],
+            is_required=False,
+            default="that of the kind",
+            help=f"{usual[1]} In {format_list([*row_by_kind])}.",
         )
     ]
 
 
-def _part_row(family: str, part: Part) -> PartRow:
-    rows = tuple(_rows_of(parameters_schema(part)))
+def _part_row(family: str, part: RegisteredPart) -> PartRow:
+    rows = tuple(_schema_rows(parameters_schema(part)))
     return PartRow(family, part.name, part.summary, part.description, part.module, rows)
 
 
 def key_rows() -> list[ParameterRow]:
     """Return the keys of a scenario, each followed by the keys inside it, with dotted names."""
-    return list(_rows_of(keys_schema()))
+    return list(_schema_rows(keys_schema()))
 
 
-def _rows_of(schema: dict[str, Any], prefix: str = "") -> Iterator[ParameterRow]:
+def _schema_rows(schema: dict[str, Any], prefix: str = "") -> Iterator[ParameterRow]:
     """Yield the keys of a mapping's schema, and of the mappings inside it."""
     required = schema.get("required", [])
     for name, field in schema.get("properties", {}).items():
-        if not is_old_property(field):
+        if not is_legacy_property(field):
             help_text = field.get("description", "")
             yield ParameterRow(f"{prefix}{name}", type_text(field), name in required, field.get("default"), help_text)
             for inner in (field, *field.get("anyOf", ()), field.get("items", {})):
-                yield from _rows_of(inner, f"{prefix}{name}.")
+                yield from _schema_rows(inner, f"{prefix}{name}.")
 
 
 def type_text(schema: dict[str, Any]) -> str:
@@ -174,25 +180,25 @@ def type_text(schema: dict[str, Any]) -> str:
     """
     if FAMILY_KEY in schema:
         return str(schema[FAMILY_KEY])
-    types = [{**schema, "type": each} for each in schema["type"]] if isinstance(schema.get("type"), list) else None
+    types = [{**schema, "type": name} for name in schema["type"]] if isinstance(schema.get("type"), list) else None
     if choices := schema.get("anyOf") or schema.get("oneOf") or types:
-        return " or ".join(type_text(each) for each in choices)
+        return " or ".join(type_text(choice) for choice in choices)
     if "enum" in schema:
-        return " | ".join(str(each) for each in schema["enum"])
+        return " | ".join(str(value) for value in schema["enum"])
     if "const" in schema:
         return str(schema["const"])
     kind = schema.get("type", "anything")
-    items = schema.get(_ITEMS.get(kind, ""))
+    items = schema.get(_ITEM_KEYWORDS.get(kind, ""))
     if isinstance(items, dict):
-        return f"{_NAMES[kind]} of ({type_text(items)})"
-    return " ".join(filter(None, [schema.get("format") or _NAMES.get(kind, kind), _range(schema)]))
+        return f"{_TYPE_NAMES[kind]} of ({type_text(items)})"
+    return " ".join(filter(None, [schema.get("format") or _TYPE_NAMES.get(kind, kind), _describe_bounds(schema)]))
 
 
-def _range(schema: dict[str, Any]) -> str:
+def _describe_bounds(schema: dict[str, Any]) -> str:
     """Describe the bounds of a number, omitting those that are only sanity checks."""
     low, high = schema.get("minimum"), schema.get("maximum")
     above, below = schema.get("exclusiveMinimum"), schema.get("exclusiveMaximum")
-    high = None if high is not None and high >= _ABSURD else high
+    high = None if high is not None and high >= _MAX_SHOWN_BOUND else high
     if {low, above} == {None} or {high, below} == {None}:
         bounds = {">=": low, ">": above, "<=": high, "<": below}
         return " ".join(f"{sign} {bound:g}" for sign, bound in bounds.items() if bound is not None)

@@ -7,29 +7,29 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from psgdsim.base.errors import nearest
-from psgdsim.core.metrics.base import GOALS, RESERVED, Goal, Metric
-from psgdsim.core.metrics.measures import Measures
-from psgdsim.core.metrics.workers import SUFFIXES
+from psgdsim.base.errors import name_hint
+from psgdsim.core.metrics.base import RESERVED_NAMES, STANDARD_GOALS, Goal, Metric
+from psgdsim.core.metrics.measures import MetricSet
+from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
 from psgdsim.core.optimizers import Optimizer
-from psgdsim.core.privacy import EPSILON
-from psgdsim.models.base import Model, StateKept
+from psgdsim.core.privacy import EPSILON_COLUMN
+from psgdsim.models.base import Model, StateMode
 from psgdsim.models.sized import transformer_shape
-from psgdsim.scenario.codec_facts import own_facts
+from psgdsim.scenario.codec_facts import declared_facts
 from psgdsim.scenario.fields import ScenarioFields
-from psgdsim.scenario.yaml.document import Path
+from psgdsim.scenario.yaml.document import KeyPath
 
 
-def broken_rules(values: Mapping[str, Any]) -> list[tuple[Path, str]]:
+def field_conflicts(values: Mapping[str, Any]) -> list[tuple[KeyPath, str]]:
     """Return the conflicts between a scenario's plain fields, valid or not, where absent ones count as null.
 
     Returns:
         The offending path and the message for each problem.
     """
-    return [*_broken_row_rules(values), *_broken_stop_rules(values)]
+    return [*_batch_conflicts(values), *_stop_conflicts(values)]
 
 
-def _broken_row_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
+def _batch_conflicts(values: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str]]:
     rows, global_rows, ranks = (values.get(key) for key in ("batch_size", "global_batch_size", "world_size"))
     if rows is not None and global_rows is not None:
         yield ("global_batch_size",), "expected either batch_size or global_batch_size; got both"
@@ -42,7 +42,7 @@ def _broken_row_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
         yield ("global_batch_size",), f"expected at least one sample per rank, {ranks}; got {global_rows}"
 
 
-def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
+def _stop_conflicts(values: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str]]:
     has_stop = any(values.get(key) is not None for key in ("epochs", "max_steps", "max_time", "script"))
     targets = [key for key in ("target_accuracy", "target") if values.get(key) is not None]
     evaluate = values.get("evaluate")
@@ -66,16 +66,16 @@ def _broken_stop_rules(values: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
         )
 
 
-def misfits(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
+def part_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     """Yield the offending path and the message for each conflict between a scenario's parts."""
     if scenario.model.build().facts.of_optimizer is None:
-        yield from misfits_of_optimizer(scenario, scenario.optimizer.build(), repr(scenario.optimizer.kind))
-    yield from _misfits_of_model(scenario)
-    yield from _misfits_of_large_model(scenario)
-    yield from misfits_of_evaluation(scenario, scenario.model.build())
+        yield from optimizer_conflicts(scenario, scenario.optimizer.build(), repr(scenario.optimizer.kind))
+    yield from _model_conflicts(scenario)
+    yield from _timed_as_conflicts(scenario)
+    yield from evaluation_conflicts(scenario, scenario.model.build())
 
 
-def misfits_of_optimizer(scenario: ScenarioFields, optimizer: Optimizer, name: str) -> Iterator[tuple[Path, str]]:
+def optimizer_conflicts(scenario: ScenarioFields, optimizer: Optimizer, name: str) -> Iterator[tuple[KeyPath, str]]:
     """Yield the reasons why the scenario's strategy cannot use an optimizer."""
     strategy = scenario.strategy.build()
     if optimizer.to_average is not None and not strategy.models.evaluates_average:
@@ -93,7 +93,7 @@ def misfits_of_optimizer(scenario: ScenarioFields, optimizer: Optimizer, name: s
         yield ("optimizer",), f"{name} needs whole arrays: expected one server; got {strategy.num_servers}"
 
 
-def misfits_of_evaluation(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
+def evaluation_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tuple[KeyPath, str]]:
     """Yield the problems of metrics and criteria; a custom loss is checked once its model is built."""
     if scenario.target_accuracy is not None and not model.has_accuracy:
         hint = "" if model.own_loss is None else "; its loss may return 'accuracy'"
@@ -101,12 +101,12 @@ def misfits_of_evaluation(scenario: ScenarioFields, model: Model) -> Iterator[tu
             ("target_accuracy",),
             f"needs test samples and a model that classifies; got model {scenario.model.kind!r}{hint}",
         )
-    found = list(_misfits_of_metrics(scenario, model))
+    problems = list(_metric_conflicts(scenario, model))
     are_known = model.own_loss is not None or not model.facts.has_own_loss
-    yield from found if found or not are_known else _misfits_of_criteria(scenario, model)
+    yield from problems if problems or not are_known else _criterion_conflicts(scenario, model)
 
 
-def _misfits_of_model(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
+def _model_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     model, strategy, kind = scenario.model.build(), scenario.strategy.build(), scenario.model.kind
     if strategy.needs.values and not model.facts.has_values:
         yield (
@@ -119,11 +119,11 @@ def _misfits_of_model(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
             "the gradient of a library's module, or of a model with state or dropout cannot be computed in stages",
         )
     if model.has_shared_state:
-        for reason in _against_sharing(scenario):
+        for reason in _sharing_obstacles(scenario):
             yield ("model",), f"expected the state 'auto' or 'recomputed'; got 'shared', but {reason}"
 
 
-def _misfits_of_large_model(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
+def _timed_as_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     large = scenario.timed_as
     if large is None:
         return
@@ -145,12 +145,12 @@ def _named_metrics(scenario: ScenarioFields) -> list[tuple[str, Metric]]:
     return [(metric.name or kind, metric) for kind, metric in built]
 
 
-def measures_of(scenario: ScenarioFields, model: Model) -> Measures:
+def measures_of(scenario: ScenarioFields, model: Model) -> MetricSet:
     """Return the measures that a scenario asks for, without the workers' test samples."""
     metrics, strategy = dict(_named_metrics(scenario)), scenario.strategy.build()
-    own = {} if model.own_loss is None else model.own_loss.goals
-    columns = {f"{split}_{name}": goal for name, goal in own.items() for split in ("train", "test")}
-    of_loss, of_workers = {name: goal for name, goal in columns.items() if name not in GOALS}, []
+    loss_goals = {} if model.own_loss is None else model.own_loss.goals
+    columns = {f"{split}_{name}": goal for name, goal in loss_goals.items() for split in ("train", "test")}
+    of_loss, of_workers = {name: goal for name, goal in columns.items() if name not in STANDARD_GOALS}, []
     if scenario.evaluate.per_worker:
         of_workers = ["test_loss"] if model.own_loss is None or model.own_loss.has_loss else []
         of_workers += ["test_accuracy"] if model.has_accuracy else []
@@ -160,26 +160,30 @@ def measures_of(scenario: ScenarioFields, model: Model) -> Measures:
     have_own_models |= strategy.models.is_personal
     is_wanted = bool(of_workers) or any(metric.needs_replicas for metric in metrics.values())
     needs_replicas, is_private = have_own_models and is_wanted, strategy.updates.privacy is not None
-    return Measures(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
+    return MetricSet(metrics, of_workers, needs_replicas=needs_replicas, of_loss=of_loss, is_private=is_private)
 
 
 def goals_of(scenario: ScenarioFields, model: Model) -> dict[str, Goal]:
     """Return all metrics of a scenario's evaluations, each with its goal."""
-    return {**GOALS, **measures_of(scenario, model).goals}
+    return {**STANDARD_GOALS, **measures_of(scenario, model).goals}
 
 
-def _misfits_of_metrics(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
+def _metric_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tuple[KeyPath, str]]:
     kind, evaluate = scenario.model.kind, scenario.evaluate
     if not model.facts.has_values:
-        asked: dict[Path, Any] = {
+        asked: dict[KeyPath, Any] = {
             ("evaluate", key): getattr(evaluate, key) for key in ("metrics", "per_worker", "keep_best")
         }
         asked |= {("target",): scenario.target, ("max_steps",): scenario.max_steps == 0}
         yield from ((path, f"model {kind!r} has no values to evaluate") for path, value in asked.items() if value)
         return
     measures = measures_of(scenario, model)
-    taken = {*RESERVED, *measures.of_loss, *(name + suffix for name in measures.of_workers for suffix in SUFFIXES)}
-    taken |= {EPSILON} if measures.is_private else set()
+    taken = {
+        *RESERVED_NAMES,
+        *measures.of_loss,
+        *(name + suffix for name in measures.of_workers for suffix in STATISTIC_SUFFIXES),
+    }
+    taken |= {EPSILON_COLUMN} if measures.is_private else set()
     for i, (name, metric) in enumerate(_named_metrics(scenario)):
         path = "evaluate", "metrics", i
         if name in taken:
@@ -196,32 +200,32 @@ def _misfits_of_metrics(scenario: ScenarioFields, model: Model) -> Iterator[tupl
             yield path, f"{name} with model {kind!r}: {error}"
 
 
-def _misfits_of_criteria(scenario: ScenarioFields, model: Model) -> Iterator[tuple[Path, str]]:
+def _criterion_conflicts(scenario: ScenarioFields, model: Model) -> Iterator[tuple[KeyPath, str]]:
     """Yield the keys that name a metric which the evaluations do not have."""
     target = None if scenario.target is None else scenario.target.metric
     for path, name in ((("target", "metric"), target), (("evaluate", "keep_best"), scenario.evaluate.keep_best)):
         if name is not None and name not in goals_of(scenario, model):
-            hint = nearest(name, goals_of(scenario, model))
+            hint = name_hint(name, goals_of(scenario, model))
             yield path, f"expected a column of evals.csv, which evaluate.metrics can add; got {name!r}; {hint}"
-        elif name == EPSILON and path[0] == "evaluate" and measures_of(scenario, model).is_private:
+        elif name == EPSILON_COLUMN and path[0] == "evaluate" and measures_of(scenario, model).is_private:
             yield path, "expected a metric of the model, such as test_loss; got epsilon, which only grows"
         elif name == "test_accuracy" and not model.has_accuracy:
             yield path, f"test_accuracy needs a model that classifies; got model {scenario.model.kind!r}"
 
 
-def fitting_state(scenario: ScenarioFields) -> StateKept:
+def resolve_auto_state(scenario: ScenarioFields) -> StateMode:
     """Resolve a model's `auto` state: follow the strategy, unless another part prevents sharing."""
     is_averaged = scenario.strategy.build().averages_state and scenario.codec.build().is_identity
     is_honest = all(fault.build().is_honest for fault in scenario.faults)
-    return "shared" if is_averaged and is_honest and not _against_sharing(scenario) else "recomputed"
+    return "shared" if is_averaged and is_honest and not _sharing_obstacles(scenario) else "recomputed"
 
 
-def _against_sharing(scenario: ScenarioFields) -> list[str]:
+def _sharing_obstacles(scenario: ScenarioFields) -> list[str]:
     """Return the reasons why a model's state cannot be sent with its parameters."""
     optimizer, codec = scenario.optimizer, scenario.codec
     reasons = {
         "servers that each have a shard cannot tell it from the parameters": scenario.strategy.build().is_sharded,
         f"it is not that of the average at which {optimizer.kind!r} is evaluated": optimizer.build().to_average,
-        f"codec {codec.kind!r} would distort it": not own_facts(codec).suits_state,
+        f"codec {codec.kind!r} would distort it": not declared_facts(codec).suits_state,
     }
     return [reason for reason, holds in reasons.items() if holds]

@@ -10,7 +10,7 @@ from psgdsim.codecs.base import Codec, CodecFacts, codecs
 from psgdsim.scenario.spec import PartSpec, specs_in
 
 
-def own_facts(spec: PartSpec) -> CodecFacts:
+def declared_facts(spec: PartSpec) -> CodecFacts:
     """Return the facts that a spec's own factory declares; the defaults if it is not a codec."""
     if spec.part.family != codecs.name:
         return CodecFacts()
@@ -34,7 +34,7 @@ def _without_facts(value: Any) -> Any:
 
 def kinds_for_matrices(spec: PartSpec) -> Iterator[str]:
     """Yield the kind of each codec in a spec that declares `needs_matrices`."""
-    return (each.kind for each in specs_in(spec) if own_facts(each).needs_matrices)
+    return (nested.kind for nested in specs_in(spec) if declared_facts(nested).needs_matrices)
 
 
 def has_rank(codec: PartSpec) -> bool:
@@ -42,32 +42,32 @@ def has_rank(codec: PartSpec) -> bool:
     return any(map(_rank_key, specs_in(codec)))
 
 
-def with_rank_times(codec: PartSpec, factor: float) -> PartSpec:
+def scale_ranks(codec: PartSpec, factor: float) -> PartSpec:
     """Return a codec spec with each low-rank parameter multiplied by `factor`.
 
     Example:
         >>> from psgdsim.scenario.spec import read_spec
-        >>> with_rank_times(read_spec(codecs, {"kind": "error_feedback", "codec": {"kind": "power_sgd"}}), 32)
+        >>> scale_ranks(read_spec(codecs, {"kind": "error_feedback", "codec": {"kind": "power_sgd"}}), 32)
         error_feedback(codec=power_sgd(rank=64))
     """
-    parameters = {name: _scaled(value, factor) for name, value in codec.parameters.items()}
+    parameters = {name: _scale_nested_ranks(value, factor) for name, value in codec.parameters.items()}
     if key := _rank_key(codec):
         parameters[key] = max(1, round(parameters[key] * factor))
     return replace(codec, parameters=parameters)
 
 
-def _scaled(value: Any, factor: float) -> Any:
+def _scale_nested_ranks(value: Any, factor: float) -> Any:
     if isinstance(value, PartSpec):
-        return with_rank_times(value, factor)
+        return scale_ranks(value, factor)
     if isinstance(value, list | tuple):
-        return type(value)(_scaled(item, factor) for item in value)
+        return type(value)(_scale_nested_ranks(item, factor) for item in value)
     if isinstance(value, Mapping):
-        return {key: _scaled(item, factor) for key, item in value.items()}
+        return {key: _scale_nested_ranks(item, factor) for key, item in value.items()}
     return value
 
 
 def _rank_key(spec: PartSpec) -> str | None:
-    key = own_facts(spec).rank_key
+    key = declared_facts(spec).rank_key
     # A factory that calls `power_sgd` with a fixed rank inherits the key, but has no such parameter.
     if key is None or not isinstance(spec.parameters.get(key), int):
         return None

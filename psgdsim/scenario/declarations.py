@@ -9,11 +9,11 @@ from typing import Any, Literal
 from pydantic import BaseModel, Field
 from pydantic_core import PydanticUndefined
 
-Affects = Literal["values", "clock", "nothing"]
+KeyEffect = Literal["values", "clock", "nothing"]
 
 
 @dataclass(frozen=True)
-class Key:
+class KeyDeclaration:
     """A key at the top of a scenario; the keys inside a section share the section's declaration.
 
     Args:
@@ -29,7 +29,7 @@ class Key:
         with_script: if a scenario with a `script` must leave the key at its default, the reason.
     """
 
-    affects: Affects
+    affects: KeyEffect
     on_resume: Literal["fixed", "free", "stop rule"] = "fixed"
     is_condition: bool = False
     sets_batch_time: bool = False
@@ -38,28 +38,28 @@ class Key:
     with_script: str | None = None
 
 
-def key(affects: Affects, description: str, default: Any = PydanticUndefined, **traits: Any) -> Any:
-    """Return the pydantic field of a key; `traits` are the other arguments of `Key`."""
+def key(affects: KeyEffect, description: str, default: Any = PydanticUndefined, **traits: Any) -> Any:
+    """Return the pydantic field of a key; `traits` are the other arguments of `KeyDeclaration`."""
     field = Field(default, description=description)
-    field.metadata.append(Key(affects, **traits))
+    field.metadata.append(KeyDeclaration(affects, **traits))
     return field
 
 
-def declared(model: type[BaseModel], holds: Callable[[Key], bool]) -> frozenset[str]:
+def keys_where(model: type[BaseModel], predicate: Callable[[KeyDeclaration], bool]) -> frozenset[str]:
     """Return the keys whose declaration meets a condition."""
-    return frozenset(name for name, declaration in declarations_of(model).items() if holds(declaration))
+    return frozenset(name for name, declaration in declarations_of(model).items() if predicate(declaration))
 
 
-def declarations_of(model: type[BaseModel]) -> dict[str, Key]:
+def declarations_of(model: type[BaseModel]) -> dict[str, KeyDeclaration]:
     """Return the declaration of each key.
 
     Raises:
         TypeError: a key has no declaration.
     """
-    found = {}
+    declarations = {}
     for name, field in model.model_fields.items():
-        declaration = next((each for each in field.metadata if isinstance(each, Key)), None)
+        declaration = next((marker for marker in field.metadata if isinstance(marker, KeyDeclaration)), None)
         if declaration is None:
             raise TypeError(f"the scenario key {name!r} has no declaration; define it with key(), not Field()")
-        found[name] = declaration
-    return found
+        declarations[name] = declaration
+    return declarations

@@ -10,7 +10,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, nearest, shown
+from psgdsim.base.errors import ScenarioError, format_value, name_hint
 
 _FOLDER: Final = "scenarios"
 _CHUNKS: Final = {"nccl": "channels: 2, chunk: 1 MiB", "gloo": "chunk: 1 MiB"}
@@ -22,11 +22,11 @@ _RING: Final = "\nstrategy: {kind: all_reduce, algorithm: ring"
 def examples() -> dict[str, Path]:
     """Return the files of the bundled scenarios, by their names without `.yaml`."""
     checkout = Path(__file__).parents[2] / _FOLDER
-    files = sorted(checkout.glob("*.yaml")) if (checkout.parent / "pyproject.toml").exists() else _installed()
+    files = sorted(checkout.glob("*.yaml")) if (checkout.parent / "pyproject.toml").exists() else _installed_files()
     return {file.stem: file for file in files}
 
 
-def papers() -> Path:
+def papers_folder() -> Path:
     """Return the folder of the bundled scenarios that reproduce published experiments.
 
     Raises:
@@ -37,14 +37,14 @@ def papers() -> Path:
     return next(iter(examples().values())).parent / "papers"
 
 
-def bundled(path: Path) -> Path | None:
+def bundled_file(path: Path) -> Path | None:
     """Return the bundled file that the manual calls `scenarios/...`, if there is no such folder here.
 
     The manual uses the paths of a clone; this function makes its commands work without a clone.
     """
     if path.parts[:1] != (_FOLDER,) or ".." in path.parts or Path(_FOLDER).exists() or not examples():
         return None
-    file = papers().parent.joinpath(*path.parts[1:])
+    file = papers_folder().parent.joinpath(*path.parts[1:])
     return file if file.suffix and os.path.isfile(file) else None  # noqa: PTH113 - any text, without an error
 
 
@@ -52,11 +52,11 @@ def use_bundled_files(data: dict[str, Any]) -> None:
     """Let the raw data of a scenario find its data set or its script among the bundled files."""
     for section in (data.get("data"), data.get("script")):
         path = section.get("path") if isinstance(section, dict) else None
-        if section and isinstance(path, str) and (file := bundled(Path(path))):
+        if section and isinstance(path, str) and (file := bundled_file(Path(path))):
             section["path"] = str(file)
 
 
-def _installed() -> list[Path]:
+def _installed_files() -> list[Path]:
     """Return the scenario files installed with the package; the installer chooses their location."""
     try:
         files = metadata.files("psgdsim") or []
@@ -65,7 +65,7 @@ def _installed() -> list[Path]:
     return sorted(Path(file.locate()).resolve() for file in files if file.match(f"{_FOLDER}/*.yaml"))
 
 
-def question(file: Path) -> str:
+def read_question(file: Path) -> str:
     """Return the question that a scenario answers, from its first comment."""
     return file.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# Question: ")
 
@@ -80,20 +80,22 @@ def _with_preset(text: str, preset: str) -> str:
     return text
 
 
-def _find(name: str) -> Path:
-    """Return a bundled scenario, also one in a folder such as `papers`; its name may have the folders in front."""
-    known = {file.stem: file for file in sorted(papers().parent.glob("*/*.yaml"))} | examples()
+def _find_example(name: str) -> Path:
+    """Return a bundled scenario, also one in a folder such as `papers_folder`; its name may have the folders in front."""
+    known = {file.stem: file for file in sorted(papers_folder().parent.glob("*/*.yaml"))} | examples()
     stem = name.rpartition("/")[2].removesuffix(".yaml")
     if stem not in known:
-        raise ScenarioError(f"no scenario that comes with psgdsim is called {shown(name)}; {nearest(stem, known)}")
+        raise ScenarioError(
+            f"no scenario that comes with psgdsim is called {format_value(name)}; {name_hint(stem, known)}"
+        )
     return known[stem]
 
 
 def needed_files(name: str) -> list[str]:
     """Return the names of the files beside a bundled scenario that it reads, such as its script or its data."""
-    source = _find(name)
+    source = _find_example(name)
     names = (Path(path).name for path in _PATH.findall(source.read_text(encoding="utf-8")))
-    return [each for each in dict.fromkeys(names) if (source.parent / each).is_file()]
+    return [file_name for file_name in dict.fromkeys(names) if (source.parent / file_name).is_file()]
 
 
 def copy_example(name: str, preset: str | None = None) -> Path:
@@ -106,11 +108,11 @@ def copy_example(name: str, preset: str | None = None) -> Path:
     Raises:
         ScenarioError: no scenario has this name, or a file would be overwritten.
     """
-    source, needed = _find(name), needed_files(name)
+    source, needed = _find_example(name), needed_files(name)
     text = source.read_text(encoding="utf-8")
     text = _PATH.sub(lambda path: Path(path[0]).name if Path(path[0]).name in needed else path[0], text)
-    contents = {Path(each): (source.parent / each).read_bytes() for each in needed}
-    contents = {file: content for file, content in contents.items() if not _has(file, content)}
+    contents = {Path(file_name): (source.parent / file_name).read_bytes() for file_name in needed}
+    contents = {file: content for file, content in contents.items() if not _has_content(file, content)}
     contents[Path(source.name)] = (text if preset is None else _with_preset(text, preset)).encode()
     for file in filter(os.path.lexists, contents):  # before anything is written
         raise ScenarioError(f"{file}: cannot be written: {os.strerror(errno.EEXIST)}")
@@ -119,7 +121,7 @@ def copy_example(name: str, preset: str | None = None) -> Path:
     return Path(source.name)
 
 
-def _has(file: Path, content: bytes) -> bool:
+def _has_content(file: Path, content: bytes) -> bool:
     try:
         return file.read_bytes() == content
     except OSError:

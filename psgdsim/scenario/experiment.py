@@ -10,35 +10,35 @@ from typing import Any, Final
 
 from psgdsim.base import trees
 from psgdsim.base.diagnostics import Diagnostic, with_code
-from psgdsim.base.errors import ScenarioError, told
+from psgdsim.base.errors import ScenarioError, format_error
 from psgdsim.base.io.row_series import LazyRows
 from psgdsim.base.lazy import jax
-from psgdsim.base.meaning import Meaning
-from psgdsim.base.types import Params, Personal
+from psgdsim.base.meaning import ModelMetadata
+from psgdsim.base.types import Params, PersonalParams
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.compute_times.devices import Accelerator
-from psgdsim.core.metrics.base import Criterion
-from psgdsim.core.metrics.workers import deal_test_samples
+from psgdsim.core.metrics.base import MetricCriterion
+from psgdsim.core.metrics.workers import partition_test_samples
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import Schedule, Target
+from psgdsim.core.stop_rules import Schedule, StopTarget
 from psgdsim.core.task import Task
-from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Level, Outcome, RankLog, RankReport
-from psgdsim.data.report import lines as data_lines
+from psgdsim.core.trace import LONG_RUN_EVENTS, LONG_RUN_STEPS, MAX_EVENTS, Outcome, RankLog, RankReport, TraceLevel
+from psgdsim.data.report import summary_lines as data_lines
 from psgdsim.models.base import Model
 from psgdsim.scenario.building.batches import check_batches
 from psgdsim.scenario.building.calibration import Clock, resolve_compute
 from psgdsim.scenario.building.codecs import check_codecs
 from psgdsim.scenario.building.device_memory import DeviceMemory, device_memory
 from psgdsim.scenario.building.flops import compute_by_size
-from psgdsim.scenario.building.meaning import in_terms_of, meaning_of
+from psgdsim.scenario.building.meaning import align_dataset, task_metadata
 from psgdsim.scenario.building.memory import check_memory
-from psgdsim.scenario.building.model import build_model, inherited_meaning, load_data, partition_of
-from psgdsim.scenario.building.own_training import optimizer_of, own_training_lines
+from psgdsim.scenario.building.model import build_model, inherited_metadata, load_data, partition_of
+from psgdsim.scenario.building.own_training import custom_training_lines, optimizer_of
 from psgdsim.scenario.building.privacy import privacy_lines, with_accountant
 from psgdsim.scenario.building.timed_as import LargeModel, describe_large, large_model
 from psgdsim.scenario.checks import goals_of, measures_of
-from psgdsim.scenario.disturbances.changes import Change
+from psgdsim.scenario.disturbances.changes import NetworkChange
 from psgdsim.scenario.disturbances.faults import Fault, with_faults
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
@@ -48,19 +48,19 @@ from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.topologies.base import TopologyPart
 
-MAX_FULL: Final = 64
+MAX_FULL_TRACE_RANKS: Final = 64
 """Runs with at most this many ranks record events by default."""
 
 TIMELINE_STEPS: Final = 12
 """By default, a run without values records the events of this many steps, or of two rounds if those are longer."""
 
-MAX_SHARDS: Final = 20_000
+MAX_SHARD_EVENTS: Final = 20_000
 """With sharding, such a run records at most this many steps times ranks times layers."""
 
-MAX_ROWS: Final = 200_000
-"""A run without values of more than `MAX_FULL` ranks keeps the steps of all ranks up to this many by default."""
+MAX_STEP_ROWS: Final = 200_000
+"""A run without values of more than `MAX_FULL_TRACE_RANKS` ranks keeps the steps of all ranks up to this many by default."""
 
-UNTRACED: Final = (
+TRACE_OFF_NOTE: Final = (
     "trace: off, because the ranks make very many steps; steps.csv has those of rank 0, and with trace: steps all"
 )
 
@@ -87,7 +87,7 @@ class Experiment:
     strategy: Strategy
     topology: TopologyPart
     compute: ComputeTime
-    changes: tuple[Change, ...] = ()
+    changes: tuple[NetworkChange, ...] = ()
     faults: tuple[Fault, ...] = ()
     resumed: RunState | None = None
     large: LargeModel | None = None
@@ -124,12 +124,12 @@ class Experiment:
         return self.scenario.script is None and not self.task.model.facts.has_values
 
     @cached_property
-    def meaning(self) -> Meaning:
+    def meaning(self) -> ModelMetadata:
         """The model's metadata, such as classes and scales, before the first step."""
         if self.scenario.script is not None:
-            return Meaning()
+            return ModelMetadata()
         has_own_blocks = self.strategy.steps.num_blocks(self.world_size) == self.world_size
-        return meaning_of(self.task, self.world_size if has_own_blocks else 0)
+        return task_metadata(self.task, self.world_size if has_own_blocks else 0)
 
     @property
     def num_ranks(self) -> int:
@@ -142,18 +142,18 @@ class Experiment:
         if self.task.model.facts.has_values:
             return False
         num_rows = self.expected_steps * self.num_ranks
-        if self.num_ranks > MAX_FULL and isinstance(self.strategy.worker, Symmetric):
-            return num_rows > MAX_ROWS
+        if self.num_ranks > MAX_FULL_TRACE_RANKS and isinstance(self.strategy.worker, Symmetric):
+            return num_rows > MAX_STEP_ROWS
         return self.may_restart and num_rows > MAX_EVENTS
 
     @property
-    def trace(self) -> Level:
-        """The trace level (see `trace.Level`)."""
+    def trace(self) -> TraceLevel:
+        """The trace level (see `trace.TraceLevel`)."""
         if self.scenario.trace is not None:
             return self.scenario.trace
         if self.is_too_long_to_trace:
             return "off"
-        return "full" if self.num_ranks <= MAX_FULL else "steps"
+        return "full" if self.num_ranks <= MAX_FULL_TRACE_RANKS else "steps"
 
     @cached_property
     def timeline_steps(self) -> float:
@@ -166,7 +166,7 @@ class Experiment:
         if not self.strategy.is_lock_step:  # a server may count a step for each worker
             num *= self.world_size
         if self.strategy.models.shard is not None:
-            num = min(num, max(1, MAX_SHARDS // (self.num_ranks * len(self.task.backward.leaf_nbytes))))
+            num = min(num, max(1, MAX_SHARD_EVENTS // (self.num_ranks * len(self.task.backward.leaf_nbytes))))
         return num
 
     @property
@@ -204,12 +204,12 @@ class Experiment:
 
     def lines(self) -> list[str]:
         """Return the notes on data, model, measures and faults that are shown before a run."""
-        task, of_faults = self.task, [line for fault in self.faults for line in fault.lines()]
-        of_model = [*task.model.lines(), *own_training_lines(self.scenario, task.model)]
-        parts = [*data_lines(task.dataset), *of_model, *task.measures.lines(), *privacy_lines(task)]
+        task, fault_lines = self.task, [line for fault in self.faults for line in fault.lines()]
+        model_lines = [*task.model.lines(), *custom_training_lines(self.scenario, task.model)]
+        parts = [*data_lines(task.dataset), *model_lines, *task.measures.lines(), *privacy_lines(task)]
         if note := self.strategy.describe(task, self.world_size):
             parts.append(note)
-        return [*parts, *of_faults, *self._host_lines(), *self._trace_lines()]
+        return [*parts, *fault_lines, *self._host_lines(), *self._trace_lines()]
 
     def _host_lines(self) -> list[str]:
         hosts = self.scenario.hosts
@@ -223,7 +223,7 @@ class Experiment:
 
     def _trace_lines(self) -> list[str]:
         if self.scenario.trace is None and self.is_too_long_to_trace:
-            return [UNTRACED]
+            return [TRACE_OFF_NOTE]
         if self._has_short_timeline and self.expected_steps < math.inf:
             return [f"trace: the timeline ends after {LONG_RUN_EVENTS:,} events per rank; trace: full keeps more"]
         if 0 < self.timeline_steps < self.expected_steps:
@@ -242,7 +242,7 @@ class Experiment:
         """Whether a server's workers may pass something to `Node.keep_local`: parameters, or the state of `train=`."""
         return self.strategy.models.is_personal or (self.is_server_driven and self.task.model.own_round is not None)
 
-    def personal_models(self, models: Sequence[Params], personal: Personal) -> dict[int, list[Params]]:
+    def personal_models(self, models: Sequence[Params], personal: PersonalParams) -> dict[int, list[Params]]:
         """Return each worker's models: the server's, with the worker's local parameters if it has any."""
         return {
             rank: [trees.with_leaves(model, personal[rank]) if rank in personal else model for model in models]
@@ -265,7 +265,7 @@ class Experiment:
     def num_steps(self, rows: Iterable[Mapping[str, Any]]) -> int:
         """Return the number of steps of a run: the highest step of any counting rank."""
         if isinstance(rows, LazyRows):
-            rows = rows.highest()
+            rows = rows.max_step_rows()
         return max((row["step"] for row in rows if row["rank"] in self.counting_ranks), default=0)
 
     @property
@@ -303,14 +303,14 @@ class Experiment:
     @property
     def may_restart(self) -> bool:
         """Whether a simulation may restart from a checkpoint."""
-        keeping = self.scenario.checkpoint
-        return keeping is not None and keeping.restart and any(fault.may_lose_ranks for fault in self.faults)
+        section = self.scenario.checkpoint
+        return section is not None and section.restart and any(fault.may_lose_ranks for fault in self.faults)
 
     @property
     def times_checkpoints(self) -> bool:
         """Whether checkpoints can change the course of a simulation."""
-        keeping = self.scenario.checkpoint
-        return self.may_restart or (keeping is not None and keeping.write_rate is not None)
+        section = self.scenario.checkpoint
+        return self.may_restart or (section is not None and section.write_rate is not None)
 
     @property
     def expected_steps(self) -> float:
@@ -344,7 +344,7 @@ def build(
     clock: Clock | None = None,
     *,
     is_timed: bool = True,
-    trained: Meaning | None = None,
+    trained: ModelMetadata | None = None,
     steps_per_epoch: int | None = None,
 ) -> Experiment:
     """Build the parts that a scenario names and load its data.
@@ -366,8 +366,8 @@ def build(
     """
     refuse_script(scenario)
     dataset = load_data(scenario)
-    inherited = inherited_meaning(scenario)
-    dataset = in_terms_of(trained or inherited, dataset)
+    inherited = inherited_metadata(scenario)
+    dataset = align_dataset(trained or inherited, dataset)
     rows = dataset.epoch_samples
     strategy: Strategy = scenario.strategy.build()
     partition = partition_of(scenario, dataset)
@@ -391,7 +391,7 @@ def build(
         codec=scenario.codec.build(),
         seed=scenario.seed,
         global_rows=scenario.global_rows,
-        schedule=_schedule(scenario, model, steps_per_epoch or max(1, rows // scenario.global_rows)),
+        schedule=_build_schedule(scenario, model, steps_per_epoch or max(1, rows // scenario.global_rows)),
         on_nonfinite=scenario.on_nonfinite,
         evaluated_rows=scenario.evaluate.max_rows,
         accumulation=strategy.steps.accumulation,
@@ -407,22 +407,22 @@ def build(
     if (large := large_model(scenario, task)) is not None:
         _check_shapes(scenario, large.task(task))
         _check_task(scenario, strategy, large.task(task))
-    experiment = _assembled(scenario, task, strategy, clock, is_timed=is_timed)
+    experiment = _assemble_experiment(scenario, task, strategy, clock, is_timed=is_timed)
     _check_fragments(experiment)
     return experiment
 
 
 def with_clock(experiment: Experiment, scenario: Scenario, clock: Clock | None = None) -> Experiment:
     """Return an experiment with the same task, for a scenario that differs only in network and compute times."""
-    return _assembled(scenario, experiment.task, scenario.strategy.build(), clock, is_timed=True)
+    return _assemble_experiment(scenario, experiment.task, scenario.strategy.build(), clock, is_timed=True)
 
 
-def _assembled(
+def _assemble_experiment(
     scenario: Scenario, task: Task, strategy: Strategy, clock: Clock | None, *, is_timed: bool
 ) -> Experiment:
     large = large_model(scenario, task)
-    of_large = () if large is None else describe_large(scenario, task, large)
-    counted, how = compute_by_size(scenario, task, large)
+    large_lines = () if large is None else describe_large(scenario, task, large)
+    counted, compute_line = compute_by_size(scenario, task, large)
     scenario = resolve_compute(counted, task, clock) if is_timed else scenario
     compute = scenario.compute.build()
     if is_timed:
@@ -432,12 +432,12 @@ def _assembled(
         world_size=scenario.world_size,
         task=task,
         strategy=with_faults(strategy, (spec.build() for spec in scenario.faults)),
-        topology=network(scenario),
+        topology=placed_topology(scenario),
         compute=compute,
-        changes=_changes(scenario),
-        faults=_faults(scenario),
+        changes=_load_changes(scenario),
+        faults=_load_faults(scenario),
         large=large,
-        assumptions=(*with_code("assumed-large-model", of_large), *with_code("assumed-compute", [how])),
+        assumptions=(*with_code("assumed-large-model", large_lines), *with_code("assumed-compute", [compute_line])),
     )
 
 
@@ -448,8 +448,8 @@ def read_files(scenario: Scenario) -> None:
         ScenarioError: a file is missing or invalid.
     """
     try:
-        _changes(scenario)
-        _faults(scenario)
+        _load_changes(scenario)
+        _load_faults(scenario)
         scenario.compute.build().load()
         if scenario.sweep is not None:
             _ = count_settings(scenario.sweep)
@@ -457,9 +457,9 @@ def read_files(scenario: Scenario) -> None:
         raise ScenarioError(f"scenario {scenario.name!r}: {error}") from None
 
 
-def _changes(scenario: Scenario) -> tuple[Change, ...]:
-    changes: tuple[Change, ...] = tuple(spec.build() for spec in scenario.changes)
-    topology = network(scenario).build(scenario.num_ranks) if changes else None
+def _load_changes(scenario: Scenario) -> tuple[NetworkChange, ...]:
+    changes: tuple[NetworkChange, ...] = tuple(spec.build() for spec in scenario.changes)
+    topology = placed_topology(scenario).build(scenario.num_ranks) if changes else None
     for i, change in enumerate(changes):
         try:
             if topology is not None:
@@ -469,7 +469,7 @@ def _changes(scenario: Scenario) -> tuple[Change, ...]:
     return changes
 
 
-def _faults(scenario: Scenario) -> tuple[Fault, ...]:
+def _load_faults(scenario: Scenario) -> tuple[Fault, ...]:
     faults = []
     for i, spec in enumerate(scenario.faults):
         try:
@@ -479,7 +479,7 @@ def _faults(scenario: Scenario) -> tuple[Fault, ...]:
     return tuple(faults)
 
 
-def network(scenario: Scenario) -> TopologyPart:
+def placed_topology(scenario: Scenario) -> TopologyPart:
     """Return the network with the ranks placed on its hosts; its `build` takes the number of ranks.
 
     Raises:
@@ -496,7 +496,7 @@ def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     measures, schedule = measures_of(scenario, task.model), task.schedule
     criteria = [schedule.keep_best, schedule.target and schedule.target.criterion]
     of_test = ("test_loss", "test_accuracy", *(name for name in measures.of_loss if name.startswith("test_")))
-    on_test = [each.metric for each in criteria if each and each.metric in of_test]
+    on_test = [criterion.metric for criterion in criteria if criterion and criterion.metric in of_test]
     on_test += [name for name, metric in measures.metrics.items() if metric.score is not None]
     if measures.of_workers:
         on_test.append("evaluate.per_worker")
@@ -508,12 +508,12 @@ def _with_measures(scenario: Scenario, strategy: Strategy, task: Task) -> Task:
     if measures.of_workers:
         blocks = task.blocks(strategy.steps.num_blocks(scenario.world_size))
         shards = [blocks.shard(block) for block in range(len(blocks.rows))]
-        measures = replace(measures, test_shards=deal_test_samples(task.dataset, shards, scenario.seed))
+        measures = replace(measures, test_shards=partition_test_samples(task.dataset, shards, scenario.seed))
     try:
         measured = replace(task, measures=measures.for_data(task.dataset))
         measured.evaluator.check(jax.eval_shape(lambda: task.init.function(0, None).params))
     except Exception as error:  # a user's model may raise anything
-        message = str(error) if type(error) is ValueError else told(error)
+        message = str(error) if type(error) is ValueError else format_error(error)
         raise ScenarioError(f"scenario {scenario.name!r}: evaluate.metrics: {message}") from None
     return measured
 
@@ -549,7 +549,7 @@ def _check_shapes(scenario: Scenario, task: Task) -> None:
     check_codecs(scenario, task, params)
 
 
-def _schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> Schedule:
+def _build_schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> Schedule:
     stops = [
         math.inf if scenario.epochs is None else scenario.epochs * steps_per_epoch,
         math.inf if scenario.max_steps is None else scenario.max_steps,
@@ -560,7 +560,7 @@ def _schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> Schedul
     best = scenario.evaluate.keep_best
     aim = None
     if target is not None:
-        aim = Target(Criterion(target.metric, goals[target.metric]), target.value, target.patience)
+        aim = StopTarget(MetricCriterion(target.metric, goals[target.metric]), target.value, target.patience)
     return Schedule(
         steps_per_epoch=steps_per_epoch,
         last_step=min(stops),
@@ -572,7 +572,7 @@ def _schedule(scenario: Scenario, model: Model, steps_per_epoch: int) -> Schedul
         checkpoint_seconds=saved if isinstance(saved, float) else None,
         target=aim,
         evaluates_start=scenario.evaluate.at_start or scenario.max_steps == 0,
-        keep_best=None if best is None else Criterion(best, goals[best]),
+        keep_best=None if best is None else MetricCriterion(best, goals[best]),
     )
 
 

@@ -20,16 +20,16 @@ from pydantic import (
 
 from psgdsim.base import units
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.names import Differs, In, also_called
+from psgdsim.base.names import RejectedAlias, UnitAlias, also_called
 from psgdsim.base.settings import Count, DataPath, Section, Share
 from psgdsim.base.units import Duration, Size, Throughput
 from psgdsim.core.network_model import NetworkModel
-from psgdsim.core.trace import Level
+from psgdsim.core.trace import TraceLevel
 from psgdsim.models.sized import Dtype, Layers, Parameters
 from psgdsim.scenario.declarations import key
 from psgdsim.scenario.other_names import every_in_rounds, without_usual_metrics
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, custom, read_spec
+from psgdsim.scenario.spec import FAMILY_KEY, DataSpec, PartSpec, SpecOf, custom_error, read_spec
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.topologies.placement import Hosts
 
@@ -69,7 +69,7 @@ def _read_span(value: object) -> object:
         return units.TIME.parse(value)
     except (ValueError, PsgdsimError):
         example = "expected steps, epochs or a time, such as '50 steps', '1 epoch' or '5 min'"
-        raise custom("expected", example) from None
+        raise custom_error("expected", example) from None
 
 
 Span = Annotated[
@@ -80,15 +80,17 @@ Span = Annotated[
 ]
 
 
-def _refuse_no_time(span: Interval | float) -> Interval | float:
+def _require_positive_span(span: Interval | float) -> Interval | float:
     if isinstance(span, float) and span <= 0:
-        raise custom("expected", "expected a time above 0 s; '1 step' evaluates after every step")
+        raise custom_error("expected", "expected a time above 0 s; '1 step' evaluates after every step")
     return span
 
 
 def _read_name(value: object) -> object:
     if not isinstance(value, str) or re.fullmatch(NAME_PATTERN, value) is None:
-        raise custom("expected", "expected 1 to 80 of the characters A-Z a-z 0-9 . _ - and no dot at the beginning")
+        raise custom_error(
+            "expected", "expected 1 to 80 of the characters A-Z a-z 0-9 . _ - and no dot at the beginning"
+        )
     return value
 
 
@@ -97,7 +99,7 @@ _NAME_SCHEMA = WithJsonSchema({"type": "string", "pattern": f"^{NAME_PATTERN}$"}
 
 def _read_module(value: object) -> object:
     if not isinstance(value, str) or not all(part.isidentifier() for part in value.split(".")):
-        raise custom("expected", "expected the name of a Python module, such as 'my_package.codecs'")
+        raise custom_error("expected", "expected the name of a Python module, such as 'my_package.codecs'")
     return value
 
 
@@ -127,9 +129,9 @@ class Target(Section):
     keys={
         "every": every_in_rounds,
         "interval frequency": "every",
-        "every_steps steps": In("every", "steps"),
+        "every_steps steps": UnitAlias("every", "steps"),
         "metrics": without_usual_metrics,
-        "every_epochs": In("every", "epochs"),
+        "every_epochs": UnitAlias("every", "epochs"),
     }
 )
 class Evaluation(Section):
@@ -144,7 +146,7 @@ class Evaluation(Section):
         keep_best: the metric by which the best evaluated model is saved.
     """
 
-    every: Annotated[Span, AfterValidator(_refuse_no_time)] | None = Field(
+    every: Annotated[Span, AfterValidator(_require_positive_span)] | None = Field(
         default=Interval(count=1, unit="epoch"),
         description="how often, besides at the end: '1 epoch', '10 steps', '2 s', ...; null for only at the end",
     )
@@ -172,10 +174,10 @@ class Evaluation(Section):
     keys={
         "every": every_in_rounds,
         "interval frequency": "every",
-        "every_steps every_n_train_steps": In("every", "steps"),
-        "every_epochs every_n_epochs": In("every", "epochs"),
+        "every_steps every_n_train_steps": UnitAlias("every", "steps"),
+        "every_epochs every_n_epochs": UnitAlias("every", "epochs"),
         "keep_last save_total_limit max_to_keep": "keep",
-        "path dir directory dirpath filepath": Differs(
+        "path dir directory dirpath filepath": RejectedAlias(
             "checkpoints are in the run folder, which the command's --out names; remove it"
         ),
     }
@@ -229,11 +231,11 @@ def _read_ports(value: object) -> object:
     """Return a port as a number, or a range as `55555..55570`."""
     if isinstance(value, int) and not isinstance(value, bool):
         if not 0 <= value <= _MAX_PORT:
-            raise custom("expected", f"expected {'at least 0' if value < 0 else f'at most {_MAX_PORT}'}")
+            raise custom_error("expected", f"expected {'at least 0' if value < 0 else f'at most {_MAX_PORT}'}")
         return value
     match = _PORTS.fullmatch(value) if isinstance(value, str) else None
     if match is None or not 0 < int(match[1]) <= int(match[2]) <= _MAX_PORT:
-        raise custom("expected", "expected a port or a range of them, such as 55555 or 55555..55570")
+        raise custom_error("expected", "expected a port or a range of them, such as 55555 or 55555..55570")
     return f"{int(match[1])}..{int(match[2])}"
 
 
@@ -321,15 +323,15 @@ def _read_args(value: object) -> object:
         try:
             return tuple(shlex.split(value))
         except ValueError:
-            raise custom("expected", "expected a line in which every quotation mark is closed") from None
-    if not isinstance(value, list | tuple) or not all(isinstance(each, str | int | float) for each in value):
-        raise custom("expected", "expected a list of words and numbers, such as [--lr, 0.1], or one line of them")
+            raise custom_error("expected", "expected a line in which every quotation mark is closed") from None
+    if not isinstance(value, list | tuple) or not all(isinstance(argument, str | int | float) for argument in value):
+        raise custom_error("expected", "expected a list of words and numbers, such as [--lr, 0.1], or one line of them")
     return tuple(map(str, value))
 
 
 def _read_script_module(value: object) -> object:
     if isinstance(value, str) and not all(part.isidentifier() for part in value.split(".")):
-        raise custom("expected", "expected the name of a module as after `-m`, such as my_package.train")
+        raise custom_error("expected", "expected the name of a module as after `-m`, such as my_package.train")
     return value
 
 
@@ -508,7 +510,7 @@ class ScenarioFields(Section):
         "estimated times",
         default="batched",
     )
-    trace: Level | None = key(
+    trace: TraceLevel | None = key(
         "values",
         "how much is recorded; null is full up to 64 ranks (without values, for the first rounds), and steps beyond",
         default=None,

@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim.base.system.files import HAS_CHANGE_TIME
-from psgdsim.data.reading.cache import remembered
+from psgdsim.data.reading.cache import get_or_compute
 
-REMEMBERED_NBYTES: Final = 2**26
+MIN_CACHED_NBYTES: Final = 2**26
 """The hash of a larger file is kept in the user's cache, because each rank that starts needs it [byte]."""
 
-SETTLED: Final = 2.0
+SETTLE_SECONDS: Final = 2.0
 """Seconds after which another change to a file is sure to change its time stamps, on any file system."""
 
 MAX_FILES: Final = 2000
@@ -28,11 +28,11 @@ MAX_FILES: Final = 2000
 
 DIGEST_LENGTH: Final = 16
 
-Files = Mapping[str, Path]
+FilesByName = Mapping[str, Path]
 """The files of one input, by their names within it."""
 
 
-def named(text: str, files: Sequence[Path]) -> Files:
+def name_input_files(text: str, files: Sequence[Path]) -> FilesByName:
     """Return the files of the input that a scenario calls `text`."""
     return {"" if file == Path(text) else file.name: file for file in files}
 
@@ -43,7 +43,7 @@ def _sha256(file: Path) -> str:
         return hashlib.file_digest(stream, "sha256").hexdigest()
 
 
-def content_hash(files: Files) -> str:
+def content_hash(files: FilesByName) -> str:
     """Return a hash of the names and the content of an input's files."""
     digest = hashlib.sha256()
     for name, file in sorted(files.items()):
@@ -56,12 +56,12 @@ def has_changed(stored: Mapping[str, str], name: str, digest: str) -> bool:
     return name in stored and stored[name].rpartition("+")[2] != digest
 
 
-def file_digests(inputs: Mapping[str, Files]) -> dict[str, dict[str, str]]:
+def file_digests(inputs: Mapping[str, FilesByName]) -> dict[str, dict[str, str]]:
     """Return a short digest of each file of each input; an input hashed as a whole has one unnamed digest."""
-    return {name: _of_input(files, MAX_FILES // len(inputs)) for name, files in inputs.items()}
+    return {name: _input_digests(files, MAX_FILES // len(inputs)) for name, files in inputs.items()}
 
 
-def _of_input(files: Files, max_files: int) -> dict[str, str]:
+def _input_digests(files: FilesByName, max_files: int) -> dict[str, str]:
     if len(files) > max_files or not all(name.isprintable() for name in files):
         return {"": content_hash(files)[:DIGEST_LENGTH]}
     return {name: file_hash(file)[:DIGEST_LENGTH] for name, file in files.items()}
@@ -71,17 +71,17 @@ def file_hash(file: Path) -> str:
     """Return the SHA-256 of a file, empty if it cannot be read; an unchanged file is not read again."""
     try:
         status = file.stat()
-        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLED
+        is_settled = time.time() - max(status.st_mtime, status.st_ctime) > SETTLE_SECONDS
         if not is_settled:
             return _sha256(file)
         stamp = status.st_ino, status.st_mtime_ns, status.st_ctime_ns
-        return _settled_hash(file.absolute(), status.st_size, stamp)
+        return _cached_hash(file.absolute(), status.st_size, stamp)
     except OSError:
         return ""
 
 
 @lru_cache(maxsize=2**16)
-def _settled_hash(file: Path, nbytes: int, stamp: tuple[int, ...]) -> str:
-    if nbytes < REMEMBERED_NBYTES or not HAS_CHANGE_TIME:
+def _cached_hash(file: Path, nbytes: int, stamp: tuple[int, ...]) -> str:
+    if nbytes < MIN_CACHED_NBYTES or not HAS_CHANGE_TIME:
         return _sha256(file)
-    return str(remembered(("sha256", file, nbytes, stamp), lambda: _sha256(file)))
+    return str(get_or_compute(("sha256", file, nbytes, stamp), lambda: _sha256(file)))

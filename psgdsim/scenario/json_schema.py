@@ -6,7 +6,7 @@ from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema
 
-from psgdsim.base.registry import Family, Part
+from psgdsim.base.registry import PartRegistry, RegisteredPart
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.parts.families import FAMILIES, import_installed_plugins
 from psgdsim.scenario.schema import Scenario
@@ -33,34 +33,34 @@ def json_schema() -> dict[str, Any]:
     schema["anyOf"] = [{"required": list(STAND_INS)}, {"required": ["script"]}, sized]
     definitions = schema.pop("$defs", {})
     for family in FAMILIES.values():
-        definitions[_key(family.name)] = {
+        definitions[_definition_key(family.name)] = {
             "description": f"a {family.name}",
             "oneOf": [*map(_part_schema, family), *(_preset_schema(family, row) for row in presets_of(family))],
         }
     head = {"$schema": DIALECT, "title": "psgdsim scenario"}
-    result: dict[str, Any] = _linked({**schema, **head, "$defs": definitions})
+    result: dict[str, Any] = _link_families({**schema, **head, "$defs": definitions})
     return result
 
 
 def keys_schema() -> dict[str, Any]:
     """Return the JSON schema of a scenario's own keys, with its sections inlined and without the parts."""
     schema = _scenario_schema()
-    inlined: dict[str, Any] = _inlined(schema, schema.pop("$defs", {}))
+    inlined: dict[str, Any] = _inline_references(schema, schema.pop("$defs", {}))
     return inlined
 
 
 def _scenario_schema() -> dict[str, Any]:
-    schema = Scenario.model_json_schema(schema_generator=_Generator)
+    schema = Scenario.model_json_schema(schema_generator=_SchemaGenerator)
     files = {"anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}}, {"type": "null"}]}
     schema["properties"]["include"] = {"description": "files whose keys replace those above this line", **files}
     return schema
 
 
-def _key(family_name: str) -> str:
+def _definition_key(family_name: str) -> str:
     return family_name.replace(" ", "_")
 
 
-def _part_schema(part: Part) -> dict[str, Any]:
+def _part_schema(part: RegisteredPart) -> dict[str, Any]:
     """Return the schema of one part's spec."""
     schema = parameters_schema(part)
     properties = {"kind": {"const": part.name, "description": part.summary}, **schema.get("properties", {})}
@@ -77,7 +77,7 @@ def _part_schema(part: Part) -> dict[str, Any]:
     }
 
 
-def _preset_schema(family: Family, row: PresetRow) -> dict[str, Any]:
+def _preset_schema(family: PartRegistry, row: PresetRow) -> dict[str, Any]:
     """Return a preset's schema: the part's schema, without constraints on the keys that the preset sets."""
     schema, name = _part_schema(family[row.preset.kind]), row.names[0]
     properties = {**schema["properties"], "kind": {"const": name, "description": row.spec}}
@@ -86,11 +86,11 @@ def _preset_schema(family: Family, row: PresetRow) -> dict[str, Any]:
     return {**schema, "title": name, "description": row.spec, "properties": properties, "required": required}
 
 
-def parameters_schema(part: Part) -> dict[str, Any]:
+def parameters_schema(part: RegisteredPart) -> dict[str, Any]:
     """Return the JSON schema of a part's parameters; defaults as a scenario would write them, with units."""
     model = parameters_model(part)
-    generated = model.model_json_schema(schema_generator=_Generator)
-    schema: dict[str, Any] = _inlined(generated, generated.pop("$defs", {}))
+    generated = model.model_json_schema(schema_generator=_SchemaGenerator)
+    schema: dict[str, Any] = _inline_references(generated, generated.pop("$defs", {}))
     defaults = {name: field.default for name, field in model.model_fields.items() if not field.is_required()}
     written = model.model_construct(**defaults).model_dump(mode="json", include=set(defaults))
     for name, default in written.items():
@@ -98,19 +98,21 @@ def parameters_schema(part: Part) -> dict[str, Any]:
     return schema
 
 
-def _inlined(value: Any, definitions: dict[str, Any]) -> Any:
+def _inline_references(value: Any, definitions: dict[str, Any]) -> Any:
     """Replace references by their definitions, because a part's schema is nested in that of a scenario."""
     if isinstance(value, list):
-        return [_inlined(item, definitions) for item in value]
+        return [_inline_references(item, definitions) for item in value]
     if not isinstance(value, dict):
         return value
     name = value.get("$ref", "").rpartition("/")[2]
-    others = {key: each for key, each in definitions.items() if key != name}  # a definition may refer to itself
+    others = {
+        key: definition for key, definition in definitions.items() if key != name
+    }  # a definition may refer to itself
     whole = definitions.get(name, {}) | {key: item for key, item in value.items() if key != "$ref"}
-    return {key: _inlined(item, others) for key, item in whole.items()}
+    return {key: _inline_references(item, others) for key, item in whole.items()}
 
 
-class _Generator(GenerateJsonSchema):
+class _SchemaGenerator(GenerateJsonSchema):
     """Pydantic's schema generator, extended to accept specs as defaults."""
 
     def encode_default(self, dft: Any) -> Any:
@@ -119,18 +121,18 @@ class _Generator(GenerateJsonSchema):
         return str(dft) if isinstance(dft, Interval) else super().encode_default(dft)
 
 
-def _linked(value: Any) -> Any:
+def _link_families(value: Any) -> Any:
     """Return a schema with spec markers replaced by references, and generated titles removed."""
     if isinstance(value, list):
-        return [_linked(item) for item in value]
+        return [_link_families(item) for item in value]
     if not isinstance(value, dict):
         return value
     if FAMILY_KEY in value:
         rest = {key: item for key, item in value.items() if key not in {FAMILY_KEY, "title"}}
-        return {"$ref": f"#/$defs/{_key(value[FAMILY_KEY])}", **rest}
+        return {"$ref": f"#/$defs/{_definition_key(value[FAMILY_KEY])}", **rest}
     is_property_schema = "type" in value or "anyOf" in value or "const" in value
     return {
-        key: _linked(item)
+        key: _link_families(item)
         for key, item in value.items()
         if not (key == "title" and is_property_schema and isinstance(item, str) and "properties" not in value)
     }

@@ -15,26 +15,26 @@ from typing import Any, Final
 
 from pydantic_core import ValidationError
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest, shown
-from psgdsim.base.system.files import why_unreadable
-from psgdsim.base.wording import for_caller
-from psgdsim.scenario.checks import broken_rules
-from psgdsim.scenario.examples import bundled, examples, use_bundled_files
+from psgdsim.base.errors import PsgdsimError, ScenarioError, format_value, name_hint
+from psgdsim.base.system.files import read_error_reason
+from psgdsim.base.wording import cli_or_python
+from psgdsim.scenario.checks import field_conflicts
+from psgdsim.scenario.examples import bundled_file, examples, use_bundled_files
 from psgdsim.scenario.parts.families import import_installed_plugins, import_plugin
 from psgdsim.scenario.parts.reloading import drop_edited, import_dropped, prefer_plugins
-from psgdsim.scenario.reading.diagnostics import Problem, problems_of, scenario_error
-from psgdsim.scenario.reading.objects import WithObjects, held_objects, homes, known
+from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
+from psgdsim.scenario.reading.objects import SourceWithObjects, anonymous_objects, object_modules, registering_objects
 from psgdsim.scenario.reading.overrides import apply_overrides, section_of
-from psgdsim.scenario.reading.own_parts import is_current
+from psgdsim.scenario.reading.own_parts import is_code_current
 from psgdsim.scenario.reading.script_text import read_script_as_written
 from psgdsim.scenario.reading.spelling import resolve_names, respell, respell_top
 from psgdsim.scenario.schema import Scenario
-from psgdsim.scenario.script import broken_script_rules
-from psgdsim.scenario.yaml.document import Document
+from psgdsim.scenario.script import script_key_conflicts
+from psgdsim.scenario.yaml.document import YamlDocument
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse
 from psgdsim.scenario.yaml.writer import without_numpy, write
 
-MAX_NEIGHBOURS: Final = 20
+MAX_SUGGESTED_FILES: Final = 20
 """The maximum number of similar file names suggested for a missing file."""
 
 INCLUDE: Final = "include"
@@ -61,8 +61,8 @@ def load(path: str | Path, overrides: Iterable[str] = ()) -> Scenario:
         ScenarioError: the file cannot be read, or is not a valid scenario; the message lists every problem
             with its file, line and column.
     """
-    path = _example(Path(path)) or path
-    return _resolve(parse(read_text(path), str(path)), overrides, Path(path).parent)
+    path = _example_path(Path(path)) or path
+    return _load_document(parse(read_text(path), str(path)), overrides, Path(path).parent)
 
 
 def loads(text: str, name: str = "<string>", overrides: Iterable[str] = ()) -> Scenario:
@@ -79,7 +79,7 @@ def loads(text: str, name: str = "<string>", overrides: Iterable[str] = ()) -> S
     Raises:
         ScenarioError: as `load`.
     """
-    return _resolve(parse(text, name), overrides)
+    return _load_document(parse(text, name), overrides)
 
 
 def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scenario:
@@ -103,49 +103,49 @@ def from_dict(mapping: Mapping[str, Any], overrides: Iterable[str] = ()) -> Scen
     """
     if not isinstance(mapping, Mapping):
         raise ScenarioError(f"expected a scenario as a mapping; got {type(mapping).__name__}")
-    return _resolve(_document_of(mapping), overrides)
+    return _load_document(_document_of(mapping), overrides)
 
 
-def read(source: Source | WithObjects, overrides: Sequence[str] = ()) -> Scenario:
+def read(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> Scenario:
     """Return the scenario in an object, a mapping or a file; overrides and errors are those of `load`."""
-    if isinstance(source, WithObjects):
+    if isinstance(source, SourceWithObjects):
         return read_as_written(source, overrides)[0]
     if isinstance(source, Scenario):
-        return _read_again(source, overrides, WithObjects(source, {}))
+        return _reload_scenario(source, overrides, SourceWithObjects(source, {}))
     if isinstance(source, Mapping):
         return from_dict(source, overrides=overrides)
     return load(Path(source), overrides=overrides)
 
 
-def read_as_written(source: Source | WithObjects, overrides: Sequence[str] = ()) -> tuple[Scenario, str]:
+def read_as_written(source: Source | SourceWithObjects, overrides: Sequence[str] = ()) -> tuple[Scenario, str]:
     """Return a scenario as `read` does, and its YAML with includes and overrides applied but no default filled in.
 
     The YAML has the standard spelling. A file that needs no change comes back as it is, with its comments.
     """
-    given = source if isinstance(source, WithObjects) else WithObjects(source, {})
-    source = given.source
+    wrapped = source if isinstance(source, SourceWithObjects) else SourceWithObjects(source, {})
+    source = wrapped.source
     if isinstance(source, Scenario):
-        found = _read_again(source, overrides, given)
-        return found, dump(found)
+        scenario = _reload_scenario(source, overrides, wrapped)
+        return scenario, dump(scenario)
     if isinstance(source, Mapping):
         document, folder = _document_of(source), None
     else:
-        path = _example(Path(source)) or Path(source)
+        path = _example_path(Path(source)) or Path(source)
         document, folder = parse(read_text(path), str(path)), path.parent
-    is_whole = folder is not None and not overrides and not given.objects and INCLUDE not in document.data
-    found = _resolve(document, overrides, folder, given)
-    return found, document.text if is_whole and not document.is_respelled else _text_of(document.data, found)
+    is_whole = folder is not None and not overrides and not wrapped.objects and INCLUDE not in document.data
+    scenario = _load_document(document, overrides, folder, wrapped)
+    return scenario, document.text if is_whole and not document.is_respelled else _raw_yaml(document.data, scenario)
 
 
-def _read_again(source: Scenario, overrides: Sequence[str], given: WithObjects) -> Scenario:
+def _reload_scenario(source: Scenario, overrides: Sequence[str], wrapped: SourceWithObjects) -> Scenario:
     """Return a scenario with overrides and objects applied, and with the current code of its parts."""
-    if not (overrides or given.objects) and is_current(source):
+    if not (overrides or wrapped.objects) and is_code_current(source):
         return source
-    objects = {**held_objects(source), **given.objects}
-    return _resolve(parse(dump(source), "<string>"), overrides, given=replace(given, objects=objects))
+    objects = {**anonymous_objects(source), **wrapped.objects}
+    return _load_document(parse(dump(source), "<string>"), overrides, wrapped=replace(wrapped, objects=objects))
 
 
-def _text_of(data: Mapping[str, Any], scenario: Scenario) -> str:
+def _raw_yaml(data: Mapping[str, Any], scenario: Scenario) -> str:
     """Return raw data as YAML; a key whose value holds objects, such as a finished spec, is taken from the scenario."""
     plain = {}
     for key, value in data.items():
@@ -156,8 +156,8 @@ def _text_of(data: Mapping[str, Any], scenario: Scenario) -> str:
     return write(plain)
 
 
-def _document_of(mapping: Mapping[str, Any]) -> Document:
-    return Document(data=without_numpy(copy.deepcopy(dict(mapping))))
+def _document_of(mapping: Mapping[str, Any]) -> YamlDocument:
+    return YamlDocument(data=without_numpy(copy.deepcopy(dict(mapping))))
 
 
 def dump(scenario: Scenario) -> str:
@@ -179,89 +179,96 @@ def read_text(path: str | Path) -> str:
         with file.open("rb") as stream:
             data = stream.read(MAX_NBYTES + 1)
     except FileNotFoundError:
-        raise ScenarioError(f"{path}: no such file{_neighbours(file)}") from None
+        raise ScenarioError(f"{path}: no such file{_missing_file_hint(file)}") from None
     except (OSError, ValueError) as error:
-        raise ScenarioError(f"{path}: cannot be read: {why_unreadable(path, error)}") from None
+        raise ScenarioError(f"{path}: cannot be read: {read_error_reason(path, error)}") from None
     return decode(data, str(path))
 
 
-def _example(path: Path) -> Path | None:
+def _example_path(path: Path) -> Path | None:
     """Return the bundled scenario that `path` names, unless `path` exists."""
     if path.exists():
         return None
-    return bundled(path) or examples().get(str(path))
+    return bundled_file(path) or examples().get(str(path))
 
 
-def _neighbours(file: Path) -> str:
+def _missing_file_hint(file: Path) -> str:
     """Return a hint that names similar scenario files, bundled or in the missing file's folder."""
     if file.stem in examples():
         command = f"`psgdsim run {file.stem}` runs it, and `psgdsim init {file.stem}` writes ./{file.stem}.yaml"
-        return f"; one of this name comes with psgdsim: {for_caller(command, f'pass just {file.stem!r}')}"
+        return f"; one of this name comes with psgdsim: {cli_or_python(command, f'pass just {file.stem!r}')}"
     if str(file) == file.stem and (close := difflib.get_close_matches(file.stem, examples(), 1, cutoff=0.9)):
         return f"; did you mean {close[0]!r}, which comes with psgdsim?"
     try:
-        names = sorted(each.name for each in file.parent.iterdir() if each.suffix in {".yaml", ".yml"})
+        names = sorted(entry.name for entry in file.parent.iterdir() if entry.suffix in {".yaml", ".yml"})
     except OSError:
         return f" (nor a folder {str(file.parent)!r})"
-    near = difflib.get_close_matches(file.name, names, MAX_NEIGHBOURS, cutoff=0.0)
-    return f"; {nearest(file.name, near)}" if names else ""
+    near = difflib.get_close_matches(file.name, names, MAX_SUGGESTED_FILES, cutoff=0.0)
+    return f"; {name_hint(file.name, near)}" if names else ""
 
 
-def _resolve(
-    document: Document, overrides: Iterable[str], folder: Path | None = None, given: WithObjects | None = None
+def _load_document(
+    document: YamlDocument,
+    overrides: Iterable[str],
+    folder: Path | None = None,
+    wrapped: SourceWithObjects | None = None,
 ) -> Scenario:
     """Return the scenario in a document, or raise all its problems at once; its plugins may lie in its folder."""
     import_installed_plugins()
     changes = list(overrides)
-    _include(document, folder or Path())
+    _expand_includes(document, folder or Path())
     for change in [change for change in changes if change.partition("=")[0].strip() == INCLUDE]:
         changes.remove(change)
         apply_overrides(document, [change])
-        _include(document, Path())
+        _expand_includes(document, Path())
     # Overrides of `plugins` come first, because the other overrides may name the plugins' parts.
-    of_plugins = [change for change in changes if section_of(change) == "plugins"]
-    apply_overrides(document, of_plugins)
+    plugin_changes = [change for change in changes if section_of(change) == "plugins"]
+    apply_overrides(document, plugin_changes)
     respell_top(document)
-    given = given or WithObjects(None, {})
-    given.put_into(document.data)
+    wrapped = wrapped or SourceWithObjects(None, {})
+    wrapped.insert_kinds(document.data)
     if problems := _import_plugins(document.data, folder, changes):  # before any errors about unknown kinds
         raise scenario_error(problems, document)
-    with known(document.data, given.objects):
-        apply_overrides(document, [change for change in changes if change not in of_plugins], respells=True)
+    with registering_objects(document.data, wrapped.objects):
+        apply_overrides(document, [change for change in changes if change not in plugin_changes], respells=True)
         respell(document)
-    given.complete(document.data)
-    with known(document.data, given.objects):  # an override may have named another object
+    wrapped.restore_kinds(document.data)
+    with registering_objects(document.data, wrapped.objects):  # an override may have named another object
         refused = resolve_names(document)
         read_script_as_written(document, folder)
         use_bundled_files(document.data)
-        found = _validated(document, refused)
-    given.readings.update(dict.fromkeys(document.notes.values()))
-    return found
+        scenario = _validate_document(document, refused)
+    wrapped.interpretations.update(dict.fromkeys(document.notes.values()))
+    return scenario
 
 
-def _validated(document: Document, refused: list[Problem]) -> Scenario:
+def _validate_document(document: YamlDocument, refused: list[ScenarioProblem]) -> Scenario:
     """Validate a document. The advice on a refused name replaces pydantic's error for that name."""
     _keep_labels(document)
-    if problems := [Problem(path, message, is_key=True) for path, message in broken_script_rules(document.data)]:
+    if problems := [
+        ScenarioProblem(path, message, is_key=True) for path, message in script_key_conflicts(document.data)
+    ]:
         raise scenario_error(problems, document)
     try:
-        found = Scenario.model_validate(document.data)
+        scenario = Scenario.model_validate(document.data)
         if not refused:
-            return found
+            return scenario
     except ValidationError as error:
-        problems = problems_of(error.errors(include_url=False), document.data)
+        problems = convert_errors(error.errors(include_url=False), document.data)
         # pydantic looks at the rules between fields only when every field is valid.
-        problems += [Problem(path, message) for path, message in broken_rules(document.data)]
-    places = [each.path for each in refused]
-    others = [each for each in problems if not any(each.path == place[: len(each.path)] for place in places)]
+        problems += [ScenarioProblem(path, message) for path, message in field_conflicts(document.data)]
+    places = [problem.path for problem in refused]
+    others = [
+        problem for problem in problems if not any(problem.path == place[: len(problem.path)] for place in places)
+    ]
     raise scenario_error([*refused, *others], document)
 
 
-def _keep_labels(document: Document) -> None:
+def _keep_labels(document: YamlDocument) -> None:
     """Take the names of a sweep's settings as they are written: `1.10` and `007` are labels, not numbers."""
     section = document.data.get("sweep")
     settings = section.get("settings") if isinstance(section, dict) else None
-    lists = {(label,): each for label, each in settings.items()} if isinstance(settings, dict) else {(): settings}
+    lists = {(label,): group for label, group in settings.items()} if isinstance(settings, dict) else {(): settings}
     for label, entries in lists.items():
         for i, entry in enumerate(entries if isinstance(entries, list) else ()):
             if isinstance(entry, dict) and type(entry.get("name")) in (int, float):
@@ -269,7 +276,7 @@ def _keep_labels(document: Document) -> None:
                 entry["name"] = written or entry["name"]
 
 
-def _include(document: Document, folder: Path, count: Iterator[int] | None = None) -> None:
+def _expand_includes(document: YamlDocument, folder: Path, count: Iterator[int] | None = None) -> None:
     """Replace `include` by the keys of the included files; the later of two equal keys wins."""
     if INCLUDE not in document.data:
         return
@@ -281,36 +288,36 @@ def _include(document: Document, folder: Path, count: Iterator[int] | None = Non
         try:
             text = _read_included(name, folder, next(count))
         except ScenarioError as error:
-            raise scenario_error([Problem((INCLUDE,), str(error))], document) from None
+            raise scenario_error([ScenarioProblem((INCLUDE,), str(error))], document) from None
         other = parse(text, str(folder / name))
-        _include(other, (folder / name).parent, count)
+        _expand_includes(other, (folder / name).parent, count)
         for key in (key for key in other.data if key not in later):
             document.include(key, other)
 
 
 def _read_included(name: object, folder: Path, number: int) -> str:
     if not isinstance(name, str | Path):
-        raise ScenarioError(f"expected a file such as machine.yaml, or a list of files; got {shown(name)}")
+        raise ScenarioError(f"expected a file such as machine.yaml, or a list of files; got {format_value(name)}")
     if number > MAX_INCLUDED:
         raise ScenarioError(f"expected at most {MAX_INCLUDED} files in all; does {name} include itself?")
     return read_text(folder / name)
 
 
-def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Sequence[str]) -> list[Problem]:
+def _import_plugins(data: Mapping[str, Any], folder: Path | None, overrides: Sequence[str]) -> list[ScenarioProblem]:
     """Import the plugins that a raw scenario names and reload edited modules, before its specs are looked at."""
-    plugins = _plugins(data)
+    plugins = _plugin_names(data)
     prefer_plugins(plugins.values())
     dropped = drop_edited(plugins.values(), [data, overrides])
     problems = []
     for index, module in plugins.items():
         try:
-            import_plugin(module, folder, has_objects=module in homes(data))
+            import_plugin(module, folder, has_objects=module in object_modules(data))
         except PsgdsimError as error:
-            problems.append(Problem(("plugins", index), str(error)))
-    return problems or [Problem((), error) for error in import_dropped(dropped, [data, overrides])]
+            problems.append(ScenarioProblem(("plugins", index), str(error)))
+    return problems or [ScenarioProblem((), error) for error in import_dropped(dropped, [data, overrides])]
 
 
-def _plugins(data: Mapping[str, Any]) -> dict[int, str]:
+def _plugin_names(data: Mapping[str, Any]) -> dict[int, str]:
     """Return the valid module names among the plugins of a raw scenario, by their positions."""
     named = data.get("plugins")
     entries = enumerate(named if isinstance(named, list | tuple) else ())

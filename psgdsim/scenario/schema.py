@@ -19,26 +19,26 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.names import also_called
 from psgdsim.data.synthetic import NUM_IDS
 from psgdsim.models.base import Facts
-from psgdsim.scenario.checks import broken_rules, misfits
-from psgdsim.scenario.declarations import declarations_of, declared
-from psgdsim.scenario.disturbances.changes import Change
+from psgdsim.scenario.checks import field_conflicts, part_conflicts
+from psgdsim.scenario.declarations import declarations_of, keys_where
+from psgdsim.scenario.disturbances.changes import NetworkChange
 from psgdsim.scenario.disturbances.faults import Fault
 from psgdsim.scenario.fields import ScenarioFields
-from psgdsim.scenario.other_names import TOP_LEVEL
+from psgdsim.scenario.other_names import TOP_LEVEL_ALIASES
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.script import STAND_INS, misfits_of_script, with_stand_ins
-from psgdsim.scenario.spec import blame, custom, read_spec
-from psgdsim.scenario.yaml.document import Path
+from psgdsim.scenario.script import STAND_INS, script_conflicts, with_stand_ins
+from psgdsim.scenario.spec import custom_error, locate_error, read_spec
+from psgdsim.scenario.yaml.document import KeyPath
 from psgdsim.scenario.yaml.writer import write
 
 DEFAULT_OPTIMIZER: Final[dict[str, Any]] = {"kind": "sgd", "learning_rate": 0.001}
 """The `optimizer` of a scenario whose model brings its own; PyTorch has the same default learning rate."""
 
-USUAL_OPTIMIZER: Final[dict[str, Any]] = {"kind": "adamw", "learning_rate": 0.001}
+SIZED_MODEL_OPTIMIZER: Final[dict[str, Any]] = {"kind": "adamw", "learning_rate": 0.001}
 """The `optimizer` of a scenario whose model has no values; it sets only the memory and the size of checkpoints."""
 
 
-def _enough_samples(data: Mapping[str, Any]) -> dict[str, Any]:
+def _placeholder_data(data: Mapping[str, Any]) -> dict[str, Any]:
     """Return the `data` for a model without values, with enough samples for one step."""
     sizes = (
         [data.get("batch_size"), data.get("world_size")] if data.get("batch_size") else [data.get("global_batch_size")]
@@ -51,13 +51,13 @@ def _with_defaults_of_model(data: Any) -> Any:
     """Complete the raw data of a scenario whose model brings its own optimizer, or has no values."""
     if not isinstance(data, Mapping) or data.keys() >= {"data", "optimizer"}:
         return data
-    facts = _facts_of(data.get("model"))
+    facts = _model_facts(data.get("model"))
     if not facts.has_values:
-        return {"data": _enough_samples(data), "optimizer": USUAL_OPTIMIZER, **data}
+        return {"data": _placeholder_data(data), "optimizer": SIZED_MODEL_OPTIMIZER, **data}
     return data if facts.of_optimizer is None else {"optimizer": DEFAULT_OPTIMIZER, **data}
 
 
-def _facts_of(model: Any) -> Facts:
+def _model_facts(model: Any) -> Facts:
     try:
         facts: Facts = read_spec(FAMILIES["models"], model).build().facts
     except (ValueError, PsgdsimError):  # the model's own field reports it, and no other key should be blamed
@@ -65,7 +65,7 @@ def _facts_of(model: Any) -> Facts:
     return facts
 
 
-@also_called(keys=TOP_LEVEL)
+@also_called(keys=TOP_LEVEL_ALIASES)
 class Scenario(ScenarioFields):
     """The complete description of one experiment, the same in both modes."""
 
@@ -96,31 +96,31 @@ class Scenario(ScenarioFields):
 
     @model_validator(mode="before")
     @classmethod
-    def _completed(cls, data: Any) -> Any:
+    def _fill_defaults(cls, data: Any) -> Any:
         return _with_defaults_of_model(with_stand_ins(data))
 
     @model_serializer(mode="wrap")
-    def _as_written(self, write_all: SerializerFunctionWrapHandler) -> dict[str, Any]:
+    def _omit_stand_ins(self, write_all: SerializerFunctionWrapHandler) -> dict[str, Any]:
         left_out = () if self.script is None else STAND_INS
         return {name: value for name, value in write_all(self).items() if name not in left_out}
 
     @model_validator(mode="after")
-    def _fits_together(self) -> Scenario:
-        problems = broken_rules({name: getattr(self, name) for name in type(self).model_fields})
+    def _check_consistency(self) -> Scenario:
+        problems = field_conflicts({name: getattr(self, name) for name in type(self).model_fields})
         if not problems:
             try:
                 self._choose_automatic_parameters()
                 self.strategy.build().check(self.world_size, self.codec.build())
-                problems = list(misfits(self) if self.script is None else misfits_of_script(self))
+                problems = list(part_conflicts(self) if self.script is None else script_conflicts(self))
             except (ValueError, PsgdsimError) as error:
-                problems = [blame(str(error), ("strategy",), self.strategy, type(self).model_fields)]
+                problems = [locate_error(str(error), ("strategy",), self.strategy, type(self).model_fields)]
             if not (self.codec.build().has_fixed_size or self.script or self.model.build().has_values):
                 size = f"expected messages of one size with model {self.model.kind!r}, which has no values"
                 problems.append((("codec",), f"{size}; got {self.codec.kind!r}, whose messages depend on them"))
-            problems += list(self._broken_machine_rules()) or self._broken_event_rules()
+            problems += list(self._machine_conflicts()) or self._event_conflicts()
         if problems:
             details = [
-                InitErrorDetails(type=custom("rejected", message), loc=path, input=getattr(self, str(path[0])))
+                InitErrorDetails(type=custom_error("rejected", message), loc=path, input=getattr(self, str(path[0])))
                 for path, message in problems
             ]
             raise ValidationError.from_exception_data("Scenario", details)
@@ -128,12 +128,12 @@ class Scenario(ScenarioFields):
 
     def _choose_automatic_parameters(self) -> None:
         """Replace `auto` among the strategy's parameters, so that the resolved scenario shows what runs."""
-        given = self.strategy.parameters
+        parameters = self.strategy.parameters
         chosen = self.strategy.build().choose(self.world_size, self.codec.build())
-        changes = {name: value for name, value in chosen.items() if given.get(name) == "auto"}
-        vars(self)["strategy"] = replace(self.strategy, parameters={**given, **changes}, chosen=frozenset(changes))
+        changes = {name: value for name, value in chosen.items() if parameters.get(name) == "auto"}
+        vars(self)["strategy"] = replace(self.strategy, parameters={**parameters, **changes}, chosen=frozenset(changes))
 
-    def _broken_machine_rules(self) -> Iterator[tuple[Path, str]]:
+    def _machine_conflicts(self) -> Iterator[tuple[KeyPath, str]]:
         """Yield the conflicts between the ranks, the machines and the network."""
         try:
             self.hosts.check(self.topology.build(), self.num_ranks, self.num_servers)
@@ -144,30 +144,30 @@ class Scenario(ScenarioFields):
         if beyond:
             yield ("compute",), f"expected ranks of 0 to {self.world_size - 1}; got {beyond[0]}"
 
-    def _broken_event_rules(self) -> Iterator[tuple[Path, str]]:
+    def _event_conflicts(self) -> Iterator[tuple[KeyPath, str]]:
         """Yield the conflicts between changes or faults and the parts that they affect."""
         if not (self.changes or self.faults):
             return
         topology = self.hosts.place(self.topology.build(), self.num_servers).build(self.num_ranks)
         for name, specs in (("changes", self.changes), ("faults", self.faults)):
             for i, spec in enumerate(specs):
-                event: Change | Fault = spec.build()
+                event: NetworkChange | Fault = spec.build()
                 try:
                     if isinstance(event, Fault):
                         event.check_training(self)
                     event.check(topology, self.num_ranks)
                 except ValueError as error:
-                    yield blame(str(error), (name, i), spec)
+                    yield locate_error(str(error), (name, i), spec)
 
 
-NO_EFFECT: Final = declared(Scenario, lambda each: each.affects == "nothing")
-TIME_KEYS: Final = declared(Scenario, lambda each: each.affects == "clock")
-CONDITIONS: Final = TIME_KEYS | declared(Scenario, lambda each: each.is_condition)
-CHANGEABLE: Final = declared(Scenario, lambda each: each.on_resume != "fixed")
-STOP_RULES: Final = declared(Scenario, lambda each: each.on_resume == "stop rule")
-BATCH_TIME_KEYS: Final = declared(Scenario, lambda each: each.sets_batch_time)
-PLANNED: Final = declared(Scenario, lambda each: each.is_planned)
+NO_EFFECT_KEYS: Final = keys_where(Scenario, lambda key: key.affects == "nothing")
+TIME_KEYS: Final = keys_where(Scenario, lambda key: key.affects == "clock")
+CONDITION_KEYS: Final = TIME_KEYS | keys_where(Scenario, lambda key: key.is_condition)
+CHANGEABLE_ON_RESUME: Final = keys_where(Scenario, lambda key: key.on_resume != "fixed")
+STOP_RULES: Final = keys_where(Scenario, lambda key: key.on_resume == "stop rule")
+BATCH_TIME_KEYS: Final = keys_where(Scenario, lambda key: key.sets_batch_time)
+PLANNED_KEYS: Final = keys_where(Scenario, lambda key: key.is_planned)
 NULL_IN_REAL_MODE: Final = {
-    name: each.in_real_mode for name, each in declarations_of(Scenario).items() if each.in_real_mode
+    name: key.in_real_mode for name, key in declarations_of(Scenario).items() if key.in_real_mode
 }
 """The keys that real mode sets to null, each with a description of the behaviour there."""

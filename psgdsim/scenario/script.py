@@ -9,23 +9,23 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from psgdsim.base.errors import ScenarioError, StrategyError
-from psgdsim.base.registry import Part
+from psgdsim.base.registry import RegisteredPart
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.scenario.declarations import declarations_of
 from psgdsim.scenario.fields import Backend, ScenarioFields, Script
 from psgdsim.scenario.spec import PartSpec
-from psgdsim.scenario.yaml.document import Path
+from psgdsim.scenario.yaml.document import KeyPath
 from psgdsim.strategies.base import Strategy
 
 TIME_KEYS_OF_SCRIPT: Final = {"backend", "chunk"}
 """The keys of `Script` that change only the clock."""
 
 
-def of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
+def execution_settings(data: Mapping[str, Any]) -> dict[str, Any]:
     """Return the settings in a scenario's data that its script's record depends on, other than the rules to stop."""
-    own = {f"script.{key}": value for key, value in data["script"].items() if key not in TIME_KEYS_OF_SCRIPT}
-    return {"world_size": data["world_size"], "seed": data["seed"], **own}
+    settings = {f"script.{key}": value for key, value in data["script"].items() if key not in TIME_KEYS_OF_SCRIPT}
+    return {"world_size": data["world_size"], "seed": data["seed"], **settings}
 
 
 def script_of(scenario: ScenarioFields) -> Script:
@@ -52,7 +52,7 @@ STAND_INS: Final[Mapping[str, Any]] = {
     "model": {"kind": "sized", "parameters": 1},
     "data": {"kind": "none"},
     "optimizer": {"kind": "sgd", "learning_rate": 1.0},
-    "strategy": PartSpec(Part("strategy", "script", _script, Strategy, origin=__spec__), {}),
+    "strategy": PartSpec(RegisteredPart("strategy", "script", _script, Strategy, origin=__spec__), {}),
 }
 
 
@@ -72,17 +72,17 @@ def refuse_script(scenario: ScenarioFields) -> None:
         )
 
 
-def broken_script_rules(data: Mapping[str, Any]) -> Iterator[tuple[Path, str]]:
+def script_key_conflicts(data: Mapping[str, Any]) -> Iterator[tuple[KeyPath, str]]:
     """Yield a problem for each key of a raw scenario that the script replaces."""
     if data.get("script") is not None:
         for key in (key for key in STAND_INS if data.get(key) is not None):
             yield (key,), f"expected either script or {key}; got both: the script has its own; remove it, or write null"
 
 
-def misfits_of_script(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
+def script_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     """Yield the path and the message of each setting that a script cannot follow."""
-    yield from _misfits_of_section(scenario)
-    yield from _idle_keys(scenario)
+    yield from _section_conflicts(scenario)
+    yield from _unsupported_keys(scenario)
     if scenario.evaluate.seconds is not None:
         yield ("evaluate", "every"), "expected a number of steps with a script, such as '10 steps'"
     if scenario.max_steps == 0:
@@ -94,7 +94,7 @@ def misfits_of_script(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
             yield ("faults", i), f"{expected}, as a script's record has no other course; got {spec.kind}"
 
 
-def _idle_keys(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
+def _unsupported_keys(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     fields = type(scenario).model_fields
     for name, declared in declarations_of(type(scenario)).items():
         if declared.with_script and getattr(scenario, name) != fields[name].default:
@@ -107,7 +107,7 @@ def _idle_keys(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
             yield ("compute", name), "expected none with a script, whose own operations are counted"
 
 
-def _misfits_of_section(scenario: ScenarioFields) -> Iterator[tuple[Path, str]]:
+def _section_conflicts(scenario: ScenarioFields) -> Iterator[tuple[KeyPath, str]]:
     script = script_of(scenario)
     if script.path is not None and script.module is not None:
         yield ("script", "module"), "expected either path or module; got both"

@@ -26,30 +26,30 @@ from pydantic import (
 )
 from pydantic_core import CoreSchema, InitErrorDetails, PydanticCustomError, ValidationError, core_schema
 
-from psgdsim.base.errors import PsgdsimError, misspelt, nearest
+from psgdsim.base.errors import PsgdsimError, correct_typo, name_hint
 from psgdsim.base.factory_rng import seeded_if_imported
-from psgdsim.base.registry import REQUIRED, Family, Parameter, Part
+from psgdsim.base.registry import REQUIRED, PartParameter, PartRegistry, RegisteredPart
 from psgdsim.base.settings import Settings
-from psgdsim.base.xla.jit import keep_jitted
-from psgdsim.data.base import Dataset, DatasetPart, Demand, datasets, partitions
-from psgdsim.scenario.parts.families import BY_NAME, BY_PRODUCT
-from psgdsim.scenario.parts.limits import bounded, refuse_beyond_float32
-from psgdsim.scenario.parts.local_code import hold
-from psgdsim.scenario.yaml.document import Path
+from psgdsim.base.xla.jit import enable_jit_cache
+from psgdsim.data.base import DataDemand, Dataset, DatasetPart, datasets, partitions
+from psgdsim.scenario.parts.families import FAMILY_BY_NAME, FAMILY_BY_PRODUCT
+from psgdsim.scenario.parts.limits import refuse_beyond_float32, with_integer_limit
+from psgdsim.scenario.parts.local_code import pin_part_digest
+from psgdsim.scenario.yaml.document import KeyPath
 
 PARTITION: Final = "partition"
 """The key of the partition's spec within the spec of a data set."""
 
-SHARED: Final = frozenset({"model", "optimizer", "schedule", "codec"})
+CACHED_FAMILIES: Final = frozenset({"model", "optimizer", "schedule", "codec"})
 """The families whose built-in parts are pure functions of their parameters."""
 
-SEEDED: Final = frozenset({"model", "dataset"})
+SEEDED_FAMILIES: Final = frozenset({"model", "dataset"})
 """The families whose user-defined factories may draw from the global random generators, as `random_split` does."""
 
-MAX_SHARED: Final = 64
+MAX_CACHED_PARTS: Final = 64
 """The number of such parts that are cached, together with their compiled functions."""
 
-MAX_SHARED_LENGTH: Final = 1000
+MAX_CACHED_LIST_LENGTH: Final = 1000
 """A part with a longer list parameter is rebuilt each time, because comparing the list costs more than it saves."""
 
 FAMILY_KEY: Final = "x-psgdsim-family"
@@ -66,7 +66,7 @@ class PartSpec:
         chosen: the parameters that were `auto`, and now hold the choice.
     """
 
-    part: Part
+    part: RegisteredPart
     parameters: Mapping[str, Any]
     chosen: frozenset[str] = field(default=frozenset(), compare=False, kw_only=True)
 
@@ -81,27 +81,27 @@ class PartSpec:
     def build(self, seed: int = 0) -> Any:
         """Call the factories of nested specs, then the part's own factory.
 
-        Compiled functions belong to a model, an optimizer or a codec (see `jit.jit_of`), so equal specs of
+        Compiled functions belong to a model, an optimizer or a codec (see `jit.cached_jit`), so equal specs of
         these return the same object if they are built in. A user-defined factory is called every time.
 
         Args:
-            seed: determines what a user-defined factory of `SEEDED` draws from the global generators.
+            seed: determines what a user-defined factory of `SEEDED_FAMILIES` draws from the global generators.
 
         Raises:
             ValueError: the factory rejects the combination of parameters.
         """
-        if not _is_shared(self):
+        if not _is_cacheable(self):
             with self._seeded(seed):
                 return self.build_anew()
-        return _shared(_Recipe(repr(self), tuple(spec.part for spec in specs_in(self)), self))
+        return _build_cached(_SpecCacheKey(repr(self), tuple(spec.part for spec in specs_in(self)), self))
 
     def _seeded(self, seed: int) -> AbstractContextManager[None]:
-        is_users = self.part.family in SEEDED and not _is_built_in(self.part)
+        is_users = self.part.family in SEEDED_FAMILIES and not _is_built_in(self.part)
         return seeded_if_imported(seed, self.part.family) if is_users else nullcontext()
 
     def build_anew(self) -> Any:
         """Build a new object, bypassing the cache."""
-        return self.part.build(**{name: _build(value) for name, value in self.parameters.items()})
+        return self.part.build(**{name: _build_nested(value) for name, value in self.parameters.items()})
 
     def document(self) -> dict[str, Any]:
         """Return the spec as plain data that reads back as an equal spec; quantities carry their units."""
@@ -123,7 +123,7 @@ class DataSpec(PartSpec):
     def __repr__(self) -> str:
         return f"{super().__repr__()} dealt out by {self.partition!r}"
 
-    def load(self, seed: int, *, as_batches: bool = False, demand: Demand | None = None) -> Dataset:
+    def load(self, seed: int, *, as_batches: bool = False, demand: DataDemand | None = None) -> Dataset:
         """Return the samples for a seed; the factory and its `load` draw from one sequence of random numbers.
 
         Args:
@@ -145,18 +145,18 @@ class DataSpec(PartSpec):
 
 
 @dataclass(frozen=True)
-class _Recipe:
+class _SpecCacheKey:
     """The cache key of a spec: its text and the parts that it uses."""
 
     text: str
-    parts: tuple[Part, ...]
+    parts: tuple[RegisteredPart, ...]
     spec: PartSpec = field(compare=False)
 
 
-@lru_cache(maxsize=MAX_SHARED)
-def _shared(recipe: _Recipe) -> Any:
+@lru_cache(maxsize=MAX_CACHED_PARTS)
+def _build_cached(recipe: _SpecCacheKey) -> Any:
     built = recipe.spec.build_anew()
-    keep_jitted(built)
+    enable_jit_cache(built)
     return built
 
 
@@ -166,44 +166,44 @@ def specs_in(value: Any) -> Iterator[PartSpec]:
         yield value
         value = [*value.parameters.values(), value.partition if isinstance(value, DataSpec) else None]
     if isinstance(value, list | tuple | Mapping):
-        for each in value.values() if isinstance(value, Mapping) else value:
-            yield from specs_in(each)
+        for item in value.values() if isinstance(value, Mapping) else value:
+            yield from specs_in(item)
 
 
-def is_outdated(part: Part) -> bool:
+def is_outdated(part: RegisteredPart) -> bool:
     """Whether a registered part has been defined again or removed since a spec was read."""
-    family = BY_NAME.get(part.family)
+    family = FAMILY_BY_NAME.get(part.family)
     if family is None or part.is_built_in or not part.name.isidentifier():  # an object is not registered
         return False
     return family.get(part.name) != part
 
 
-def _is_built_in(part: Part) -> bool:
+def _is_built_in(part: RegisteredPart) -> bool:
     home: str = getattr(part.factory, "__globals__", {}).get("__name__", "")  # for a wrapper, its own module
     return home.startswith("psgdsim.")
 
 
-def _is_shared(value: Any) -> bool:
+def _is_cacheable(value: Any) -> bool:
     """Whether everything built from a value, including nested specs, may be cached."""
     if isinstance(value, PartSpec):
-        is_ours = value.part.family in SHARED and _is_built_in(value.part)
-        return is_ours and all(map(_is_shared, value.parameters.values()))
+        is_ours = value.part.family in CACHED_FAMILIES and _is_built_in(value.part)
+        return is_ours and all(map(_is_cacheable, value.parameters.values()))
     if isinstance(value, list | tuple):
-        return len(value) <= MAX_SHARED_LENGTH and all(map(_is_shared, value))
-    return not isinstance(value, dict) or all(map(_is_shared, value.values()))
+        return len(value) <= MAX_CACHED_LIST_LENGTH and all(map(_is_cacheable, value))
+    return not isinstance(value, dict) or all(map(_is_cacheable, value.values()))
 
 
-def _build(value: Any) -> Any:
+def _build_nested(value: Any) -> Any:
     if isinstance(value, PartSpec):
         return value.build()
     if isinstance(value, list | tuple):
-        return type(value)(_build(item) for item in value)
+        return type(value)(_build_nested(item) for item in value)
     if isinstance(value, dict):
-        return {key: _build(item) for key, item in value.items()}
+        return {key: _build_nested(item) for key, item in value.items()}
     return value
 
 
-def read_spec(family: Family, value: object) -> PartSpec:
+def read_spec(family: PartRegistry, value: object) -> PartSpec:
     """Validate the spec of a part.
 
     Args:
@@ -220,59 +220,61 @@ def read_spec(family: Family, value: object) -> PartSpec:
     if isinstance(value, PartSpec):
         is_current = not any(is_outdated(spec.part) for spec in specs_in(value))
         return value if is_current else read_spec(family, value.document())
-    kind, parameters = _split(family, value)
+    kind, parameters = _split_spec(family, value)
     if kind not in family:
-        raise _at(
+        raise _error_at_key(
             "kind",
             kind,
             "no_such_kind",
-            f"no {family.name} is called {kind!r}; {nearest(kind, _names(family))}",
+            f"no {family.name} is called {kind!r}; {name_hint(kind, _part_names(family))}",
         )
     part = family[kind]
-    hold(part)
+    pin_part_digest(part)
     fields = dict(parameters_model(part).model_validate(parameters))
     refuse_beyond_float32(parameters)
     if family is datasets:
         partition = fields.pop(PARTITION)
-        return _checked(DataSpec(part, fields, partition))
-    return _checked(PartSpec(part, fields))
+        return _check_by_building(DataSpec(part, fields, partition))
+    return _check_by_building(PartSpec(part, fields))
 
 
-def _split(family: Family, value: object) -> tuple[str, dict[str, Any]]:
+def _split_spec(family: PartRegistry, value: object) -> tuple[str, dict[str, Any]]:
     """Return the kind and the parameters that a raw spec holds."""
     if not isinstance(value, Mapping):
-        raise custom("expected", f"expected the {family.name}'s name, or a mapping with a kind and its parameters")
+        raise custom_error(
+            "expected", f"expected the {family.name}'s name, or a mapping with a kind and its parameters"
+        )
     shorthand = shorthand_kind(family, value)
     if shorthand is not None:
         return shorthand, dict(value)
     if "kind" not in value:
-        raise _at(
+        raise _error_at_key(
             "kind",
             value,
             "required",
-            f"required: which {family.name} it is; valid: {', '.join(_names(family))}",
+            f"required: which {family.name} it is; valid: {', '.join(_part_names(family))}",
         )
     if not isinstance(value["kind"], str):
-        raise _at("kind", value["kind"], "expected", f"expected the {family.name}'s name")
+        raise _error_at_key("kind", value["kind"], "expected", f"expected the {family.name}'s name")
     return value["kind"], {key: item for key, item in value.items() if key != "kind"}
 
 
-def shorthand_kind(family: Family, value: Mapping[str, Any]) -> str | None:
+def shorthand_kind(family: PartRegistry, value: Mapping[str, Any]) -> str | None:
     """Return the kind of a spec written in shorthand, or None if it is not in shorthand.
 
     A mapping is shorthand for a part if its only key names both the part and one of its parameters: `{layers: ...}`.
     """
-    names = [key for key in value if key in family and any(each.name == key for each in family[key].parameters)]
+    names = [key for key in value if key in family and any(param.name == key for param in family[key].parameters)]
     return names[0] if len(value) == 1 and names else None
 
 
-def _at(key: str, value: object, kind: str, message: str) -> ValidationError:
+def _error_at_key(key: str, value: object, kind: str, message: str) -> ValidationError:
     """Return the error for one key of a mapping."""
-    details = InitErrorDetails(type=custom(kind, message), loc=(key,), input=value)
+    details = InitErrorDetails(type=custom_error(kind, message), loc=(key,), input=value)
     return ValidationError.from_exception_data("spec", [details])
 
 
-def custom(kind: str, message: str) -> PydanticCustomError:
+def custom_error(kind: str, message: str) -> PydanticCustomError:
     """Return a pydantic error with a preformatted message.
 
     Args:
@@ -282,22 +284,22 @@ def custom(kind: str, message: str) -> PydanticCustomError:
     return PydanticCustomError(kind, "{message}", {"message": message})
 
 
-def _names(family: Family) -> list[str]:
+def _part_names(family: PartRegistry) -> list[str]:
     return [part.name for part in family]
 
 
-def _checked(spec: PartSpec) -> PartSpec:
+def _check_by_building(spec: PartSpec) -> PartSpec:
     """Return the spec if its factory accepts it."""
     try:
         spec.build()
     except (ValueError, PsgdsimError) as error:
-        path, message = blame(str(error), (), spec)
-        details = InitErrorDetails(type=custom("rejected", message), loc=path, input=spec.parameters)
+        path, message = locate_error(str(error), (), spec)
+        details = InitErrorDetails(type=custom_error("rejected", message), loc=path, input=spec.parameters)
         raise ValidationError.from_exception_data("spec", [details]) from None
     return spec
 
 
-def blame(message: str, path: Path, spec: PartSpec, others: Iterable[str] = ()) -> tuple[Path, str]:
+def locate_error(message: str, path: KeyPath, spec: PartSpec, others: Iterable[str] = ()) -> tuple[KeyPath, str]:
     """Split a part's error message into the path that it refers to and the remaining text.
 
     A part that rejects a parameter may begin its message with that name: `redundancy: expected at most 4; got 9`.
@@ -318,7 +320,7 @@ def blame(message: str, path: Path, spec: PartSpec, others: Iterable[str] = ()) 
 class SpecOf:
     """Marks a pydantic field that holds the spec of a part: `Annotated[PartSpec, SpecOf(codecs)]`."""
 
-    family: Family
+    family: PartRegistry
 
     def __get_pydantic_core_schema__(self, _source: Any, _handler: GetCoreSchemaHandler) -> CoreSchema:
         """Tell pydantic how to read and write the spec."""
@@ -353,40 +355,40 @@ class WordOrSpecOf(SpecOf):
         if isinstance(value, Mapping) and list(value) == ["kind"]:
             value = value["kind"]
         if not isinstance(value, str):
-            return read_spec(self.family, self.family.names.bare(value) or value)
+            return read_spec(self.family, self.family.names.parse_shorthand(value) or value)
         if value in self.words:
             return value
         if value in self.family:
             return read_spec(self.family, {"kind": value})
         valid = [*self.words, *(part.name for part in self.family if not part.is_built_in)]
-        own = f"your own needs `register_{self.family.name}`, and its module in `plugins`"
-        meant = misspelt(value, valid)
-        hint = own if meant is None else f"did you mean {meant!r}?"
-        raise custom("rejected", f"expected one of {', '.join(valid)}, or a matrix; got {value!r}; {hint}")
+        plugin_hint = f"your own needs `register_{self.family.name}`, and its module in `plugins`"
+        meant = correct_typo(value, valid)
+        hint = plugin_hint if meant is None else f"did you mean {meant!r}?"
+        raise custom_error("rejected", f"expected one of {', '.join(valid)}, or a matrix; got {value!r}; {hint}")
 
 
-_MODELS: Final = WeakKeyDictionary[Part, type[BaseModel]]()
+_PARAMETER_MODELS: Final = WeakKeyDictionary[RegisteredPart, type[BaseModel]]()
 """The cache of `parameters_model`, which must not keep a user's model or data alive."""
 
 
-def parameters_model(part: Part) -> type[BaseModel]:
+def parameters_model(part: RegisteredPart) -> type[BaseModel]:
     """Return the pydantic model of a part's parameters, made from its factory's signature.
 
     Raises:
         PsgdsimError: the signature cannot be read as a spec; the message names the parameter.
     """
-    if part not in _MODELS:
-        _MODELS[part] = _parameters_model(part)
-    return _MODELS[part]
+    if part not in _PARAMETER_MODELS:
+        _PARAMETER_MODELS[part] = _parameters_model(part)
+    return _PARAMETER_MODELS[part]
 
 
-def _parameters_model(part: Part) -> type[BaseModel]:
+def _parameters_model(part: RegisteredPart) -> type[BaseModel]:
     fields: dict[str, Any] = {}
     for parameter in part.parameters:
         _refuse_unreadable(part, parameter)
         default = ... if parameter.default is REQUIRED else parameter.default
         description = parameter.help or None
-        annotation = parameter.annotation if "seed" in parameter.name else bounded(parameter.annotation)
+        annotation = parameter.annotation if "seed" in parameter.name else with_integer_limit(parameter.annotation)
         fields[parameter.name] = (field_type(annotation), Field(default, description=description))
     if part.family == datasets.name:
         default_partition = Field(
@@ -396,7 +398,7 @@ def _parameters_model(part: Part) -> type[BaseModel]:
     return create_model(part.name, __base__=Settings, **fields)
 
 
-def _refuse_unreadable(part: Part, parameter: Parameter) -> None:
+def _refuse_unreadable(part: RegisteredPart, parameter: PartParameter) -> None:
     where = f"{part.family} {part.name!r} ({part.module}): parameter {parameter.name!r}"
     if parameter.annotation is REQUIRED:
         if part.supplied:
@@ -406,14 +408,14 @@ def _refuse_unreadable(part: Part, parameter: Parameter) -> None:
         raise PsgdsimError(f"{where} has no annotation; its type is what a scenario may write there")
     if parameter.name in {"kind", PARTITION} or parameter.name.startswith("_"):
         raise PsgdsimError(f"{where}: the name is reserved; choose another")
-    if type(parameter.default) in BY_PRODUCT:
+    if type(parameter.default) in FAMILY_BY_PRODUCT:
         raise PsgdsimError(f"{where}: a default cannot be a finished part; use None")
 
 
 def field_type(annotation: Any) -> Any:
     """Return the pydantic type for a factory's annotation: products become specs, tuples may be lists."""
-    if isinstance(annotation, type) and annotation in BY_PRODUCT:
-        return Annotated[PartSpec, SpecOf(BY_PRODUCT[annotation])]
+    if isinstance(annotation, type) and annotation in FAMILY_BY_PRODUCT:
+        return Annotated[PartSpec, SpecOf(FAMILY_BY_PRODUCT[annotation])]
     origin = get_origin(annotation)
     if origin is Annotated:
         inner, *metadata = get_args(annotation)
@@ -421,14 +423,14 @@ def field_type(annotation: Any) -> Any:
     if origin is Union and (marker := _word_or_spec(*get_args(annotation))):
         return Annotated[get_args(annotation)[0] | PartSpec, marker]
     if origin in _CONTAINERS:
-        arguments = tuple(each if each is Ellipsis else field_type(each) for each in get_args(annotation))
+        arguments = tuple(arg if arg is Ellipsis else field_type(arg) for arg in get_args(annotation))
         return _CONTAINERS[origin](arguments)
     return annotation
 
 
 def _word_or_spec(words: Any, product: Any, *others: Any) -> WordOrSpecOf | None:
     """Return the marker for the members of a union, if they are words and a `MatrixPart`."""
-    family = BY_PRODUCT.get(product) if isinstance(product, type) else None
+    family = FAMILY_BY_PRODUCT.get(product) if isinstance(product, type) else None
     if others or get_origin(words) is not Literal or family is None or not family.supplied:
         return None
     return WordOrSpecOf(family, get_args(words))

@@ -11,13 +11,13 @@ from typing import Any
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.compat.settings import former_settings
 from psgdsim.models.base import models
-from psgdsim.models.weights import run_of
+from psgdsim.models.weights import run_folder_of
 from psgdsim.scenario.yaml.reader import parse
 
 
 def scenario_data(folder: Path) -> Mapping[str, Any]:
     """Return the `scenario.yaml` of a run as plain data, which needs neither its plugins nor its files."""
-    return _parsed((folder / "scenario.yaml").read_text(encoding="utf-8"))
+    return _parse_cached((folder / "scenario.yaml").read_text(encoding="utf-8"))
 
 
 def resume_obstacle(folder: Path) -> str | None:
@@ -39,22 +39,22 @@ def has_personal_models(folder: Path) -> bool:
     return False
 
 
-def old_overrides(folder: Path) -> list[str]:
+def legacy_overrides(folder: Path) -> list[str]:
     """Return the overrides that keep the original behaviour of a run from an earlier release."""
-    return list(old_meanings(folder))
+    return list(legacy_override_notes(folder))
 
 
-def old_meanings(folder: Path) -> dict[str, str]:
-    """Return each of `old_overrides` with its explanation."""
+def legacy_override_notes(folder: Path) -> dict[str, str]:
+    """Return each of `legacy_overrides` with its explanation."""
     data = scenario_data(folder)
     if not all(isinstance(data.get(key), Mapping) for key in ("model", "strategy")):  # reading it reports this
         return {}
     kind = str(data["model"].get("kind"))
     is_foreign = kind not in models or models[kind].module.rpartition(".")[0] != "psgdsim.models"
-    has_run_weights = run_of(data["model"].get("weights")) is not None
+    has_run_weights = run_folder_of(data["model"].get("weights")) is not None
     return former_settings(data, folder, is_foreign=is_foreign, has_run_weights=has_run_weights)
 
 
 @lru_cache(maxsize=10_000)
-def _parsed(text: str) -> Mapping[str, Any]:
+def _parse_cached(text: str) -> Mapping[str, Any]:
     return dict(parse(text, "scenario.yaml").data)

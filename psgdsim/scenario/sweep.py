@@ -8,10 +8,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Final
 
-from psgdsim.base.errors import ScenarioError, nearest, shown
+from psgdsim.base.errors import ScenarioError, format_value, name_hint
 from psgdsim.base.tables.keyed import read_keyed
 from psgdsim.scenario.reading.spelling import standard_key, standard_setting
-from psgdsim.scenario.sweep_section import Settings, Sweep
+from psgdsim.scenario.sweep_section import Sweep, SweepSettings
 from psgdsim.scenario.yaml.writer import as_yaml
 
 NAME: Final = "name"
@@ -46,46 +46,50 @@ def as_overrides(sweep: Sweep, setting: Setting) -> list[str]:
     return [f"{key}={value}" for key, value in setting.items() if key not in labels]
 
 
-def combinations(sweep: Sweep, others: Mapping[str, Sequence[str]]) -> Iterator[Setting]:
+def combinations(sweep: Sweep, extra_axes: Mapping[str, Sequence[str]]) -> Iterator[Setting]:
     """Yield the settings of each run, except its seed.
 
     Args:
         sweep: the section of the scenario.
-        others: further axes, key -> values; they replace those of the grid. The label of a list selects from it.
+        extra_axes: further axes, key -> values; they replace those of the grid. The label of a list selects from it.
     """
     grid = {
         key: split_values(values, f"sweep.grid.{key}") if isinstance(values, str) else list(map(as_yaml, values))
         for key, values in sweep.grid.items()
     }
     lists = sweep.settings if isinstance(sweep.settings, dict) else {NAME: sweep.settings}
-    every = {label: _read(label, entries) for label, entries in lists.items() if entries}
-    chosen = {label: others[label] for label in every if label in others and _selects(label, every[label], others)}
-    settings = [_selected(label, entries, chosen.get(label)) for label, entries in every.items()]
-    axes = {key: values for key, values in standard_axes({**grid, **others}, chosen).items() if key not in chosen}
+    by_label = {label: _read_settings(label, entries) for label, entries in lists.items() if entries}
+    chosen = {
+        label: extra_axes[label]
+        for label in by_label
+        if label in extra_axes and _axis_selects(label, by_label[label], extra_axes)
+    }
+    settings = [_select_entries(label, entries, chosen.get(label)) for label, entries in by_label.items()]
+    axes = {key: values for key, values in standard_axes({**grid, **extra_axes}, chosen).items() if key not in chosen}
     _refuse_common_keys(settings)
-    for together in itertools.product(*settings):
-        merged = {key: value for setting in together for key, value in setting.items()}
+    for combination in itertools.product(*settings):
+        merged = {key: value for setting in combination for key, value in setting.items()}
         for values in itertools.product(*axes.values()):
             yield {**merged, **dict(zip(axes, values, strict=True))}
 
 
 def standard_axes(axes: Mapping[str, Sequence[str]], labels: Collection[str]) -> dict[str, Sequence[str]]:
     """Return axes with standard keys, which reports know. A label stays, even if it is another name of a key."""
-    found: dict[str, Sequence[str]] = {}
+    standard: dict[str, Sequence[str]] = {}
     for key, values in axes.items():
         if key in labels:
-            found[key] = values
+            standard[key] = values
         else:
-            found[standard_key(key)] = [standard_setting(key, value)[1] for value in values]
-    return found
+            standard[standard_key(key)] = [standard_setting(key, value)[1] for value in values]
+    return standard
 
 
-def _selects(label: str, entries: list[Setting], axes: Mapping[str, Sequence[str]]) -> bool:
+def _axis_selects(label: str, entries: list[Setting], axes: Mapping[str, Sequence[str]]) -> bool:
     """Whether an axis selects from a list; `name` may also give the scenario a new name."""
-    return label != NAME or any(each.get(NAME) in axes[NAME] for each in entries)
+    return label != NAME or any(entry.get(NAME) in axes[NAME] for entry in entries)
 
 
-def _selected(label: str, entries: list[Setting], names: Sequence[str] | None) -> list[Setting]:
+def _select_entries(label: str, entries: list[Setting], names: Sequence[str] | None) -> list[Setting]:
     """Return the entries whose name is in `names`; all entries if `names` is None.
 
     Raises:
@@ -93,14 +97,14 @@ def _selected(label: str, entries: list[Setting], names: Sequence[str] | None) -
     """
     if names is None:
         return entries
-    known = {each.get(label, "").strip("'") for each in entries}
+    known = {entry.get(label, "").strip("'") for entry in entries}
     wanted = {name.strip("'\"") for name in names}  # a name that looks like a number is in quotes
     if unknown := sorted(wanted - known):
-        raise ScenarioError(f"{label}: the sweep has no setting called {unknown[0]!r}; {nearest(unknown[0], known)}")
-    return [each for each in entries if each.get(label, "").strip("'") in wanted]
+        raise ScenarioError(f"{label}: the sweep has no setting called {unknown[0]!r}; {name_hint(unknown[0], known)}")
+    return [entry for entry in entries if entry.get(label, "").strip("'") in wanted]
 
 
-def _read(label: str, entries: Settings) -> list[Setting]:
+def _read_settings(label: str, entries: SweepSettings) -> list[Setting]:
     """Return the settings of a list or table, each with its name under the key `label`.
 
     Raises:
@@ -113,14 +117,16 @@ def _read(label: str, entries: Settings) -> list[Setting]:
         )
     if isinstance(entries, str):
         try:
-            found: list[dict[str, str]] = [row for _, row in read_keyed(entries, _keys(), MAX_NBYTES, MAX_SETTINGS)]
+            rows: list[dict[str, str]] = [
+                row for _, row in read_keyed(entries, _scenario_keys(), MAX_NBYTES, MAX_SETTINGS)
+            ]
         except ValueError as error:
             raise ScenarioError(f"{place}: {error}") from None
     else:
-        found = [{key: as_yaml(value) for key, value in entry.items()} for entry in entries]
+        rows = [{key: as_yaml(value) for key, value in entry.items()} for entry in entries]
     return [
         dict((label, value) if key == NAME else standard_setting(key, value) for key, value in setting.items())
-        for setting in found
+        for setting in rows
     ]
 
 
@@ -133,7 +139,7 @@ def _refuse_common_keys(lists: Sequence[Sequence[Setting]]) -> None:
 
 
 @cache
-def _keys() -> frozenset[str]:
+def _scenario_keys() -> frozenset[str]:
     from psgdsim.scenario.schema import Scenario
 
     return frozenset(Scenario.model_fields)
@@ -141,21 +147,21 @@ def _keys() -> frozenset[str]:
 
 def is_label(key: str) -> bool:
     """Whether a key is only a label of a setting, rather than a scenario key."""
-    return key == NAME or key.partition(".")[0] not in _keys()
+    return key == NAME or key.partition(".")[0] not in _scenario_keys()
 
 
-def telling_keys(settings: Sequence[Setting]) -> list[str]:
+def distinguishing_keys(settings: Sequence[Setting]) -> list[str]:
     """Return the keys that distinguish settings, except keys whose value follows from the labels."""
     keys = dict.fromkeys(key for setting in settings for key in setting)
     labels = list(filter(is_label, keys))
     names = [tuple(setting.get(label) for label in labels) for setting in settings]
     num_names = len({*names})
 
-    def tells(key: str) -> bool:
+    def distinguishes(key: str) -> bool:
         values = [setting.get(key) for setting in settings]
         return len({*values}) > 1 and (key in labels or len({*zip(names, values, strict=True)}) > num_names)
 
-    return list(filter(tells, keys))
+    return list(filter(distinguishes, keys))
 
 
 def read_assignments(assignments: Iterable[str], flag: str = "--set") -> dict[str, str]:
@@ -190,14 +196,14 @@ def split_values(text: str, place: str) -> list[str]:
         elif letter in _OPEN or letter in _CLOSE:
             depth += 1 if letter in _OPEN else -1
         elif letter == "," and depth == 0:
-            values += _each(text[start:i].strip(), place)
+            values += _expand_range(text[start:i].strip(), place)
             start = i + 1
     if quote or depth:
-        raise ScenarioError(f"{place}: expected every quote and bracket to be closed; got {shown(text)}")
+        raise ScenarioError(f"{place}: expected every quote and bracket to be closed; got {format_value(text)}")
     return values
 
 
-def _each(value: str, place: str) -> Iterable[str]:
+def _expand_range(value: str, place: str) -> Iterable[str]:
     if not value:
         raise ScenarioError(f"{place}: expected values between commas; one is empty")
     ends = _RANGE.fullmatch(value)

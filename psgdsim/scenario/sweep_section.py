@@ -8,7 +8,7 @@ from pydantic import Field
 
 from psgdsim.base.settings import Section
 
-Settings = list[dict[str, Any]] | str
+SweepSettings = list[dict[str, Any]] | str
 """A mapping for each run, or the file of a table with a row for each."""
 
 
@@ -18,7 +18,7 @@ class Sweep(Section):
     grid: dict[str, list[Any] | str] = Field(
         default={}, description="key -> its values, as a list or as on the command line: 1,2,4 or 2..9"
     )
-    settings: Settings | dict[str, Settings] = Field(
+    settings: SweepSettings | dict[str, SweepSettings] = Field(
         default=[],
         description="keys that change together: a list with a mapping for each run, a table with a row for each, or "
         "several of these by names of their own, which are combined",

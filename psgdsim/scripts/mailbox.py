@@ -14,12 +14,12 @@ from typing import Final
 VARIABLE: Final = "PSGDSIM_MAILBOX"
 """The environment variable that names the folder."""
 
-PERIOD: Final = 0.02
+POLL_INTERVAL: Final = 0.02
 """The interval between two checks for a message [s]."""
 
 
 @dataclass(frozen=True)
-class Mailbox:
+class FileMailbox:
     """The messages of all ranks, each under its sender and a name."""
 
     folder: Path
@@ -33,20 +33,20 @@ class Mailbox:
     def get(self, src: int, name: str) -> bytes | None:
         """Wait for a message and return it; None if the sender has ended without sending the message."""
         file = self.folder / f"from.{src}.{name}"
-        self.ask_for([src])
+        self.request_ranks([src])
         while not (file.exists() or (self.folder / f"ended.{src}").exists()):
-            time.sleep(PERIOD)
+            time.sleep(POLL_INTERVAL)
         return file.read_bytes() if file.exists() else None
 
     def close(self, src: int) -> None:
         """Tell the receivers that a rank sends no more."""
         (self.folder / f"ended.{src}").touch()
 
-    def ask_for(self, ranks: Iterable[int]) -> None:
+    def request_ranks(self, ranks: Iterable[int]) -> None:
         """Request the execution of the given ranks."""
         for rank in ranks:
             (self.folder / f"wanted.{rank}").touch()
 
-    def wanted(self) -> set[int]:
+    def requested_ranks(self) -> set[int]:
         """Return the ranks that were asked for."""
         return {int(file.suffix[1:]) for file in self.folder.glob("wanted.*")}

@@ -1,6 +1,7 @@
 """The messages between psgdsim and a rank's process, as lines of JSON on standard input and output.
 
-The process reads a `Job`. A further line asks it to stop after its step, and it exits at once when its input closes.
+The process reads a `ScriptJob`. A further line asks it to stop after its step, and it exits at once when its input
+closes.
 """
 
 from __future__ import annotations
@@ -11,11 +12,11 @@ from msgspec import Struct
 
 from psgdsim.scripts.record import RankRecord
 
-Engine = Literal["gloo", "fake", "own"]
+ScriptEngine = Literal["gloo", "fake", "own"]
 """The way values are computed: on the CPU over gloo, not at all, or on the script's own devices and back end."""
 
 
-class Job(Struct, frozen=True):
+class ScriptJob(Struct, frozen=True):
     """The script that a rank runs.
 
     Attributes:
@@ -32,14 +33,14 @@ class Job(Struct, frozen=True):
     target: str
     is_module: bool
     args: tuple[str, ...]
-    engine: Engine
+    engine: ScriptEngine
     max_steps: int | None
     seed: int
     variables: dict[str, str] = {}
     pretends_gpu: bool = False
 
 
-class Ending(Struct, frozen=True):
+class RankExit(Struct, frozen=True):
     """The exit status of a rank.
 
     Attributes:
@@ -52,12 +53,12 @@ class Ending(Struct, frozen=True):
     message: str = ""
 
 
-class Report(Struct):
+class WatcherReport(Struct):
     """A rank's activity since its previous report; only the last report has an `ending`.
 
     The first report of the rank that hosts the rendezvous has its `port`.
     """
 
     news: RankRecord
-    ending: Ending | None = None
+    ending: RankExit | None = None
     port: int | None = None

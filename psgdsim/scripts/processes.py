@@ -17,24 +17,24 @@ from psgdsim.base.system import signals
 from psgdsim.real.launchers import agent
 from psgdsim.real.launchers.agent_pool import AgentClient
 from psgdsim.real.launchers.launch import STOP_TIMEOUT
-from psgdsim.scripts.messages import Ending, Job, Report
+from psgdsim.scripts.messages import RankExit, ScriptJob, WatcherReport
 from psgdsim.scripts.record import RankRecord
 
-WATCHER: Final = ("-P", "-m", "psgdsim.scripts.watcher.main")
+WATCHER_ARGUMENTS: Final = ("-P", "-m", "psgdsim.scripts.watcher.main")
 """Python's arguments for a rank; with `-P`, a file of the working directory cannot hide the watcher's imports."""
 
-PERIOD: Final = 0.2
+POLL_INTERVAL: Final = 0.2
 """The longest time between two polls of the processes [s]."""
 
-GRACE: Final = 10.0
+STOP_GRACE: Final = 10.0
 """How long the other ranks may take to stop once one has, and how long a rank may take to exit [s]."""
 
-ECHO: Final = 1.0
+FAILURE_GRACE: Final = 1.0
 """How long to wait after an error for the others' reports: their last steps, and perhaps the error's cause [s]."""
 
 _PEER_IS_GONE: Final = ("closed by peer", "reset by peer", "Broken pipe", "Connection was likely closed")
 
-MAX_SHOWN: Final = 40
+MAX_ERROR_LINES: Final = 40
 """The most lines of a traceback or of a rank's output in an error; the rest is in its file."""
 
 
@@ -76,19 +76,19 @@ class RankProcess:
         pid: the id of the process on its machine; None until the process has started.
     """
 
-    def __init__(self, rank: int, placement: RankPlacement, output: Path, reports: SimpleQueue[Report]) -> None:
+    def __init__(self, rank: int, placement: RankPlacement, output: Path, reports: SimpleQueue[WatcherReport]) -> None:
         self.placement = placement
         self.output = output
         self.record = RankRecord(rank)
-        self.ending: Ending | None = None
+        self.ending: RankExit | None = None
         self.pid: int | None = None
         self.has_exited = Event()
         self._reports = reports
         self._partial_line = b""
         output.write_bytes(b"")
-        self._number = placement.agent.spawn([*placement.wrapper, *WATCHER], self._handle_event)
+        self._number = placement.agent.spawn([*placement.wrapper, *WATCHER_ARGUMENTS], self._handle_event)
 
-    def tell(self, line: bytes) -> None:
+    def write_stdin(self, line: bytes) -> None:
         """Write to the process's standard input, unless it has ended."""
         self.placement.agent.send(agent.StreamData(self._number, 0, line))
 
@@ -100,8 +100,8 @@ class RankProcess:
         if isinstance(event, agent.Spawned):
             self.pid = event.pid
         elif isinstance(event, agent.Ended):
-            ending = Ending("lost", event.reason or f"its process {_how_ended(event.exit_code)}")
-            self._reports.put(Report(RankRecord(self.record.rank), ending))
+            ending = RankExit("lost", event.reason or f"its process {_describe_exit(event.exit_code)}")
+            self._reports.put(WatcherReport(RankRecord(self.record.rank), ending))
             self.has_exited.set()
         elif event.descriptor == 1:
             self._read_reports(event.data)
@@ -113,10 +113,10 @@ class RankProcess:
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         for line in lines:
             with suppress(msgspec.MsgspecError):  # a `sitecustomize` may print before the watcher starts
-                self._reports.put(msgspec.json.decode(line, type=Report))
+                self._reports.put(msgspec.json.decode(line, type=WatcherReport))
 
 
-class Processes:
+class ScriptProcesses:
     """The processes that run a job on all or a subset of the ranks; a context manager.
 
     Args:
@@ -129,23 +129,23 @@ class Processes:
         ranks: the started processes, by rank.
     """
 
-    def __init__(self, job: Job, world_size: int, place_rank: PlaceRank, output: Path) -> None:
+    def __init__(self, job: ScriptJob, world_size: int, place_rank: PlaceRank, output: Path) -> None:
         self.ranks: dict[int, RankProcess] = {}
         self._job = job
         self._world_size = world_size
         self._place_rank = place_rank
         self._output = output
-        self._reports = SimpleQueue[Report]()
-        self._failures: list[tuple[int, Ending]] = []
+        self._reports = SimpleQueue[WatcherReport]()
+        self._failures: list[tuple[int, RankExit]] = []
         self._deadline = float("inf")
         self._must_stop = False
 
-    def __enter__(self) -> Processes:
+    def __enter__(self) -> ScriptProcesses:
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
         if error_type is None:  # exit handlers may still write files
-            _wait_for_exits([rank for rank in self.ranks.values() if rank.ending is not None], GRACE)
+            _wait_for_exits([rank for rank in self.ranks.values() if rank.ending is not None], STOP_GRACE)
         self._kill_all()
 
     def _kill_all(self) -> None:
@@ -162,12 +162,12 @@ class Processes:
             output = self._output / f"rank_{number}.txt"
             self.ranks[number] = RankProcess(number, self._place_rank(number), output, self._reports)
         for number in numbers if self._job.engine == "fake" else numbers[:1]:
-            self._give_job(number, {})
+            self._send_job(number, {})
 
-    def _give_job(self, number: int, more: Mapping[str, str]) -> None:
-        own = {**_rank_variables(number, self._world_size), **self.ranks[number].placement.variables, **more}
-        job = msgspec.structs.replace(self._job, variables=self._job.variables | own)
-        self.ranks[number].tell(msgspec.json.encode(job) + b"\n")
+    def _send_job(self, number: int, extra: Mapping[str, str]) -> None:
+        variables = {**_rank_variables(number, self._world_size), **self.ranks[number].placement.variables, **extra}
+        job = msgspec.structs.replace(self._job, variables=self._job.variables | variables)
+        self.ranks[number].write_stdin(msgspec.json.encode(job) + b"\n")
 
     # --- running ----------------------------------------------------------------------------------------------
 
@@ -176,9 +176,9 @@ class Processes:
         if not self._must_stop:
             self._must_stop = True
             for rank in self.ranks.values():
-                rank.tell(b"stop\n")
+                rank.write_stdin(b"stop\n")
 
-    def wait(self, look: Callable[[], None]) -> None:
+    def wait(self, on_poll: Callable[[], None]) -> None:
         """Gather reports until all ranks have ended; call `on_poll` after each report or `POLL_INTERVAL`.
 
         Raises:
@@ -187,25 +187,25 @@ class Processes:
         """
         while any(rank.ending is None for rank in self.ranks.values()) and time.monotonic() < self._deadline:
             with suppress(Empty):
-                self._take(self._reports.get(timeout=PERIOD))
-            look()
+                self._handle_report(self._reports.get(timeout=POLL_INTERVAL))
+            on_poll()
         self._raise_failure()
 
-    def _take(self, report: Report) -> None:
+    def _handle_report(self, report: WatcherReport) -> None:
         number = report.news.rank
         rank = self.ranks[number]
         rank.record.extend(report.news)
         if report.port is not None and self._job.engine != "fake":
             for other in self.ranks.keys() - {number}:
-                self._give_job(other, {"MASTER_PORT": str(report.port)})
+                self._send_job(other, {"MASTER_PORT": str(report.port)})
         if rank.ending is None and report.ending is not None:
             rank.ending = report.ending
             if report.ending.message:
                 self._failures.append((number, report.ending))
         if rank.ending is not None and rank.ending.message and not self._has_stopped:
-            self._deadline = min(self._deadline, time.monotonic() + ECHO)
+            self._deadline = min(self._deadline, time.monotonic() + FAILURE_GRACE)
         elif self._has_stopped and self._has_all_steps:
-            self._deadline = min(self._deadline, time.monotonic() + GRACE)
+            self._deadline = min(self._deadline, time.monotonic() + STOP_GRACE)
 
     @property
     def _has_all_steps(self) -> bool:
@@ -219,7 +219,7 @@ class Processes:
 
     def _raise_failure(self) -> None:
         """Raise the first failure that does not merely say that a peer is gone, or else the first of all."""
-        causes = [(number, ending) for number, ending in self._failures if not _is_echo(ending)]
+        causes = [(number, ending) for number, ending in self._failures if not _is_secondary_failure(ending)]
         failed = causes if causes or self._has_stopped else self._failures
         if not failed:
             return
@@ -227,26 +227,26 @@ class Processes:
         if ending.how == "refused":
             raise ScenarioError(f"script: rank {number}: {ending.message}")
         self._kill_all()  # the message quotes the last output, which may still be in transit
-        raise RankFailed(f"rank {number}", f"script {self._job.target}", _cause(self.ranks[number], ending))
+        raise RankFailed(f"rank {number}", f"script {self._job.target}", _failure_message(self.ranks[number], ending))
 
 
-def _how_ended(code: int) -> str:
+def _describe_exit(code: int) -> str:
     """Return an exit code in words."""
-    return f"was killed by {signals.name_of(-code)}" if code < 0 else f"exited with code {code}"
+    return f"was killed by {signals.signal_name(-code)}" if code < 0 else f"exited with code {code}"
 
 
-def _is_echo(ending: Ending) -> bool:
+def _is_secondary_failure(ending: RankExit) -> bool:
     return any(words in ending.message for words in _PEER_IS_GONE)
 
 
-def _cause(rank: RankProcess, ending: Ending) -> str:
+def _failure_message(rank: RankProcess, ending: RankExit) -> str:
     """Return a rank's traceback, or else how it has ended, with the end of its output."""
     lines = ending.message.splitlines()
     if len(lines) == 1:
-        printed = rank.output.read_text(encoding="utf-8", errors="replace").splitlines()[-MAX_SHOWN // 4 :]
+        printed = rank.output.read_text(encoding="utf-8", errors="replace").splitlines()[-MAX_ERROR_LINES // 4 :]
         lines += [f"  {line}" for line in printed if line != ending.message]
-    elif len(lines) > MAX_SHOWN:
-        lines[MAX_SHOWN // 2 : -MAX_SHOWN // 2] = ["  ..."]
+    elif len(lines) > MAX_ERROR_LINES:
+        lines[MAX_ERROR_LINES // 2 : -MAX_ERROR_LINES // 2] = ["  ..."]
     return "\n".join([*lines, f"its output is in {rank.output}"])
 
 

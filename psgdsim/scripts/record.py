@@ -13,12 +13,12 @@ import msgspec
 from msgspec import Meta, Struct
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 
 FILE: Final = "record.json"
 FORMAT: Final = 1
 
-MAIN: Final = 0
+MAIN_STREAM: Final = 0
 """The stream on which a script computes unless it chooses another."""
 
 Op = Literal[
@@ -37,9 +37,9 @@ Op = Literal[
 
 POINT_TO_POINT: Final = ("send", "recv")
 
-Whole = Annotated[int, Meta(ge=0)]
-Back = Annotated[int, Meta(ge=1)]
-Number = float | Literal["nan", "inf", "-inf"]
+NonNegativeInt = Annotated[int, Meta(ge=0)]
+BackReference = Annotated[int, Meta(ge=1)]
+JsonNumber = float | Literal["nan", "inf", "-inf"]
 """A value of the script; JSON has no numbers for the last three."""
 
 
@@ -57,10 +57,10 @@ class Compute(_Entry, frozen=True):
         launches: the number of kernels that a GPU would be given.
     """
 
-    flops: Whole
-    product_nbytes: Whole
-    other_nbytes: Whole
-    launches: Whole
+    flops: NonNegativeInt
+    product_nbytes: NonNegativeInt
+    other_nbytes: NonNegativeInt
+    launches: NonNegativeInt
 
 
 class Call(_Entry, frozen=True):
@@ -79,14 +79,14 @@ class Call(_Entry, frozen=True):
     """
 
     op: Op
-    group: Whole
-    nbytes: Whole
+    group: NonNegativeInt
+    nbytes: NonNegativeInt
     itemsize: Annotated[int, Meta(ge=1)]
-    line: Whole
-    stream: Whole = MAIN
-    peer: Whole = 0
+    line: NonNegativeInt
+    stream: NonNegativeInt = MAIN_STREAM
+    peer: NonNegativeInt = 0
     tag: int = 0
-    parts: tuple[Whole, ...] = ()
+    parts: tuple[NonNegativeInt, ...] = ()
 
 
 class Callback(_Entry, frozen=True):
@@ -98,35 +98,35 @@ class Callback(_Entry, frozen=True):
 class Wait(_Entry, frozen=True):
     """A stream waits for an earlier `Call` or `Callback`, counted backwards: 1 is the latest."""
 
-    back: Back
-    stream: Whole = MAIN
+    back: BackReference
+    stream: NonNegativeInt = MAIN_STREAM
 
 
 class Mark(_Entry, frozen=True):
     """A point in a stream that others can wait for, as a CUDA event is."""
 
-    stream: Whole
+    stream: NonNegativeInt
 
 
 class Follow(_Entry, frozen=True):
     """A stream waits for an earlier `Mark`, counted backwards."""
 
-    back: Back
-    stream: Whole
+    back: BackReference
+    stream: NonNegativeInt
 
 
 Entry = Compute | Call | Callback | Wait | Mark | Follow
-Pattern = tuple[Entry, ...]
+StepPattern = tuple[Entry, ...]
 
 
-class Group(Struct, frozen=True):
+class RecordedGroup(Struct, frozen=True):
     """A process group; all its members know it by the same name."""
 
     name: str
-    ranks: tuple[Whole, ...]
+    ranks: tuple[NonNegativeInt, ...]
 
 
-class Line(Struct, frozen=True):
+class SourceLine(Struct, frozen=True):
     """A line of the script that communicates.
 
     Attributes:
@@ -140,7 +140,7 @@ class Line(Struct, frozen=True):
     text: str
 
 
-class Step(Struct, omit_defaults=True):
+class RecordedStep(Struct, omit_defaults=True):
     """One step of one rank.
 
     Attributes:
@@ -152,20 +152,20 @@ class Step(Struct, omit_defaults=True):
         blocked: by index into `lines`, the time for which the process has waited [s].
     """
 
-    pattern: Whole
+    pattern: NonNegativeInt
     time: float
     seconds: list[float]
-    losses: list[Number | None] = []
-    samples: Whole = 0
+    losses: list[JsonNumber | None] = []
+    samples: NonNegativeInt = 0
     blocked: dict[int, float] = {}
 
 
-class Logged(Struct, omit_defaults=True):
+class LoggedMetrics(Struct, omit_defaults=True):
     """The values of a call of `psgdsim.log`, and the numbers of steps and of calls before it."""
 
-    step: Whole
-    values: dict[str, Number]
-    calls: Whole = 0
+    step: NonNegativeInt
+    values: dict[str, JsonNumber]
+    calls: NonNegativeInt = 0
 
 
 class RankRecord(Struct, omit_defaults=True):
@@ -186,18 +186,18 @@ class RankRecord(Struct, omit_defaults=True):
         rest: the entries after the last step, which are not timed; None if the script was cut short.
     """
 
-    rank: Whole
-    groups: list[Group] = []
-    lines: list[Line] = []
-    patterns: list[Pattern] = []
+    rank: NonNegativeInt
+    groups: list[RecordedGroup] = []
+    lines: list[SourceLine] = []
+    patterns: list[StepPattern] = []
     setup: list[Entry] = []
-    steps: list[Step] = []
-    logged: list[Logged] = []
+    steps: list[RecordedStep] = []
+    logged: list[LoggedMetrics] = []
     notes: list[str] = []
     device: str = ""
     has_missed_gpu: bool = False
-    peak_nbytes: Whole | None = None
-    rest: Step | None = None
+    peak_nbytes: NonNegativeInt | None = None
+    rest: RecordedStep | None = None
 
     @property
     def is_worker(self) -> bool:
@@ -205,21 +205,21 @@ class RankRecord(Struct, omit_defaults=True):
         return any(step.samples or step.losses for step in self.steps)
 
     @property
-    def busy_steps(self) -> list[Step]:
+    def busy_steps(self) -> list[RecordedStep]:
         """The rank's non-empty steps (in empty steps only other ranks work); all steps if all are empty."""
         return [step for step in self.steps if self.patterns[step.pattern]] or self.steps
 
-    def extend(self, news: RankRecord) -> None:
+    def extend(self, update: RankRecord) -> None:
         """Add a later report of the same rank."""
         for name in ("groups", "lines", "patterns", "setup", "steps", "logged", "notes"):
-            getattr(self, name).extend(getattr(news, name))
-        self.rest = news.rest or self.rest
-        self.device = news.device or self.device
-        self.has_missed_gpu |= news.has_missed_gpu
-        self.peak_nbytes = news.peak_nbytes or self.peak_nbytes
+            getattr(self, name).extend(getattr(update, name))
+        self.rest = update.rest or self.rest
+        self.device = update.device or self.device
+        self.has_missed_gpu |= update.has_missed_gpu
+        self.peak_nbytes = update.peak_nbytes or self.peak_nbytes
 
 
-class Record(Struct, kw_only=True):
+class ScriptRecord(Struct, kw_only=True):
     """The content of `record.json`.
 
     Attributes:
@@ -236,46 +236,46 @@ class Record(Struct, kw_only=True):
     has_values: bool
     torch: str
     ranks: Annotated[list[RankRecord], Meta(min_length=1)]
-    copies: list[Whole]
+    copies: list[NonNegativeInt]
 
     @property
     def num_steps(self) -> int:
         """The number of steps that all ranks have ended."""
-        return min(len(each.steps) for each in self.ranks)
+        return min(len(rank.steps) for rank in self.ranks)
 
     @property
     def workers(self) -> list[int]:
         """The ranks that compute gradients; all, if none is known to."""
-        is_worker = [own.is_worker for own in self.ranks]
+        is_worker = [rank.is_worker for rank in self.ranks]
         return [rank for rank, index in enumerate(self.copies) if is_worker[index] or not any(is_worker)]
 
 
-def flattened(entries: Iterable[Entry]) -> Iterator[Entry]:
+def flatten_entries(entries: Iterable[Entry]) -> Iterator[Entry]:
     """Yield the entries, each callback followed by its nested entries."""
     for entry in entries:
         yield entry
         if isinstance(entry, Callback):
-            yield from flattened(entry.entries)
+            yield from flatten_entries(entry.entries)
 
 
-def as_number(value: float) -> Number:
+def as_number(value: float) -> JsonNumber:
     """Return a value as the record keeps it; `float` reverses that."""
     if value != value:  # noqa: PLR0124 - NaN
         return "nan"
-    names: dict[float, Number] = {float("inf"): "inf", float("-inf"): "-inf"}
+    names: dict[float, JsonNumber] = {float("inf"): "inf", float("-inf"): "-inf"}
     return names.get(value, value)
 
 
-def write(record: Record, folder: Path) -> None:
+def write(record: ScriptRecord, folder: Path) -> None:
     """Write a record to a run folder."""
-    write_whole(folder / FILE, lambda file: file.write(msgspec.json.encode(record) + b"\n"))
+    write_atomically(folder / FILE, lambda file: file.write(msgspec.json.encode(record) + b"\n"))
 
 
-class _Header(Struct):
+class _RecordHeader(Struct):
     format: int
 
 
-def read(path: Path) -> Record:
+def read(path: Path) -> ScriptRecord:
     """Return the record in a file or in a run folder.
 
     Raises:
@@ -284,11 +284,13 @@ def read(path: Path) -> Record:
     file = path / FILE if path.is_dir() else path
     try:
         text = file.read_bytes().removeprefix(b"\xef\xbb\xbf")
-        found = msgspec.json.decode(text, type=_Header).format
-        if found != FORMAT:
-            raise ScenarioError(f"{file}: expected a record of format {FORMAT}; got {found}; a later psgdsim reads it")
-        record = msgspec.json.decode(text, type=Record)
-        _check(record)
+        version = msgspec.json.decode(text, type=_RecordHeader).format
+        if version != FORMAT:
+            raise ScenarioError(
+                f"{file}: expected a record of format {FORMAT}; got {version}; a later psgdsim reads it"
+            )
+        record = msgspec.json.decode(text, type=ScriptRecord)
+        _check_indices(record)
     except OSError as error:
         raise ScenarioError(f"{file}: {error.strerror}; expected the folder of a script's run, or its {FILE}") from None
     except (ValueError, RecursionError) as error:
@@ -296,30 +298,30 @@ def read(path: Path) -> Record:
     return record
 
 
-def _check(record: Record) -> None:
+def _check_indices(record: ScriptRecord) -> None:
     """Raise `ValueError` if an index points nowhere."""
     if len(record.copies) != record.world_size or max(record.copies) >= len(record.ranks):
         raise ValueError(f"copies: expected an index into ranks for each of {record.world_size} ranks")
-    for own in record.ranks:
-        if problem := next(_problems(own, record.world_size), None):
-            raise ValueError(f"rank {own.rank}: {problem}")
+    for rank in record.ranks:
+        if problem := next(_index_problems(rank, record.world_size), None):
+            raise ValueError(f"rank {rank.rank}: {problem}")
 
 
-def _problems(own: RankRecord, world_size: int) -> Iterator[str]:
-    if any(own.rank not in group.ranks or max(group.ranks) >= world_size for group in own.groups):
+def _index_problems(rank: RankRecord, world_size: int) -> Iterator[str]:
+    if any(rank.rank not in group.ranks or max(group.ranks) >= world_size for group in rank.groups):
         yield "a group lacks this rank, or has one that does not exist"
-    patterns = [list(flattened(entries)) for entries in own.patterns]
-    for call in (entry for entries in (*patterns, flattened(own.setup)) for entry in entries):
-        if isinstance(call, Call) and not _fits(call, own):
+    patterns = [list(flatten_entries(entries)) for entries in rank.patterns]
+    for call in (entry for entries in (*patterns, flatten_entries(rank.setup)) for entry in entries):
+        if isinstance(call, Call) and not _is_valid_call(call, rank):
             yield f"a call of {call.op} names a group, a peer or a line that does not exist"
     computes = [sum(isinstance(entry, Compute) for entry in entries) for entries in patterns]
-    for number, step in enumerate([*own.steps, *filter(None, [own.rest])], 1):
+    for number, step in enumerate([*rank.steps, *filter(None, [rank.rest])], 1):
         if step.pattern >= len(patterns) or len(step.seconds) != computes[step.pattern]:
             yield f"step {number} does not fit its pattern"
 
 
-def _fits(call: Call, own: RankRecord) -> bool:
-    if call.group >= len(own.groups) or call.line >= len(own.lines):
+def _is_valid_call(call: Call, rank: RankRecord) -> bool:
+    if call.group >= len(rank.groups) or call.line >= len(rank.lines):
         return False
-    size = len(own.groups[call.group].ranks)
+    size = len(rank.groups[call.group].ranks)
     return call.peer < size and len(call.parts) == (size if call.op == "all_to_all" else 0)

@@ -15,16 +15,16 @@ from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed, ScenarioE
 from psgdsim.base.log import logger
 from psgdsim.base.system.limits import machine_memory
 from psgdsim.base.system.memory import private_nbytes
-from psgdsim.base.system.signals import signals_to
+from psgdsim.base.system.signals import route_interrupts
 from psgdsim.scripts import copies, mailbox, rounds, servers
-from psgdsim.scripts.messages import Job
-from psgdsim.scripts.processes import PlaceRank, Processes
-from psgdsim.scripts.record import RankRecord, Record
+from psgdsim.scripts.messages import ScriptJob
+from psgdsim.scripts.processes import PlaceRank, ScriptProcesses
+from psgdsim.scripts.record import RankRecord, ScriptRecord
 
-LEAST_NBYTES: Final = 200e6
+MIN_PROCESS_NBYTES: Final = 200e6
 """The memory of a process that has imported PyTorch and made an optimizer, beside what processes share [byte]."""
 
-FULL: Final = 0.9
+MAX_MEMORY_SHARE: Final = 0.9
 """The processes are ended once they take this share of the machine's memory."""
 
 MEMORY_PERIOD: Final = 0.5
@@ -33,16 +33,16 @@ MEMORY_PERIOD: Final = 0.5
 MAX_EXECUTED: Final = 64
 """The most ranks that are executed without values."""
 
-WITHOUT_VALUES: Final = "lower world_size, or time it without values: script.values: false"
+MEMORY_ADVICE: Final = "lower world_size, or time it without values: script.values: false"
 
 
 def check_memory(num_ranks: int) -> None:
     """Raise `ScenarioError` if this machine cannot hold `num_ranks` processes, whatever the script is."""
-    if num_ranks * LEAST_NBYTES > FULL * machine_memory():
+    if num_ranks * MIN_PROCESS_NBYTES > MAX_MEMORY_SHARE * machine_memory():
         raise ScenarioError(
-            f"world_size: expected at most {int(FULL * machine_memory() // LEAST_NBYTES)}, because each rank of a "
-            f"script is a process of at least {LEAST_NBYTES / 1e9:g} GB, and this machine has "
-            f"{machine_memory() / 1e9:.3g} GB; got {num_ranks}: {WITHOUT_VALUES}"
+            f"world_size: expected at most {int(MAX_MEMORY_SHARE * machine_memory() // MIN_PROCESS_NBYTES)}, because each rank of a "
+            f"script is a process of at least {MIN_PROCESS_NBYTES / 1e9:g} GB, and this machine has "
+            f"{machine_memory() / 1e9:.3g} GB; got {num_ranks}: {MEMORY_ADVICE}"
         )
 
 
@@ -50,7 +50,7 @@ class NoStep(PsgdsimError):
     """A script has ended without a step."""
 
 
-class Recording:
+class ScriptRecorder:
     """One execution of a script.
 
     Args:
@@ -58,26 +58,31 @@ class Recording:
         world_size: the number of ranks.
         place_rank: returns where a rank starts.
         output: the folder for the ranks' output.
-        is_enough: gets the record after each new step, and returns whether to stop.
+        should_stop: gets the record after each new step, and returns whether to stop.
 
     Attributes:
         record: the record so far, also after an error; None until every rank has ended a step.
     """
 
     def __init__(
-        self, job: Job, world_size: int, place_rank: PlaceRank, output: Path, is_enough: Callable[[Record], bool]
+        self,
+        job: ScriptJob,
+        world_size: int,
+        place_rank: PlaceRank,
+        output: Path,
+        should_stop: Callable[[ScriptRecord], bool],
     ) -> None:
-        self.record: Record | None = None
+        self.record: ScriptRecord | None = None
         self._job = job
         self._world_size = world_size
         self._place_rank = place_rank
         self._output = output
-        self._is_enough = is_enough
-        self._latest: list[RankRecord] = []  # of the processes that were started last
+        self._should_stop = should_stop
+        self._latest_records: list[RankRecord] = []  # of the processes that were started last
         self._signum = 0
         self._num_steps = 0
-        self._has_enough = False
-        self._next_look = 0.0
+        self._is_stopping = False
+        self._next_memory_check = 0.0
         self._started: set[int] = set()
 
     def run(self) -> None:
@@ -86,7 +91,7 @@ class Recording:
         Raises:
             PsgdsimError: the script has failed, was refused or interrupted, or has made no step.
         """
-        with signals_to(self._interrupt):
+        with route_interrupts(self._interrupt):
             try:
                 self._attempt()
             except (RankFailed, NoStep, ScenarioError) as error:
@@ -96,22 +101,24 @@ class Recording:
 
     def _attempt(self) -> None:
         if self._job.engine == "fake":
-            self.record = self._without_values()
+            self.record = self._record_without_values()
         else:
-            self._execute(range(self._world_size), self._follow)
+            self._execute(range(self._world_size), self._update_record)
 
     def _may_need_gpu(self) -> bool:
         """Return whether the script has ended before its first step, after it was told that there is no GPU."""
-        return any(own.has_missed_gpu for own in self._latest) and not any(own.steps for own in self._latest)
+        return any(record.has_missed_gpu for record in self._latest_records) and not any(
+            record.steps for record in self._latest_records
+        )
 
-    def _attempt_with_gpu(self, without: PsgdsimError) -> None:
+    def _attempt_with_gpu(self, first_error: PsgdsimError) -> None:
         logger.info(f"script: {self._job.target} makes no step without a GPU; it starts again, and is told of one")
         self._job = replace(self._job, pretends_gpu=True)
         self._started = set()
         try:
             self._attempt()
         except PsgdsimError as error:
-            first = str(without).splitlines()[0]
+            first = str(first_error).splitlines()[0]
             if self.record is None and first not in str(error):  # the first cause may be the true one
                 error.add_note(f"without a GPU: {first}")
             raise
@@ -122,54 +129,54 @@ class Recording:
     def _execute(
         self,
         ranks: Sequence[int],
-        follow: Callable[[list[RankRecord]], bool],
-        more: Callable[[], Sequence[int]] = tuple,
+        on_progress: Callable[[list[RankRecord]], bool],
+        more_ranks: Callable[[], Sequence[int]] = tuple,
     ) -> list[RankRecord]:
         """Execute `ranks`, and any ranks that `more_ranks` returns meanwhile."""
-        with Processes(self._job, self._world_size, self._place_rank, self._output) as processes:
+        with ScriptProcesses(self._job, self._world_size, self._place_rank, self._output) as processes:
             processes.start(ranks)
-            records = self._latest = [rank.record for rank in processes.ranks.values()]
+            records = self._latest_records = [rank.record for rank in processes.ranks.values()]
 
-            def look() -> None:
-                self._check(processes)
-                if added := more():
+            def poll() -> None:
+                self._check_signal_and_memory(processes)
+                if added := more_ranks():
                     processes.start(added)
                     records.extend(processes.ranks[number].record for number in added)
-                if follow(records):
+                if on_progress(records):
                     processes.stop()
 
             try:
-                processes.wait(look)
+                processes.wait(poll)
             except RankFailed as error:  # what was changed for the script may be the cause
-                for note in dict.fromkeys(note for own in records for note in own.notes):
+                for note in dict.fromkeys(note for record in records for note in record.notes):
                     error.add_note(f"script: {note}")
                 raise
         is_fake = self._job.engine == "fake"
         if not is_fake:
-            _agree_on_steps(records)
-            follow(records)
-        for own in (own for own in records if not own.steps):
-            hint = "; a server without one needs values" if is_fake and any(each.steps for each in records) else ""
+            _align_steps(records)
+            on_progress(records)
+        for record in (record for record in records if not record.steps):
+            hint = "; a server without one needs values" if is_fake and any(other.steps for other in records) else ""
             raise NoStep(
-                f"script {self._job.target}: rank {own.rank} has ended without a step; expected it to call an "
+                f"script {self._job.target}: rank {record.rank} has ended without a step; expected it to call an "
                 f"optimizer's step, or backward with an update, in its own process{hint}; "
-                f"its output is in {processes.ranks[own.rank].output}"
+                f"its output is in {processes.ranks[record.rank].output}"
             )
         return records
 
-    def _follow(self, records: list[RankRecord]) -> bool:
+    def _update_record(self, records: list[RankRecord]) -> bool:
         """Keep the record so far, in which all ranks are copies of the first unless all are executed."""
-        num_steps = min(len(own.steps) for own in records)
+        num_steps = min(len(record.steps) for record in records)
         if num_steps <= self._num_steps:
             return False
         self._num_steps = num_steps
         is_whole = len(records) == self._world_size
-        self.record = self._record_of(records, [*range(len(records))] if is_whole else [0] * self._world_size)
-        self._has_enough = self._has_enough or self._is_enough(self.record)  # asking may take a simulation
-        return self._has_enough
+        self.record = self._build_record(records, [*range(len(records))] if is_whole else [0] * self._world_size)
+        self._is_stopping = self._is_stopping or self._should_stop(self.record)  # asking may take a simulation
+        return self._is_stopping
 
-    def _record_of(self, records: list[RankRecord], originals: list[int]) -> Record:
-        return Record(
+    def _build_record(self, records: list[RankRecord], originals: list[int]) -> ScriptRecord:
+        return ScriptRecord(
             world_size=self._world_size,
             has_values=self._job.engine != "fake",
             torch=metadata.version("torch"),
@@ -177,44 +184,44 @@ class Recording:
             copies=originals,
         )
 
-    def _check(self, processes: Processes) -> None:
+    def _check_signal_and_memory(self, processes: ScriptProcesses) -> None:
         if self._signum:
             raise Interrupted(self._signum)
-        if time.monotonic() < self._next_look:
+        if time.monotonic() < self._next_memory_check:
             return
-        self._next_look = time.monotonic() + MEMORY_PERIOD
+        self._next_memory_check = time.monotonic() + MEMORY_PERIOD
         pids = [rank.pid for rank in processes.ranks.values() if rank.placement.is_local and rank.pid is not None]
         nbytes = sum(map(private_nbytes, pids))
-        if nbytes > FULL * machine_memory():
+        if nbytes > MAX_MEMORY_SHARE * machine_memory():
             raise ScenarioError(
                 f"world_size: the {len(processes.ranks)} processes of {self._job.target} take {nbytes / 1e9:.3g} GB "
-                f"of this machine's {machine_memory() / 1e9:.3g} GB, so they were ended: {WITHOUT_VALUES}"
+                f"of this machine's {machine_memory() / 1e9:.3g} GB, so they were ended: {MEMORY_ADVICE}"
             )
 
     # --- without values ---------------------------------------------------------------------------------------
 
-    def _without_values(self) -> Record:
+    def _record_without_values(self) -> ScriptRecord:
         """Execute the first and the last rank, and then the ranks that those two cannot represent."""
         with TemporaryDirectory(prefix="psgdsim-") as folder:
             self._job = replace(self._job, variables=self._job.variables | {mailbox.VARIABLE: folder})
-            executed = self._execute_enough(mailbox.Mailbox(Path(folder)))
-        found = copies.originals(executed, self._world_size)
-        if len(found.ranks) == self._world_size:
-            _agree_on_steps(found.ranks)
-        found.ranks[0].notes += copies.unequal_work(executed, found)[:1]
-        return self._record_of(*found)
+            executed = self._execute_distinct_ranks(mailbox.FileMailbox(Path(folder)))
+        chosen = copies.find_representatives(executed, self._world_size)
+        if len(chosen.ranks) == self._world_size:
+            _align_steps(chosen.ranks)
+        chosen.ranks[0].notes += copies.unequal_work_warnings(executed, chosen)[:1]
+        return self._build_record(*chosen)
 
-    def _execute_enough(self, box: mailbox.Mailbox) -> list[RankRecord]:
+    def _execute_distinct_ranks(self, box: mailbox.FileMailbox) -> list[RankRecord]:
         def senders() -> list[int]:
-            return self._admit(box.wanted())
+            return self._admit_ranks(box.requested_ranks())
 
-        executed = self._execute(self._admit({0, self._world_size - 1}), self._follow_copies, senders)
+        executed = self._execute(self._admit_ranks({0, self._world_size - 1}), self._update_if_copies, senders)
         self._job = replace(self._job, max_steps=len(executed[0].steps))  # they may have been stopped
         while wanted := copies.ranks_to_execute(executed, self._world_size):
-            executed += self._execute(self._admit(wanted), lambda _: False, senders)
-        return sorted(executed, key=lambda own: own.rank)
+            executed += self._execute(self._admit_ranks(wanted), lambda _: False, senders)
+        return sorted(executed, key=lambda record: record.rank)
 
-    def _admit(self, ranks: set[int]) -> list[int]:
+    def _admit_ranks(self, ranks: set[int]) -> list[int]:
         """Mark ranks as started and return the new ranks; raise `ScenarioError` if there are too many."""
         new = sorted(ranks - self._started)
         self._started |= ranks
@@ -227,16 +234,16 @@ class Recording:
             check_memory(len(new))
         return new
 
-    def _follow_copies(self, records: list[RankRecord]) -> bool:
+    def _update_if_copies(self, records: list[RankRecord]) -> bool:
         """Follow the first rank while the last is its copy; otherwise the two are too few to be timed."""
-        first, last = records[0], max(records, key=lambda own: own.rank)
+        first, last = records[0], max(records, key=lambda record: record.rank)
         if min(len(first.steps), len(last.steps)) <= self._num_steps or not copies.is_copy(last, first):
             return False
-        is_enough = self._follow([replace(first, steps=first.steps[: len(last.steps)])])
+        should_stop = self._update_record([replace(first, steps=first.steps[: len(last.steps)])])
         self.record = None  # the other ranks may be no copies
-        return is_enough
+        return should_stop
 
 
-def _agree_on_steps(records: Sequence[RankRecord]) -> None:
+def _align_steps(records: Sequence[RankRecord]) -> None:
     rounds.align(records)
-    servers.follow_workers(records)
+    servers.align_with_workers(records)

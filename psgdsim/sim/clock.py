@@ -13,24 +13,24 @@ from simpy.events import NORMAL, URGENT
 from psgdsim.base.units import ROUNDING
 
 
-class Clock(simpy.Environment):
+class VirtualClock(simpy.Environment):
     """The clock of a run: SimPy's environment whose time is a plain attribute.
 
-    `agenda` is the heap of scheduled events; each entry begins with its time [s].
+    `event_heap` is the heap of scheduled events; each entry begins with its time [s].
     """
 
     now: float = 0.0
 
     def __init__(self) -> None:
         super().__init__(0.0)
-        self.agenda: list[tuple[float, Any, int, simpy.Event]] = self._queue
+        self.event_heap: list[tuple[float, Any, int, simpy.Event]] = self._queue
 
     def step(self) -> None:
         """Process the next event; raise its error if it failed and was not defused."""
-        if not self.agenda:
+        if not self.event_heap:
             raise EmptySchedule
-        time, _, _, event = heappop(self.agenda)
-        if time > self.now:  # rounding can put an event just before a time set by `at_written`
+        time, _, _, event = heappop(self.event_heap)
+        if time > self.now:  # rounding can put an event just before a time set by `call_first_at`
             self._now = self.now = time
         callbacks = event.callbacks
         event.callbacks = None  # type: ignore[assignment]  # SimPy's mark of a processed event
@@ -42,28 +42,28 @@ class Clock(simpy.Environment):
 
     def restart_at(self, time: float) -> None:
         """Drop all scheduled events, and set the time [s], which may be an earlier one."""
-        self.agenda.clear()
+        self.event_heap.clear()
         self._now = self.now = time
 
-    def at(self, time: float, action: Callable[[], None]) -> simpy.Event:
+    def call_at(self, time: float, action: Callable[[], None]) -> simpy.Event:
         """Call `action` at exactly `time` [s], immediately if that is now; return an event that fires then.
 
         Scheduling by a delay instead would introduce a rounding error.
         """
-        event = Signal(self)
+        event = ImmediateEvent(self)
         event.callbacks.append(lambda _: action())
         if time <= self.now:
             event.fire()
         else:
-            event.has_come()
-            heappush(self.agenda, (time, NORMAL, next(self._eid), event))
+            event.mark_triggered()
+            heappush(self.event_heap, (time, NORMAL, next(self._eid), event))
         return event
 
-    def soon(self, action: Callable[[], None]) -> None:
+    def call_soon(self, action: Callable[[], None]) -> None:
         """Call `action` at this time, after the events that are already due; never within this call."""
         self.timeout(0).callbacks.append(lambda _: action())
 
-    def at_written(self, time: float, action: Callable[[], None]) -> None:
+    def call_first_at(self, time: float, action: Callable[[], None]) -> None:
         """Call `action` at a time [s] written in a scenario, before all events computed for the same time.
 
         Sums of durations miss that time by rounding errors, so events within that tolerance run after the action, and
@@ -74,26 +74,26 @@ class Clock(simpy.Environment):
             self._now = self.now = max(self.now, time)
             action()
 
-        event = Signal(self)
+        event = ImmediateEvent(self)
         event.callbacks.append(reach)
-        event.has_come()
-        heappush(self.agenda, (time * (1 - ROUNDING), URGENT, next(self._eid), event))
+        event.mark_triggered()
+        heappush(self.event_heap, (time * (1 - ROUNDING), URGENT, next(self._eid), event))
 
 
-class Signal(simpy.Event):
+class ImmediateEvent(simpy.Event):
     """An event that can be fired synchronously within another event, without being scheduled.
 
     Its waiters resume before `fire` returns, so all state that they may read must be consistent before the call.
     """
 
-    def has_come(self, value: Any = None) -> None:
+    def mark_triggered(self, value: Any = None) -> None:
         """Mark the event as triggered; its callbacks run when the clock reaches it."""
         self._ok = True
         self._value = value
 
     def fire(self, value: Any = None) -> None:
         """Trigger the event and run its callbacks now."""
-        self.has_come(value)
+        self.mark_triggered(value)
         callbacks = self.callbacks
         self.callbacks = None  # type: ignore[assignment]
         for callback in callbacks:

@@ -11,39 +11,39 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.units import time_text
-from psgdsim.core.fast_paths import Exchange, Pattern
+from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import MAX_EVENTS
-from psgdsim.scenario.disturbances.changes import Background
+from psgdsim.scenario.disturbances.changes import BackgroundLoad
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways
-from psgdsim.sim.arrays.cluster import Census
-from psgdsim.sim.arrays.prices.schedules import SCHEDULED
-from psgdsim.sim.arrays.run import ArrayRun
-from psgdsim.sim.clock import Clock
+from psgdsim.sim.arrays.cluster import CallCounts
+from psgdsim.sim.arrays.prices.schedules import SCHEDULED_PATTERNS
+from psgdsim.sim.arrays.run import GroupClockRun
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.collectives.frames import ALL_TO_ALLS
 from psgdsim.sim.collectives.meetings import FEW_MEMBERS
-from psgdsim.sim.collectives.routes import Routes
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.collectives.routes import GroupRouteCache
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.strategies.symmetric import Symmetric
 from psgdsim.topologies.star import star
 
-PER_MESSAGE: Final = 1e-4
-PER_KERNEL: Final = 2e-5
-PER_ARRAY: Final = 6e-5
+MESSAGE_COST: Final = 1e-4
+KERNEL_COST: Final = 2e-5
+ARRAY_COST: Final = 6e-5
 """CPU seconds: of a message, of a call of a kernel, and of each array of the model in a step of a rank."""
 
-SLOW: Final = 10.0
+SLOW_RUN_SECONDS: Final = 10.0
 """A run that takes longer is announced [s]."""
 
 ROUNDS_TO_REPEAT: Final = 4
 """The rounds that are simulated if all others can be skipped."""
 
 
-def forecast(experiment: Experiment, obstacle: str) -> str | None:
+def slow_run_notice(experiment: Experiment, obstacle: str) -> str | None:
     """Return a notice if an event-driven run will be slow; the key `obstacle` ruled out the group clock."""
     num_steps = _num_simulated_steps(experiment)
     if experiment.world_size <= FEW_MEMBERS or num_steps == math.inf:
@@ -52,29 +52,35 @@ def forecast(experiment: Experiment, obstacle: str) -> str | None:
     if has_values and not isinstance(experiment.strategy.worker, Symmetric):
         return None
     num_arrays = len(experiment.clock_task.backward.leaf_nbytes)
-    if 2 * experiment.world_size**2 * num_arrays * num_steps * PER_MESSAGE < SLOW:  # a ring for each array, at worst
+    if (
+        2 * experiment.world_size**2 * num_arrays * num_steps * MESSAGE_COST < SLOW_RUN_SECONDS
+    ):  # a ring for each array, at worst
         return None
 
     rank_rounds = experiment.world_size * num_steps / experiment.strategy.steps.period
-    messages, num_kernels = _one_round(experiment)
+    messages, num_kernels = _count_round(experiment)
     num_messages = rank_rounds * messages.total()
-    seconds = PER_MESSAGE * num_messages
+    seconds = MESSAGE_COST * num_messages
     if experiment.timeline_steps == math.inf:  # writing a message's two events takes as long again
-        seconds += PER_MESSAGE * min(num_messages, MAX_EVENTS / 2)
+        seconds += MESSAGE_COST * min(num_messages, MAX_EVENTS / 2)
     if not has_values:
-        seconds += rank_rounds * (PER_KERNEL * num_kernels + PER_ARRAY * num_arrays * _unskipped(experiment))
-    if seconds < SLOW:
+        seconds += rank_rounds * (KERNEL_COST * num_kernels + ARRAY_COST * num_arrays * _num_unskipped(experiment))
+    if seconds < SLOW_RUN_SECONDS:
         return None
     key = obstacle or max(messages, key=messages.__getitem__, default="strategy")
-    what = f"some {_rounded(num_messages):,.0f} single messages" if num_messages else "the program of every rank"
-    return f"because of {key}, this run simulates {what}; that takes about {time_text(seconds, digits=1)}"
+    work = (
+        f"some {_round_to_one_digit(num_messages):,.0f} single messages"
+        if num_messages
+        else "the program of every rank"
+    )
+    return f"because of {key}, this run simulates {work}; that takes about {time_text(seconds, digits=1)}"
 
 
 def _may_skip(experiment: Experiment) -> bool:
     return not experiment.task.model.facts.has_values and ways.SKIPPING.applies(experiment)
 
 
-def _unskipped(experiment: Experiment) -> int:
+def _num_unskipped(experiment: Experiment) -> int:
     """Return the number of steps per round that a rank's program runs instead of skipping them."""
     period = experiment.strategy.steps.period
     return min(2, period) if _may_skip(experiment) and experiment.strategy.models.shard is None else period
@@ -90,85 +96,85 @@ def _num_simulated_steps(experiment: Experiment) -> float:
     return min(experiment.expected_steps, experiment.timeline_steps + watched)
 
 
-def _one_round(experiment: Experiment) -> tuple[Counter[str], int]:
+def _count_round(experiment: Experiment) -> tuple[Counter[str], int]:
     """Return a rank's single messages in a round, by the key that causes them, and its number of kernels."""
     period = experiment.strategy.steps.period
-    census = _probe(experiment)
-    if census is None:  # gossip sends between 2 and 2 lg N
+    counts = _probe_call_counts(experiment)
+    if counts is None:  # gossip sends between 2 and 2 lg N
         return Counter(strategy=experiment.world_size.bit_length()), 10 * period
     topology = experiment.topology.build(experiment.num_ranks)
-    routes = Routes(Network(Clock(), topology, experiment.scenario.network))
+    routes = GroupRouteCache(SimNetwork(VirtualClock(), topology, experiment.scenario.network))
     messages: Counter[str] = Counter()
-    for exchange, num in census.exchanges.items():
-        if key := _cause(experiment, routes, exchange):
+    for exchange, num in counts.exchanges.items():
+        if key := _no_shortcut_key(experiment, routes, exchange):
             messages[key] += num * _num_messages(exchange)
-        if (ring := _ring_of_leaders(exchange)) and (key := _cause(experiment, routes, ring)):
+        if (ring := _ring_of_leaders(exchange)) and (key := _no_shortcut_key(experiment, routes, ring)):
             messages[key] += num * ring.num_phases // exchange.group_size
-    return messages, census.num_kernels * _unskipped(experiment) // period
+    return messages, counts.num_kernels * _num_unskipped(experiment) // period
 
 
-def _probe(experiment: Experiment) -> Census | None:
+def _probe_call_counts(experiment: Experiment) -> CallCounts | None:
     if not isinstance(experiment.strategy.worker, Symmetric):
         return None
     scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None, "network": NetworkModel()})
     task = experiment.clock_task.derived(schedule=Schedule(1, experiment.strategy.steps.period))
     compute = replace(experiment.compute, is_steady=False)  # so that no step is skipped
     plain = replace(experiment, scenario=scenario, task=task, compute=compute, topology=star(None, 0.0))
-    run = ArrayRun(replace(plain, faults=(), changes=(), large=None, resumed=None), on_estimate=lambda _: None)
+    run = GroupClockRun(replace(plain, faults=(), changes=(), large=None, resumed=None), on_estimate=lambda _: None)
     try:
-        return run.census if run.run(keeps_series=False, is_checked=False).error is None else None
-    except Parted:
+        return run.call_counts if run.run(keeps_series=False, is_checked=False).error is None else None
+    except EngineNotApplicable:
         return None
 
 
-def _num_messages(exchange: Exchange) -> int:
+def _num_messages(exchange: CollectiveSpec) -> int:
     """Return about how many messages a member sends on average, except in a ring of leaders."""
     num_levels = len(exchange.ranks).bit_length() - 1
     by_pattern = {
-        Pattern.BROADCAST: 1,
-        Pattern.TREE_ALL_REDUCE: 2,
-        Pattern.LEADER_ALL_REDUCE: 2,
-        Pattern.PIPELINED_TREE_ALL_REDUCE: 4 * exchange.segments,
-        Pattern.RECURSIVE_DOUBLING_ALL_REDUCE: num_levels,
-        Pattern.HALVING_DOUBLING_ALL_REDUCE: 2 * num_levels,
-        Pattern.DIRECT_ALL_REDUCE: 2 * (len(exchange.ranks) - 1),
+        CollectivePattern.BROADCAST: 1,
+        CollectivePattern.TREE_ALL_REDUCE: 2,
+        CollectivePattern.LEADER_ALL_REDUCE: 2,
+        CollectivePattern.PIPELINED_TREE_ALL_REDUCE: 4 * exchange.segments,
+        CollectivePattern.RECURSIVE_DOUBLING_ALL_REDUCE: num_levels,
+        CollectivePattern.HALVING_DOUBLING_ALL_REDUCE: 2 * num_levels,
+        CollectivePattern.DIRECT_ALL_REDUCE: 2 * (len(exchange.ranks) - 1),
     }
     return 1 if exchange.chunk is not None else by_pattern.get(exchange.pattern, exchange.num_phases)
 
 
-def _ring_of_leaders(exchange: Exchange) -> Exchange | None:
-    if exchange.pattern is not Pattern.LEADER_ALL_REDUCE or len(exchange.ranks) <= exchange.group_size:
+def _ring_of_leaders(exchange: CollectiveSpec) -> CollectiveSpec | None:
+    if exchange.pattern is not CollectivePattern.LEADER_ALL_REDUCE or len(exchange.ranks) <= exchange.group_size:
         return None
-    return Exchange(Pattern.RING_ALL_REDUCE, exchange.ranks[:: exchange.group_size])
+    return CollectiveSpec(CollectivePattern.RING_ALL_REDUCE, exchange.ranks[:: exchange.group_size])
 
 
-def _cause(experiment: Experiment, routes: Routes, exchange: Exchange) -> str:
+def _no_shortcut_key(experiment: Experiment, routes: GroupRouteCache, exchange: CollectiveSpec) -> str:
     """Return the key that makes the members of a collective send its messages; empty if they do not."""
     tcp = experiment.scenario.network.tcp_model
     if exchange.chunk is not None:
         return "strategy.shard" if experiment.strategy.models.shard else ""
-    if exchange.pattern in SCHEDULED:  # only the group clock has a model of these
+    if exchange.pattern in SCHEDULED_PATTERNS:  # only the group clock has a model of these
         return "strategy"
     if tcp is not None and (tcp.slow_start or tcp.cross_traffic or not exchange.pattern.is_ring):
         return "network.tcp"
-    if routes.ways(exchange.ranks) is None:
+    if routes.ring_routes(exchange.ranks) is None:
         loopback = experiment.scenario.hosts.loopback
         return "hosts.loopback" if loopback.bandwidth and not loopback.per_rank else "topology"
-    return ways.SHORTCUTS.obstacle(experiment) or _other_cause(experiment, routes, exchange)
+    return ways.SHORTCUTS.blocking_key(experiment) or _other_no_shortcut_key(experiment, routes, exchange)
 
 
-def _other_cause(experiment: Experiment, routes: Routes, exchange: Exchange) -> str:
+def _other_no_shortcut_key(experiment: Experiment, routes: GroupRouteCache, exchange: CollectiveSpec) -> str:
     if experiment.large is not None and experiment.needs_order:
         return "timed_as with faults or on_peer_loss"
-    if any(isinstance(change, Background) for change in experiment.changes):
+    if any(isinstance(change, BackgroundLoad) for change in experiment.changes):
         return "changes"
     # A few members tell whether the links form a star; all of them would take a quadratic time.
-    some = exchange.ranks[:: max(1, len(exchange.ranks) // FEW_MEMBERS)]
+    sample = exchange.ranks[:: max(1, len(exchange.ranks) // FEW_MEMBERS)]
     fits = exchange.pattern.is_ring or (
-        exchange.pattern in ALL_TO_ALLS and routes.star(some) and routes.star(exchange.ranks[:3])
+        exchange.pattern in ALL_TO_ALLS and routes.star(sample) and routes.star(exchange.ranks[:3])
     )
     return "" if fits and len(exchange.ranks) > FEW_MEMBERS else "strategy"
 
 
-def _rounded(number: float) -> float:
+def _round_to_one_digit(number: float) -> float:
     return float(f"{number:.1g}")

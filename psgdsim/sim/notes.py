@@ -5,32 +5,32 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import NamedTuple
 
-from psgdsim.core.trace import Event, RankLog
+from psgdsim.core.trace import RankLog, TraceEvent
 
 
-class _Begun(NamedTuple):
+class _OpenEvent(NamedTuple):
     kind: str
     name: str
     start: float
     logs: Sequence[RankLog]
 
 
-class Notes:
+class DisturbanceLog:
     """Events that no program causes; network events belong to no rank.
 
-    `dropped` counts the network events beyond `max_events`.
+    `num_dropped` counts the network events beyond `max_events`.
     """
 
     def __init__(self, clock: Callable[[], float], max_events: int) -> None:
         self._clock = clock
         self._max_events = max_events
-        self._open: dict[Hashable, _Begun] = {}
-        self.network: list[Event] = []
-        self.dropped = 0
+        self._open: dict[Hashable, _OpenEvent] = {}
+        self.network_events: list[TraceEvent] = []
+        self.num_dropped = 0
 
     def begin(self, key: Hashable, kind: str, name: str, logs: Sequence[RankLog] = ()) -> None:
         """Record the start of a `fault` or `change` under `key`; without logs, it is a network event."""
-        self._open[key] = _Begun(kind, name, self._clock(), logs)
+        self._open[key] = _OpenEvent(kind, name, self._clock(), logs)
 
     def end(self, key: Hashable) -> None:
         """Record the end of an event, if it has started."""
@@ -41,10 +41,10 @@ class Notes:
             log.add_event(kind, name, start)
         if logs:
             return
-        if len(self.network) < self._max_events:
-            self.network.append(Event(kind, name, start, self._clock(), 0))
+        if len(self.network_events) < self._max_events:
+            self.network_events.append(TraceEvent(kind, name, start, self._clock(), 0))
         else:
-            self.dropped += 1
+            self.num_dropped += 1
 
     def end_all(self) -> None:
         """End all events that are still open when the run ends."""

@@ -7,7 +7,7 @@ from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ways import has_fluid_messages
 
 
-def check_simulated(experiment: Experiment) -> None:
+def check_sim_support(experiment: Experiment) -> None:
     """Raise `ScenarioError` if a simulation would ignore a setting."""
     scenario = experiment.scenario
     strategy = experiment.strategy

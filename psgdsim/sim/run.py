@@ -16,31 +16,36 @@ from psgdsim.base.errors import (
     ResumeMismatchError,
     ScenarioError,
     Standstill,
-    of_program,
-    told,
+    format_error,
+    wrap_program_error,
 )
 from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.xla.heap import keep_freed_memory
 from psgdsim.compat.checkpoints import has_former_calls, has_former_collectives
-from psgdsim.core.evaluation import Measures
+from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
-from psgdsim.core.trace import Engine, Journal, Outcome, Progress
+from psgdsim.core.trace import EngineName, Outcome, ProgressCallback, RunJournal
 from psgdsim.scenario import dump
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways
-from psgdsim.sim.arrays.run import ArrayRun
+from psgdsim.sim.arrays.run import GroupClockRun
 from psgdsim.sim.arrivals_first import run as arrivals_first
-from psgdsim.sim.forecast import forecast
-from psgdsim.sim.recovery.resuming import former_ends, is_of_vectorized, is_timed_otherwise, obstacle_of
-from psgdsim.sim.refusals import check_simulated
+from psgdsim.sim.forecast import slow_run_notice
+from psgdsim.sim.recovery.resuming import (
+    has_different_timing,
+    is_vectorized_checkpoint,
+    no_replay_reason,
+    previous_end_steps,
+)
+from psgdsim.sim.refusals import check_sim_support
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values import numbers, processes
-from psgdsim.sim.values.devices import Devices
-from psgdsim.sim.values.evaluations import Evaluations
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.values import processes, to_numpy
+from psgdsim.sim.values.devices import DeviceMesh
+from psgdsim.sim.values.evaluations import SimEvaluations
+from psgdsim.sim.values.shapes import ShapeBackend
 
 FEW_GRADIENTS: Final = 1_000
 """Above this many gradients, a faster engine repays its few compilations even with few ranks."""
@@ -55,7 +60,7 @@ MANY_NBYTES: Final = 2**31
 """Up to this size of all ranks' models [byte], the event-driven engine gives a PyTorch model the most cores."""
 
 
-class _Fallback(NamedTuple):
+class _EventDrivenFallback(NamedTuple):
     """A run that is left to the event-driven engine.
 
     Attributes:
@@ -67,11 +72,13 @@ class _Fallback(NamedTuple):
 
     experiment: Experiment
     obstacle: str = ""
-    abandoned_engine: Engine | None = None
+    abandoned_engine: EngineName | None = None
     failure: str = ""
 
 
-def run_sim(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome:
+def run_sim(
+    experiment: Experiment, progress: ProgressCallback | None = None, journal: RunJournal | None = None
+) -> Outcome:
     """Run an experiment in virtual time.
 
     Args:
@@ -84,7 +91,7 @@ def run_sim(experiment: Experiment, progress: Progress | None = None, journal: J
     """
     keep_freed_memory()
     outcome = _try_faster_engines(experiment, progress, journal)
-    if isinstance(outcome, _Fallback):
+    if isinstance(outcome, _EventDrivenFallback):
         outcome = _run_event_driven(outcome, progress, journal)
     if (host := experiment.task.model.host) is not None and host.device != "cpu":
         outcome.devices = [host.device]
@@ -97,17 +104,17 @@ def _add_fault_free_baseline(experiment: Experiment, outcome: Outcome) -> None:
     history = outcome.membership
     has_losses = history is not None or outcome.restarts is not None or experiment.times_checkpoints
     if outcome.error is None and has_losses:
-        calm = _without_faults(experiment, outcome)
-        if calm is not None and isinstance(calm.error, Interrupted):
-            outcome.error = calm.error
+        fault_free = _run_fault_free(experiment, outcome)
+        if fault_free is not None and isinstance(fault_free.error, Interrupted):
+            outcome.error = fault_free.error
         else:
-            outcome.calm = calm
+            outcome.calm = fault_free
     if history is not None and outcome.calm is not None:
         history.step_seconds = outcome.calm.time / experiment.num_steps(outcome.rows)
         history.end = outcome.time
 
 
-def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
+def _run_fault_free(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     """Run the same steps without faults and checkpoints; return None if that fails (the run reports why).
 
     After a signal, that outcome is incomplete and its `error` is `Interrupted`.
@@ -117,134 +124,145 @@ def _without_faults(experiment: Experiment, outcome: Outcome) -> Outcome | None:
     schedule = Schedule(experiment.task.schedule.steps_per_epoch, experiment.num_steps(outcome.rows))
     scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None})
     # Metrics take no time, but a program that computes some would need values.
-    measures = Measures(accountant=experiment.task.measures.accountant)
+    measures = MetricSet(accountant=experiment.task.measures.accountant)
     task = replace(experiment.task, schedule=schedule, measures=measures)
     undisturbed = replace(experiment, scenario=scenario, task=task, faults=(), resumed=None)
     if ways.GROUP_CLOCK.name in outcome.ways:
-        found = _on_group_clock(undisturbed, keeps_series=False)
-        if isinstance(found, Outcome):
-            return found
-    calm = _named("time only", Simulation(undisturbed, values=Shapes()).run(keeps_series=False))
-    if isinstance(calm.error, Interrupted | None):
-        return calm
+        result = _run_on_group_clock(undisturbed, keeps_series=False)
+        if isinstance(result, Outcome):
+            return result
+    fault_free = _label_engine("time only", Simulation(undisturbed, values=ShapeBackend()).run(keeps_series=False))
+    if isinstance(fault_free.error, Interrupted | None):
+        return fault_free
     if outcome.membership is not None:  # its history has an estimate, which the summary calls so
         return None
     logger.info("efficiency: the clock of this run depends on its values, so it is trained again without faults")
-    calm = _named("event-driven", Simulation(undisturbed).run(keeps_series=False))
-    if isinstance(calm.error, Interrupted | None):
-        return calm
+    fault_free = _label_engine("event-driven", Simulation(undisturbed).run(keeps_series=False))
+    if isinstance(fault_free.error, Interrupted | None):
+        return fault_free
     outcome.warnings.append(
         Diagnostic(
-            "missing-results", f"efficiency is unknown, because the same run without faults fails: {told(calm.error)}"
+            "missing-results",
+            f"efficiency is unknown, because the same run without faults fails: {format_error(fault_free.error)}",
         )
     )
     return None
 
 
 def _try_faster_engines(
-    experiment: Experiment, progress: Progress | None, journal: Journal | None
-) -> Outcome | _Fallback:
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
+) -> Outcome | _EventDrivenFallback:
     if experiment.task.schedule.last_step == 0:
         return evaluate_only(experiment, journal)
-    if not (experiment.task.model.facts.has_values or processes.are_several()):
+    if not (experiment.task.model.facts.has_values or processes.is_distributed()):
         return _try_group_clock(experiment, progress, journal)
-    experiment = _resumable(experiment, journal)
-    if processes.are_several():
-        return _named("vectorized", _run_distributed(experiment, progress, journal))
+    experiment = _prepare_resume(experiment, journal)
+    if processes.is_distributed():
+        return _label_engine("vectorized", _run_distributed(experiment, progress, journal))
     failure = ""
-    if (engine := _faster_engine(experiment)) is not None:
-        found = _attempt(engine, experiment, progress, journal)
-        if isinstance(found, Outcome):
-            return _named(engine, found)
-        failure = found
+    if (engine := _choose_faster_engine(experiment)) is not None:
+        result = _try_engine(engine, experiment, progress, journal)
+        if isinstance(result, Outcome):
+            return _label_engine(engine, result)
+        failure = result
         gc.collect()  # free the abandoned run's deferred computations and arrays before the next run starts
         if journal is not None:
-            journal.begin_again()
-    if (saved := experiment.resumed) is not None and (is_of_vectorized(saved) or arrivals_first.has_written(saved)):
-        experiment = _from_start(experiment, journal, "the engine that wrote the checkpoint cannot continue this run")
-    return _Fallback(experiment, abandoned_engine=engine, failure=failure)
+            journal.discard_results()
+    if (saved := experiment.resumed) is not None and (
+        is_vectorized_checkpoint(saved) or arrivals_first.wrote_checkpoint(saved)
+    ):
+        experiment = _drop_checkpoint(
+            experiment, journal, "the engine that wrote the checkpoint cannot continue this run"
+        )
+    return _EventDrivenFallback(experiment, abandoned_engine=engine, failure=failure)
 
 
-def _try_group_clock(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome | _Fallback:
-    result = _on_group_clock(experiment, progress, journal)
+def _try_group_clock(
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
+) -> Outcome | _EventDrivenFallback:
+    result = _run_on_group_clock(experiment, progress, journal)
     if isinstance(result, Outcome):
         return result
-    return _Fallback(_resumable(experiment, journal), obstacle=result)
+    return _EventDrivenFallback(_prepare_resume(experiment, journal), obstacle=result)
 
 
-def _on_group_clock(
+def _run_on_group_clock(
     experiment: Experiment,
-    progress: Progress | None = None,
-    journal: Journal | None = None,
+    progress: ProgressCallback | None = None,
+    journal: RunJournal | None = None,
     *,
     keeps_series: bool = True,
 ) -> Outcome | str:
     """Run on the group clock; return the outcome, or the scenario key (if any) that rules the clock out."""
     if not ways.GROUP_CLOCK.applies(experiment):
-        return ways.GROUP_CLOCK.obstacle(experiment)
-    check_simulated(experiment)
+        return ways.GROUP_CLOCK.blocking_key(experiment)
+    check_sim_support(experiment)
     if experiment.resumed is not None:
-        experiment = _from_start(experiment, journal, "the run has no values to restore")
+        experiment = _drop_checkpoint(experiment, journal, "the run has no values to restore")
     try:
-        return _named("time only", ArrayRun(experiment, progress, journal).run(keeps_series=keeps_series))
-    except Parted as parted:
+        return _label_engine("time only", GroupClockRun(experiment, progress, journal).run(keeps_series=keeps_series))
+    except EngineNotApplicable as declined:
         if journal is not None:
-            journal.begin_again()
-        return str(parted)
+            journal.discard_results()
+        return str(declined)
 
 
-def _run_event_driven(fallback: _Fallback, progress: Progress | None, journal: Journal | None) -> Outcome:
+def _run_event_driven(
+    fallback: _EventDrivenFallback, progress: ProgressCallback | None, journal: RunJournal | None
+) -> Outcome:
     """Run the program of every rank, event by event."""
     experiment = fallback.experiment
-    if journal is not None and (line := forecast(experiment, fallback.obstacle)):
+    if journal is not None and (line := slow_run_notice(experiment, fallback.obstacle)):
         logger.info(line)
     if experiment.resumed is not None and has_former_collectives(experiment.resumed.ranks[0]):
         outcome = _resume_former_collectives(experiment, progress, journal)
     else:
         outcome = _new_simulation(experiment, progress, journal).run()
-    outcome = _named("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
-    _warn_of(fallback.failure, fallback.abandoned_engine, outcome)
+    outcome = _label_engine("event-driven" if experiment.task.model.facts.has_values else "time only", outcome)
+    _warn_engine_failed(fallback.failure, fallback.abandoned_engine, outcome)
     return outcome
 
 
 def _new_simulation(
-    experiment: Experiment, progress: Progress | None, journal: Journal | None, *, has_shortcuts: bool = True
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None, *, has_shortcuts: bool = True
 ) -> Simulation:
-    values = None if experiment.task.model.facts.has_values else Shapes()
+    values = None if experiment.task.model.facts.has_values else ShapeBackend()
     return Simulation(experiment, progress, journal, values=values, has_shortcuts=has_shortcuts)
 
 
-def _resume_former_collectives(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+def _resume_former_collectives(
+    experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
+) -> Outcome:
     """Resume with and then without shortcuts, because a checkpoint needs the same calls that wrote it."""
     for has_shortcuts in (True, False):
         try:
             return _new_simulation(experiment, progress, journal, has_shortcuts=has_shortcuts).run()
         except ResumeMismatchError:
             if journal is not None:
-                journal.begin_again()
-    experiment = _from_start(experiment, journal, "an older psgdsim has timed this run's collectives")
+                journal.discard_results()
+    experiment = _drop_checkpoint(experiment, journal, "an older psgdsim has timed this run's collectives")
     return _new_simulation(experiment, progress, journal).run()
 
 
-def _resumable(experiment: Experiment, journal: Journal | None) -> Experiment:
+def _prepare_resume(experiment: Experiment, journal: RunJournal | None) -> Experiment:
     """Return the experiment to resume; drop the checkpoint if the saved steps cannot be replayed exactly."""
     if (saved := experiment.resumed) is None:
         return experiment
     if has_former_calls(saved.ranks[0]):
-        return _from_start(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
-    if obstacle := obstacle_of(saved):
-        return _from_start(experiment, journal, f"{obstacle}; the run cannot be replayed")
-    if is_timed_otherwise(saved, experiment):
+        return _drop_checkpoint(experiment, journal, "the run's checkpoint has the format of an older psgdsim")
+    if obstacle := no_replay_reason(saved):
+        return _drop_checkpoint(experiment, journal, f"{obstacle}; the run cannot be replayed")
+    if has_different_timing(saved, experiment):
         reason = "with these keys of checkpoint and real, or in this release, the earlier steps take another course"
-        return _from_start(experiment, journal, reason)
+        return _drop_checkpoint(experiment, journal, reason)
     if not experiment.strategy.models.is_personal:
         return experiment
-    schedule = replace(experiment.task.schedule, former_ends=tuple(former_ends(saved)))
+    schedule = replace(experiment.task.schedule, former_ends=tuple(previous_end_steps(saved)))
     return replace(experiment, task=replace(experiment.task, schedule=schedule))
 
 
-def _attempt(
-    engine: Engine, experiment: Experiment, progress: Progress | None, journal: Journal | None
+def _try_engine(
+    engine: EngineName, experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None
 ) -> Outcome | str:
     """Return a faster engine's outcome or error message; the message is empty if the engine does not apply.
 
@@ -253,26 +271,26 @@ def _attempt(
     run = _run_vectorized if engine == "vectorized" else arrivals_first.run
     try:
         outcome = run(experiment, progress, journal)
-    except Parted as parted:
-        return _failure_behind(parted)
+    except EngineNotApplicable as declined:
+        return _cause_message(declined)
     except Exception as error:
         is_refused = isinstance(error, ScenarioError) and experiment.resumed is not None
         if is_refused or isinstance(error, Interrupted | Standstill):
             raise
-        return told(error)
+        return format_error(error)
     if isinstance(outcome.error, Interrupted | Standstill | None):
         return outcome
-    return told(outcome.error)
+    return format_error(outcome.error)
 
 
-def _failure_behind(parted: Parted) -> str:
+def _cause_message(declined: EngineNotApplicable) -> str:
     """Return the message of a vectorized program's error; empty if there is none, or it only ends the run."""
-    if isinstance(parted.__cause__, Standstill | ScenarioError | None):
+    if isinstance(declined.__cause__, Standstill | ScenarioError | None):
         return ""
-    return told(parted.__cause__)
+    return format_error(declined.__cause__)
 
 
-def _warn_of(failure: str, engine: Engine | None, repeated: Outcome) -> None:
+def _warn_engine_failed(failure: str, engine: EngineName | None, repeated: Outcome) -> None:
     """Warn of an engine's error that the repeated run does not have: it may be a bug in the engine."""
     if failure and repeated.error is None:
         message = f"the engine {engine!r} failed, so {repeated.engine!r} computed the run; the error was: {failure}"
@@ -280,26 +298,26 @@ def _warn_of(failure: str, engine: Engine | None, repeated: Outcome) -> None:
         warnings.warn(message, RuntimeWarning, stacklevel=2)
 
 
-def _from_start(experiment: Experiment, journal: Journal | None, reason: str) -> Experiment:
+def _drop_checkpoint(experiment: Experiment, journal: RunJournal | None, reason: str) -> Experiment:
     """Return a resumed experiment without its checkpoint."""
     logger.info(f"{reason}, so it is computed from the start")
     if journal is not None:
-        journal.begin_again()
+        journal.discard_results()
     return replace(experiment, resumed=None)
 
 
-def evaluate_only(experiment: Experiment, journal: Journal | None) -> Outcome:
+def evaluate_only(experiment: Experiment, journal: RunJournal | None) -> Outcome:
     """Return the outcome of a run of no steps, in which no program starts."""
-    processes.leave()
-    reports = [experiment.start_log(rank, lambda: 0.0).report(numbers, "", 0) for rank in range(experiment.num_ranks)]
-    outcome = Outcome(0.0, reports, [], [], devices=Devices(1).names)
+    processes.leave_group()
+    reports = [experiment.start_log(rank, lambda: 0.0).report(to_numpy, "", 0) for rank in range(experiment.num_ranks)]
+    outcome = Outcome(0.0, reports, [], [], devices=DeviceMesh(1).names)
     try:
-        evaluations = Evaluations(experiment, journal)
-        evaluations.begin()
+        evaluations = SimEvaluations(experiment, journal)
+        evaluations.evaluate_initial()
         outcome.evals = evaluations.rows()
-        outcome.models = numbers(experiment.initial_models())
+        outcome.models = to_numpy(experiment.initial_models())
     except Exception as error:  # a user's model may raise anything
-        outcome.error = of_program(error, "in the evaluation of the initial model")
+        outcome.error = wrap_program_error(error, "in the evaluation of the initial model")
     return outcome
 
 
@@ -307,13 +325,13 @@ def run_clock(experiment: Experiment) -> Outcome:
     """Simulate only the timing of an experiment; compute values only if the events depend on them."""
     error = None
     if experiment.task.schedule.last_step and ways.NO_VALUES.applies(experiment):
-        found = _on_group_clock(experiment)
-        outcome = found if isinstance(found, Outcome) else Simulation(experiment, values=Shapes()).run()
+        result = _run_on_group_clock(experiment)
+        outcome = result if isinstance(result, Outcome) else Simulation(experiment, values=ShapeBackend()).run()
         if isinstance(error := outcome.error, Interrupted | None):
-            return _named("time only", outcome)
+            return _label_engine("time only", outcome)
     outcome = run_sim(experiment)
-    if not isinstance(error, ProgramError | None):  # `Shapes` raises that where values are needed
-        _warn_of(told(error), "time only", outcome)
+    if not isinstance(error, ProgramError | None):  # `ShapeBackend` raises that where values are needed
+        _warn_engine_failed(format_error(error), "time only", outcome)
     return outcome
 
 
@@ -323,7 +341,7 @@ def run_timed(experiment: Experiment) -> Outcome:
     Raises:
         PsgdsimError: the run fails.
     """
-    simulation = Simulation(experiment, values=Shapes())
+    simulation = Simulation(experiment, values=ShapeBackend())
     simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
     outcome = simulation.run()
     if outcome.error is not None:
@@ -331,11 +349,11 @@ def run_timed(experiment: Experiment) -> Outcome:
     return outcome
 
 
-def _named(engine: Engine, outcome: Outcome) -> Outcome:
+def _label_engine(engine: EngineName, outcome: Outcome) -> Outcome:
     """Record the engine and the devices in an outcome, and return the outcome."""
     outcome.engine = engine
     if not outcome.devices:
-        outcome.devices = ["cpu"] if engine == "time only" else Devices(1).names
+        outcome.devices = ["cpu"] if engine == "time only" else DeviceMesh(1).names
     return outcome
 
 
@@ -351,21 +369,21 @@ def pays_off(num_ranks: int, num_gradients: float, num_parameters: int = 0, task
     return num_ranks * sum(math.prod(leaf.shape) for leaf in jax.tree.leaves(task.backward.shapes)) > FEW_VALUES
 
 
-def _faster_engine(experiment: Experiment) -> Engine | None:
+def _choose_faster_engine(experiment: Experiment) -> EngineName | None:
     """Return the engine to try before the event-driven one; None if none applies or pays off."""
     saved = experiment.resumed
     if saved is None:
         return _faster_engine_of_new_run(experiment)
-    if arrivals_first.has_written(saved):  # only the engine that wrote a checkpoint can read it
+    if arrivals_first.wrote_checkpoint(saved):  # only the engine that wrote a checkpoint can read it
         return "arrivals first" if ways.ARRIVALS_FIRST.applies(experiment) else None
-    if is_of_vectorized(saved):
+    if is_vectorized_checkpoint(saved):
         return "vectorized" if ways.VECTORIZED.applies(experiment) else None
     if _faster_engine_of_new_run(experiment) is not None:
         logger.info("the event-driven engine wrote the checkpoint and continues; a new run would try a faster one")
     return None
 
 
-def _faster_engine_of_new_run(experiment: Experiment) -> Engine | None:
+def _faster_engine_of_new_run(experiment: Experiment) -> EngineName | None:
     task = experiment.task
     is_vectorized = ways.VECTORIZED.applies(experiment)
     if not (is_vectorized or ways.ARRIVALS_FIRST.applies(experiment)):
@@ -380,9 +398,9 @@ def _faster_engine_of_new_run(experiment: Experiment) -> Engine | None:
     return "vectorized" if is_vectorized else "arrivals first"
 
 
-def _run_distributed(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+def _run_distributed(experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None) -> Outcome:
     """Run the vectorized engine on the devices of several processes, which disconnect afterwards."""
-    if len(set(processes.gather(zlib.crc32(dump(experiment.scenario).encode())))) > 1:
+    if len(set(processes.all_gather(zlib.crc32(dump(experiment.scenario).encode())))) > 1:
         raise ScenarioError("--distributed: expected the same scenario in all processes, with no measured compute time")
     if experiment.world_size % jax.device_count():
         raise ScenarioError(
@@ -398,9 +416,9 @@ def _run_distributed(experiment: Experiment, progress: Progress | None, journal:
     ):
         try:
             outcome = _run_vectorized(experiment, progress, journal)
-        except Parted as parted:
-            failure = _failure_behind(parted)
-    processes.leave()
+        except EngineNotApplicable as declined:
+            failure = _cause_message(declined)
+    processes.leave_group()
     if outcome is not None:
         return outcome
     message = (
@@ -412,7 +430,7 @@ def _run_distributed(experiment: Experiment, progress: Progress | None, journal:
     raise ScenarioError(message)
 
 
-def _run_vectorized(experiment: Experiment, progress: Progress | None, journal: Journal | None) -> Outcome:
+def _run_vectorized(experiment: Experiment, progress: ProgressCallback | None, journal: RunJournal | None) -> Outcome:
     outcome = Simulation(experiment, progress, journal, is_vectorized=True).run()
-    outcome.devices = Devices(experiment.world_size).names
+    outcome.devices = DeviceMesh(experiment.world_size).names
     return outcome

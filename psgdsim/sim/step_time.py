@@ -9,31 +9,31 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import Interrupted
-from psgdsim.base.per_rank import Parted
-from psgdsim.core.evaluation import Measures
+from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
-from psgdsim.scenario.experiment import MAX_FULL, Experiment, build, with_clock
-from psgdsim.scenario.schema import NO_EFFECT, TIME_KEYS, Scenario
+from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, Experiment, build, with_clock
+from psgdsim.scenario.schema import NO_EFFECT_KEYS, TIME_KEYS, Scenario
 from psgdsim.sim import ways
-from psgdsim.sim.arrays.run import ESTIMATED, ArrayRun
-from psgdsim.sim.garbage import rare_collections
-from psgdsim.sim.refusals import check_simulated
+from psgdsim.sim.arrays.run import ESTIMATE_WARNING, GroupClockRun
+from psgdsim.sim.garbage import reduced_gc
+from psgdsim.sim.refusals import check_sim_support
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values.shapes import Shapes
-from psgdsim.strategies.capabilities import Turns
+from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.strategies.capabilities import StaggeredExchanges
 
 RANDOM_STEPS: Final = 32
 """The least number of steps that are averaged if their times differ."""
 
-SETTLED: Final = 0.01
+SETTLING_TOLERANCE: Final = 0.01
 SETTLING_ROUNDS: Final = 6
-"""The rounds that are averaged if the first two differ by more than the share `SETTLED`."""
+"""The rounds that are averaged if the first two differ by more than the share `SETTLING_TOLERANCE`."""
 
 _UNDISTURBED: Final = {"faults": (), "changes": (), "checkpoint": None}
-_OF_TASK: Final = tuple(key for key in Scenario.model_fields if key not in TIME_KEYS | NO_EFFECT)
+_TASK_KEYS: Final = tuple(key for key in Scenario.model_fields if key not in TIME_KEYS | NO_EFFECT_KEYS)
 
 
 class SteadyStep(NamedTuple):
@@ -50,7 +50,7 @@ class SteadyStep(NamedTuple):
     is_estimate: bool = False
 
 
-class _Window(NamedTuple):
+class _TimingWindow(NamedTuple):
     """The steps whose ends delimit the measurement, in whole rounds, and the number of steps to simulate."""
 
     first: int
@@ -58,12 +58,12 @@ class _Window(NamedTuple):
     num_steps: int
 
 
-class _Built(NamedTuple):
+class _CachedBuild(NamedTuple):
     """The objects shared by scenarios that differ only in timing; `task` is the task that is timed."""
 
     experiment: Experiment
     task: Task
-    shapes: Shapes
+    shapes: ShapeBackend
 
 
 class StepTimer:
@@ -78,7 +78,7 @@ class StepTimer:
 
     def __init__(self, *, is_rough: bool = False) -> None:
         self._is_rough = is_rough
-        self._built: list[_Built] = []
+        self._builds: list[_CachedBuild] = []
 
     def __call__(self, scenario: Scenario) -> SteadyStep:
         """Return the steady step of a scenario; it is trained for a few steps only if its times depend on values.
@@ -86,82 +86,82 @@ class StepTimer:
         Raises:
             PsgdsimError: the scenario cannot be built, or its run fails.
         """
-        experiment, built = self._build(scenario)
+        experiment, cached = self._build(scenario)
         # A user's strategy may wrap one with turns, and have no key for its period.
         turns = experiment.strategy.steps.turns if scenario.strategy.part.is_built_in else None
-        if turns is not None and _is_regular(experiment) and not opening_rounds(experiment):
-            return self._of_turns(experiment, built, turns)
-        window = _window(experiment)
-        outcome = self._run(experiment, built, window)
+        if turns is not None and _has_regular_steps(experiment) and not slow_start_rounds(experiment):
+            return self._time_with_turns(experiment, cached, turns)
+        window = _timing_window(experiment)
+        outcome = self._run(experiment, cached, window)
         if not _has_settled(experiment, outcome):
-            window = _window(experiment, SETTLING_ROUNDS)
-            outcome = self._run(experiment, built, window)
-        seconds = _seconds(experiment, outcome, window)
+            window = _timing_window(experiment, SETTLING_ROUNDS)
+            outcome = self._run(experiment, cached, window)
+        seconds = _mean_step_seconds(experiment, outcome, window)
         return SteadyStep(seconds, utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
     def experiment(self, scenario: Scenario) -> Experiment:
         """Return the experiment that is timed, for its memory and assumptions, without building it twice."""
         return self._build(scenario)[0]
 
-    def _of_turns(self, experiment: Experiment, built: _Built, turns: Turns) -> SteadyStep:
+    def _time_with_turns(self, experiment: Experiment, cached: _CachedBuild, turns: StaggeredExchanges) -> SteadyStep:
         """Simulate the shortest period, and add the local steps that it lacks."""
         period = experiment.strategy.steps.period
         spec = experiment.scenario.strategy
         short = replace(spec, parameters={**spec.parameters, "period": turns.shortest})
         experiment = replace(experiment, strategy=short.build())
         last = turns.delay + turns.shortest
-        window = _Window(turns.delay, last, last + 1)
-        outcome = self._run(experiment, built, window)
-        local = _seconds(experiment, outcome, window._replace(first=0, last=1))
-        seconds = local + (_seconds(experiment, outcome, window) - local) * turns.shortest / period
+        window = _TimingWindow(turns.delay, last, last + 1)
+        outcome = self._run(experiment, cached, window)
+        local = _mean_step_seconds(experiment, outcome, window._replace(first=0, last=1))
+        seconds = local + (_mean_step_seconds(experiment, outcome, window) - local) * turns.shortest / period
         return SteadyStep(seconds, utilisation(experiment, outcome, seconds), _is_estimated(outcome))
 
-    def _run(self, experiment: Experiment, built: _Built, window: _Window) -> Outcome:
-        of_clock = replace(experiment, task=built.task, large=None)
-        with rare_collections(experiment.num_ranks):
-            outcome = self._without_values(_shortened(of_clock, window), built.shapes)
+    def _run(self, experiment: Experiment, cached: _CachedBuild, window: _TimingWindow) -> Outcome:
+        time_only = replace(experiment, task=cached.task, large=None)
+        with reduced_gc(experiment.num_ranks):
+            outcome = self._run_without_values(_limit_to_window(time_only, window), cached.shapes)
         if experiment.task.model.facts.has_values and not isinstance(outcome.error, Interrupted | None):
-            outcome = run_sim(_shortened(experiment, window))
+            outcome = run_sim(_limit_to_window(experiment, window))
         if outcome.error is not None:
             raise outcome.error
         return outcome
 
-    def _without_values(self, experiment: Experiment, shapes: Shapes) -> Outcome:
-        check_simulated(experiment)
-        if ways.GROUP_CLOCK.applies(experiment, but=ways.SIZED):
-            with contextlib.suppress(Parted):
-                return ArrayRun(experiment, shapes=shapes, is_rough=self._is_rough).run(keeps_series=False)
+    def _run_without_values(self, experiment: Experiment, shapes: ShapeBackend) -> Outcome:
+        check_sim_support(experiment)
+        if ways.GROUP_CLOCK.applies(experiment, ignoring=ways.SIZED):
+            with contextlib.suppress(EngineNotApplicable):
+                return GroupClockRun(experiment, shapes=shapes, is_rough=self._is_rough).run(keeps_series=False)
         simulation = Simulation(experiment, values=shapes)
         simulation.cluster.link_stats.series.edge = math.inf  # link statistics are not needed
         return simulation.run()
 
-    def _build(self, given: Scenario) -> tuple[Experiment, _Built]:
-        scenario = given.model_copy(update=_UNDISTURBED)
-        for built in self._built:
-            if all(getattr(scenario, key) == getattr(built.experiment.scenario, key) for key in _OF_TASK):
-                return with_clock(built.experiment, scenario, time.perf_counter), built
+    def _build(self, original: Scenario) -> tuple[Experiment, _CachedBuild]:
+        scenario = original.model_copy(update=_UNDISTURBED)
+        for cached in self._builds:
+            if all(getattr(scenario, key) == getattr(cached.experiment.scenario, key) for key in _TASK_KEYS):
+                return with_clock(cached.experiment, scenario, time.perf_counter), cached
         experiment = build(scenario, time.perf_counter)
         # Metrics take no time, but a program that computes some would need values. Tasks share only the kernels of
         # their origin, so this one becomes an origin, and needs the data to deal its own blocks.
-        task = replace(experiment.clock_task, measures=Measures(), dataset=experiment.task.dataset, origin=None)
-        self._built.append(_Built(experiment, task, Shapes()))
-        return experiment, self._built[-1]
+        task = replace(experiment.clock_task, measures=MetricSet(), dataset=experiment.task.dataset, origin=None)
+        self._builds.append(_CachedBuild(experiment, task, ShapeBackend()))
+        return experiment, self._builds[-1]
 
 
-def _window(experiment: Experiment, rounds: int = 1) -> _Window:
+def _timing_window(experiment: Experiment, rounds: int = 1) -> _TimingWindow:
     strategy = experiment.strategy
     period = strategy.steps.period
-    length = rounds * period if _is_regular(experiment) else period * math.ceil(RANDOM_STEPS / period)
-    opening = opening_rounds(experiment)
+    length = rounds * period if _has_regular_steps(experiment) else period * math.ceil(RANDOM_STEPS / period)
+    opening = slow_start_rounds(experiment)
     if strategy.steps.repeats_from is None:
         # The first round fills the pipeline, and the last step waits for all that is in flight.
         first = period * max(opening, math.ceil(rounds / 2))
-        return _Window(first, first + length, first + length + 1)
+        return _TimingWindow(first, first + length, first + length + 1)
     first = strategy.steps.repeats_from - 1 + opening * period
-    return _Window(first, first + length, first + length)
+    return _TimingWindow(first, first + length, first + length)
 
 
-def opening_rounds(experiment: Experiment) -> int:
+def slow_start_rounds(experiment: Experiment) -> int:
     """Return the rounds of TCP's slow start: a message opens the window to half its size, and the next one fully."""
     tcp = experiment.scenario.network.tcp_model
     return 2 if tcp is not None and tcp.slow_start else 0
@@ -170,27 +170,29 @@ def opening_rounds(experiment: Experiment) -> int:
 def _has_settled(experiment: Experiment, outcome: Outcome) -> bool:
     """Return whether the first two rounds of a pipeline end alike; exchanges that overlap each other need more."""
     steps = experiment.strategy.steps
-    if steps.repeats_from is not None or not _is_regular(experiment):
+    if steps.repeats_from is not None or not _has_regular_steps(experiment):
         return True
     ends = [0.0, *(row["time"] for row in outcome.reports[experiment.timed_ranks(outcome.reports)[0]].rows)]
     rounds = [after - before for before, after in zip(ends, ends[steps.period : 2 * steps.period + 1], strict=False)]
-    return all(math.isclose(each, rounds[-1], rel_tol=SETTLED) for each in rounds[(steps.period + 2) // 3 :])
+    return all(
+        math.isclose(seconds, rounds[-1], rel_tol=SETTLING_TOLERANCE) for seconds in rounds[(steps.period + 2) // 3 :]
+    )
 
 
-def _is_regular(experiment: Experiment) -> bool:
+def _has_regular_steps(experiment: Experiment) -> bool:
     return experiment.compute.is_steady and experiment.strategy.is_lock_step
 
 
-def _shortened(experiment: Experiment, window: _Window) -> Experiment:
+def _limit_to_window(experiment: Experiment, window: _TimingWindow) -> Experiment:
     """Return the experiment for the steps of a window, without evaluations or a timeline."""
     # The rows of many workers take longer than their simulation; in lock step, the first one keeps the pace of all.
-    is_many = experiment.world_size > MAX_FULL and ways.is_symmetric(experiment)
+    is_many = experiment.world_size > MAX_FULL_TRACE_RANKS and ways.is_symmetric(experiment)
     scenario = experiment.scenario.model_copy(update={"trace": "off" if is_many else "steps"})
     schedule = Schedule(experiment.task.schedule.steps_per_epoch, window.num_steps)
     return replace(experiment, scenario=scenario, task=experiment.task.derived(schedule=schedule))
 
 
-def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float:
+def _mean_step_seconds(experiment: Experiment, outcome: Outcome, window: _TimingWindow) -> float:
     """Return the mean step time in the window [s], or over all steps if no rows mark the window's ends."""
     spans = []
     for rank in experiment.timed_ranks(outcome.reports):
@@ -206,9 +208,9 @@ def _seconds(experiment: Experiment, outcome: Outcome, window: _Window) -> float
 def utilisation(experiment: Experiment, outcome: Outcome, seconds: float) -> float:
     """Return the share of the time in which the workers of a run compute, if its steps take `seconds` each."""
     computing = experiment.mean_seconds(outcome, range(experiment.world_size))["compute"]
-    whole = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time
-    return min(1.0, computing / whole) if whole else 0.0
+    total = seconds * experiment.num_steps(outcome.rows) if experiment.strategy.is_lock_step else outcome.time
+    return min(1.0, computing / total) if total else 0.0
 
 
 def _is_estimated(outcome: Outcome) -> bool:
-    return any(warning.code == ESTIMATED.code for warning in outcome.warnings)
+    return any(warning.code == ESTIMATE_WARNING.code for warning in outcome.warnings)

@@ -15,14 +15,14 @@ from typing import Any, Final, NamedTuple
 from pydantic import BaseModel, TypeAdapter
 from pydantic.fields import FieldInfo
 
-from psgdsim.scenario.disturbances.changes import Jitter, Loss
-from psgdsim.scenario.disturbances.faults import Disconnect
+from psgdsim.scenario.disturbances.changes import Jitter, PacketLoss
+from psgdsim.scenario.disturbances.faults import DisconnectEffect
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.strategies.symmetric import Symmetric
 
 
-class Condition(NamedTuple):
+class FastPathCondition(NamedTuple):
     """A requirement of a fast path.
 
     `holds` tests it, and is None if only the running simulation can tell. `key` is the scenario key that can violate
@@ -35,27 +35,36 @@ class Condition(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Way:
+class FastPath:
     """A faster method of simulation; `name` identifies it in `summary.json`."""
 
     name: str
     purpose: str
-    conditions: tuple[Condition, ...]
+    conditions: tuple[FastPathCondition, ...]
 
-    def applies(self, experiment: Experiment, *, but: Condition | None = None) -> bool:
-        """Return whether an experiment meets all conditions that are known before it runs, except `but`."""
-        return all(each.holds(experiment) for each in self.conditions if each.holds is not None and each is not but)
+    def applies(self, experiment: Experiment, *, ignoring: FastPathCondition | None = None) -> bool:
+        """Return whether an experiment meets all conditions that are known before it runs, except `ignoring`."""
+        return all(
+            condition.holds(experiment)
+            for condition in self.conditions
+            if condition.holds is not None and condition is not ignoring
+        )
 
-    def obstacle(self, experiment: Experiment) -> str:
+    def blocking_key(self, experiment: Experiment) -> str:
         """Return the first scenario key that rules out this fast path; empty if no condition names one."""
         return next(
-            (each.key for each in self.conditions if each.key and each.holds and not each.holds(experiment)), ""
+            (
+                condition.key
+                for condition in self.conditions
+                if condition.key and condition.holds and not condition.holds(experiment)
+            ),
+            "",
         )
 
 
 # --- the scenario keys that the two engines support ---------------------------------------------------------------
 
-COMMON: Final = frozenset({
+COMMON_KEYS: Final = frozenset({
     "name", "seed", "world_size", "model", "data", "batch_size", "global_batch_size", "optimizer", "strategy", "codec",
     "topology", "hosts", "compute", "timed_as", "on_nonfinite", "epochs", "max_steps", "target_accuracy", "target",
     "evaluate", "checkpoint.every", "checkpoint.keep", "checkpoint.restart", "checkpoint.read_rate", "trace", "plugins",
@@ -63,9 +72,9 @@ COMMON: Final = frozenset({
 })  # fmt: skip
 """The keys that both engines support; any key that an engine does not list must have its default."""
 
-OF_VECTORIZED: Final = COMMON | {"network.model", "network.tcp", "network.message_overhead"}
-OF_VECTORIZED_WITHOUT_SERVERS: Final = OF_VECTORIZED | {"codec_rate", "server_rate", "max_time"}
-OF_ARRIVALS_FIRST: Final = COMMON | {"max_time", "network.message_overhead.nbytes"}
+VECTORIZED_KEYS: Final = COMMON_KEYS | {"network.model", "network.tcp", "network.message_overhead"}
+SERVERLESS_VECTORIZED_KEYS: Final = VECTORIZED_KEYS | {"codec_rate", "server_rate", "max_time"}
+ARRIVALS_FIRST_KEYS: Final = COMMON_KEYS | {"max_time", "network.message_overhead.nbytes"}
 
 
 def _sets_only(section: BaseModel, keys: Set[str], prefix: str = "") -> bool:
@@ -73,15 +82,15 @@ def _sets_only(section: BaseModel, keys: Set[str], prefix: str = "") -> bool:
     for name, field in type(section).model_fields.items():
         key = prefix + name
         value = getattr(section, name)
-        if key in keys or value == _default(field):
+        if key in keys or value == _field_default(field):
             continue
-        has_listed_parts = any(each.startswith(f"{key}.") for each in keys)
+        has_listed_parts = any(listed.startswith(f"{key}.") for listed in keys)
         if not (has_listed_parts and _sets_only(value, keys, f"{key}.")):
             return False
     return True
 
 
-def _default(field: FieldInfo) -> Any:
+def _field_default(field: FieldInfo) -> Any:
     default = field.get_default(call_default_factory=True)
     if isinstance(default, str):  # that of a quantity is written with its unit
         return TypeAdapter(field.rebuild_annotation()).validate_python(default)
@@ -89,7 +98,7 @@ def _default(field: FieldInfo) -> Any:
 
 
 def _has_vectorized_keys(experiment: Experiment) -> bool:
-    keys = OF_VECTORIZED if experiment.strategy.num_servers else OF_VECTORIZED_WITHOUT_SERVERS
+    keys = VECTORIZED_KEYS if experiment.strategy.num_servers else SERVERLESS_VECTORIZED_KEYS
     return _sets_only(experiment.scenario, keys)
 
 
@@ -111,7 +120,7 @@ def _has_equal_messages(experiment: Experiment) -> bool:
 
 def has_steady_links(experiment: Experiment) -> bool:
     """Return whether no link ever changes or is cut."""
-    has_cuts = any(fault.effect(Disconnect) for fault in experiment.faults)
+    has_cuts = any(fault.effect(DisconnectEffect) for fault in experiment.faults)
     return not (has_cuts or experiment.changes)
 
 
@@ -121,7 +130,7 @@ def has_fluid_messages(experiment: Experiment) -> bool:
 
 
 def _has_no_delays(experiment: Experiment) -> bool:
-    return not any(isinstance(change, Jitter | Loss) for change in experiment.changes)
+    return not any(isinstance(change, Jitter | PacketLoss) for change in experiment.changes)
 
 
 def has_only_streams(experiment: Experiment) -> bool:
@@ -129,7 +138,7 @@ def has_only_streams(experiment: Experiment) -> bool:
     return experiment.strategy.models.shard is not None or not _has_no_delays(experiment)
 
 
-def is_time_free(scenario: Scenario) -> bool:
+def is_timing_independent(scenario: Scenario) -> bool:
     """Return whether a scenario's values are the same whatever its `TIME_KEYS` are."""
     follows_clock = scenario.max_time is not None or scenario.evaluate.seconds is not None
     return not (scenario.strategy.build().steps.depends_on_time or scenario.faults or follows_clock)
@@ -148,165 +157,171 @@ def is_symmetric(experiment: Experiment) -> bool:
     return isinstance(strategy.worker, Symmetric) and strategy.is_lock_step and not strategy.num_servers
 
 
-def _is_calm(experiment: Experiment) -> bool:
+def _is_undisturbed(experiment: Experiment) -> bool:
     return not (experiment.faults or experiment.changes)
 
 
 def _is_large(experiment: Experiment) -> bool:
     if experiment.world_size > FEW_WORKERS:
         return True
-    is_skipped = experiment.compute.is_steady and _repeats(experiment)
+    is_skipped = experiment.compute.is_steady and _has_repeating_rounds(experiment)
     is_long = not is_skipped and experiment.world_size * experiment.expected_steps > FEW_STEPS
-    return _is_calm(experiment) and (is_long or experiment.world_size > FEW_WORKERS // 2)
+    return _is_undisturbed(experiment) and (is_long or experiment.world_size > FEW_WORKERS // 2)
 
 
 def _has_no_timeline(experiment: Experiment) -> bool:
     return experiment.timeline_steps < math.inf
 
 
-def _repeats(experiment: Experiment) -> bool:
+def _has_repeating_rounds(experiment: Experiment) -> bool:
     strategy = experiment.strategy
     return strategy.is_lock_step and strategy.steps.repeats_from is not None
 
 
 # --- the table ----------------------------------------------------------------------------------------------------
 
-SIZED: Final = Condition("the model `sized`", lambda run: not run.task.model.facts.has_values and run.large is None)
-_OWN_CLOCK: Final = Condition("no `timed_as`", lambda run: run.large is None)
-_MAY_ROUND: Final = Condition("no `Models.is_bitwise`", lambda run: not run.strategy.models.is_bitwise)
-_STEADY_LINKS: Final = Condition("no `changes`, and no fault that cuts links", has_steady_links)
-_NO_QUEUES: Final = Condition(
+SIZED: Final = FastPathCondition(
+    "the model `sized`", lambda run: not run.task.model.facts.has_values and run.large is None
+)
+_NO_TIMED_AS: Final = FastPathCondition("no `timed_as`", lambda run: run.large is None)
+_MAY_ROUND: Final = FastPathCondition("no `Models.is_bitwise`", lambda run: not run.strategy.models.is_bitwise)
+_STEADY_LINKS: Final = FastPathCondition("no `changes`, and no fault that cuts links", has_steady_links)
+_NO_QUEUES: Final = FastPathCondition(
     "no `network.model: fifo`", lambda run: run.scenario.network.model != "fifo", "network.model"
 )
-_NO_CPU: Final = Condition(
+_NO_CPU: Final = FastPathCondition(
     "no CPU time per message", lambda run: not run.scenario.network.message_overhead.cpu, "network.message_overhead.cpu"
 )
-_NO_BUFFERS: Final = Condition(
+_NO_BUFFERS: Final = FastPathCondition(
     "no `network.send_buffer`", lambda run: run.scenario.network.send_buffer is None, "network.send_buffer"
 )
-_PAYS_OFF: Final = Condition("enough ranks, gradients or parameters to repay the compilation")
+_PAYS_OFF: Final = FastPathCondition("enough ranks, gradients or parameters to repay the compilation")
 
-NO_VALUES: Final = Way(
+NO_VALUES: Final = FastPath(
     "no values",
     "runs the programs on shapes: for the model `sized`, and wherever only the time is wanted",
     (
-        Condition("no target that ends the run", lambda run: not run.task.schedule.has_target),
-        Condition("no program reads a number, and no size of a message depends on one"),
+        FastPathCondition("no target that ends the run", lambda run: not run.task.schedule.has_target),
+        FastPathCondition("no program reads a number, and no size of a message depends on one"),
     ),
 )
-VECTORIZED: Final = Way(
+VECTORIZED: Final = FastPath(
     "vectorized",
     "runs one program for all workers",
     (
-        Condition("`Engines.vectorized`", lambda run: run.strategy.engines.vectorized),
-        Condition("two or more workers in lock step", lambda run: run.strategy.is_lock_step and run.world_size > 1),
-        _OWN_CLOCK,
+        FastPathCondition("`Engines.vectorized`", lambda run: run.strategy.engines.vectorized),
+        FastPathCondition(
+            "two or more workers in lock step", lambda run: run.strategy.is_lock_step and run.world_size > 1
+        ),
+        _NO_TIMED_AS,
         _MAY_ROUND,
-        Condition("no rounds in the model's own PyTorch code", lambda run: run.task.model.own_round is None),
-        Condition(
+        FastPathCondition("no rounds in the model's own PyTorch code", lambda run: run.task.model.own_round is None),
+        FastPathCondition(
             "`execution: batched`; no `faults`, `changes`, `network.burst`, `network.send_buffer` or "
             "`checkpoint.write_rate`; "
             "with a server no `codec_rate`, `server_rate` or "
             "`max_time`",
             _has_vectorized_keys,
         ),
-        Condition("with a server, no evaluation by time and no codec on a device", _has_no_clock_on_server),
-        Condition("each collective has a shortcut"),
+        FastPathCondition("with a server, no evaluation by time and no codec on a device", _has_no_clock_on_server),
+        FastPathCondition("each collective has a shortcut"),
         _PAYS_OFF,
     ),
 )
-TIMED_AS: Final = Way(
+TIMED_AS: Final = FastPath(
     "timed_as",
     "runs each program twice: a large model without values for the clock, and a small one for the values",
-    (Condition("`timed_as` describes another model than the scenario's", lambda run: run.large is not None),),
+    (FastPathCondition("`timed_as` describes another model than the scenario's", lambda run: run.large is not None),),
 )
-RETIMING: Final = Way(
+RETIMING: Final = FastPath(
     "retiming",
     "takes the values from a run of the same sweep that differs only in its clock",
     (
-        Condition(
+        FastPathCondition(
             "no `Steps.depends_on_time`, `faults`, `max_time` or evaluation by time",
-            lambda run: is_time_free(run.scenario),
+            lambda run: is_timing_independent(run.scenario),
         ),
-        Condition("no `checkpoint`", lambda run: run.scenario.checkpoint is None),
-        Condition("the clock needs no values"),
+        FastPathCondition("no `checkpoint`", lambda run: run.scenario.checkpoint is None),
+        FastPathCondition("the clock needs no values"),
     ),
 )
-SHORTCUTS: Final = Way(
+SHORTCUTS: Final = FastPath(
     "shortcuts",
     "computes a ring or an all-to-all as one event, and sends its remaining messages only if something disturbs it",
     (
-        Condition("unless `vectorized`, the step has no timeline", _has_no_timeline, "trace: full"),
+        FastPathCondition("unless `vectorized`, the step has no timeline", _has_no_timeline, "trace: full"),
         _NO_QUEUES,
         _NO_CPU,
         _NO_BUFFERS,
-        Condition("no `network.burst`", lambda run: run.scenario.network.burst is None, "network.burst"),
-        Condition("no `jitter` or `loss`", _has_no_delays, "changes"),
-        Condition("three or more members, whose messages share no link with each other or with other traffic"),
+        FastPathCondition("no `network.burst`", lambda run: run.scenario.network.burst is None, "network.burst"),
+        FastPathCondition("no `jitter` or `loss`", _has_no_delays, "changes"),
+        FastPathCondition("three or more members, whose messages share no link with each other or with other traffic"),
     ),
 )
-GROUP_CLOCK: Final = Way(
+GROUP_CLOCK: Final = FastPath(
     "group clock",
     "runs the first worker's program for all, with their clocks as arrays, and prices each collective once",
     (
         SIZED,
         _NO_BUFFERS,
-        Condition("a `Symmetric` program in lock step", is_symmetric, "strategy"),
-        Condition("`trace: full` is not written", _has_no_timeline, "trace: full"),
-        Condition("no link is down for `real.heartbeat_timeout`"),
-        Condition("with `fifo`, `burst` or CPU time per message, a collective's messages meet in no queue"),
-        Condition(
+        FastPathCondition("a `Symmetric` program in lock step", is_symmetric, "strategy"),
+        FastPathCondition("`trace: full` is not written", _has_no_timeline, "trace: full"),
+        FastPathCondition("no link is down for `real.heartbeat_timeout`"),
+        FastPathCondition("with `fifo`, `burst` or CPU time per message, a collective's messages meet in no queue"),
+        FastPathCondition(
             "with `execution: exact`, no `faults` or `changes`, and nothing to estimate",
-            lambda run: run.scenario.execution != "exact" or _is_calm(run),
+            lambda run: run.scenario.execution != "exact" or _is_undisturbed(run),
             "execution: exact",
         ),
-        Condition(f"up to {FEW_WORKERS} workers, the same; up to {FEW_WORKERS // 2}, also a long run", _is_large),
+        FastPathCondition(
+            f"up to {FEW_WORKERS} workers, the same; up to {FEW_WORKERS // 2}, also a long run", _is_large
+        ),
     ),
 )
-SKIPPING: Final = Way(
+SKIPPING: Final = FastPath(
     "skipping",
     "lets steps of a run without values pass whose outcome is known",
     (
-        Condition("`Steps.repeats_from`, in lock step", _repeats),
-        Condition("the steps have no timeline", _has_no_timeline),
+        FastPathCondition("`Steps.repeats_from`, in lock step", _has_repeating_rounds),
+        FastPathCondition("the steps have no timeline", _has_no_timeline),
         _STEADY_LINKS,
         _NO_BUFFERS,
-        Condition("for whole rounds, compute times without chance"),
+        FastPathCondition("for whole rounds, compute times without chance"),
     ),
 )
-FUSED_STEPS: Final = Way(
+FUSED_STEPS: Final = FastPath(
     "fused steps",
     "computes a worker's local steps between two messages in one compiled loop",
     (
-        Condition("a model that jax computes, without convolutions"),
-        Condition("batches of at most 1,024 samples, and neither `on_nonfinite` nor `shard`"),
+        FastPathCondition("a model that jax computes, without convolutions"),
+        FastPathCondition("batches of at most 1,024 samples, and neither `on_nonfinite` nor `shard`"),
     ),
 )
-ARRIVALS_FIRST: Final = Way(
+ARRIVALS_FIRST: Final = FastPath(
     "arrivals first",
     "finds when an asynchronous server gets each gradient, and then applies them in one compiled loop",
     (
-        Condition("`Engines.arrivals_first`", lambda run: run.strategy.engines.arrivals_first is not None),
-        _OWN_CLOCK,
+        FastPathCondition("`Engines.arrivals_first`", lambda run: run.strategy.engines.arrivals_first is not None),
+        _NO_TIMED_AS,
         _MAY_ROUND,
-        Condition(
+        FastPathCondition(
             "`execution: batched`; no `faults`, `changes`, `checkpoint.write_rate`, `codec_rate` or `server_rate`; "
             "of `network` only `message_overhead.nbytes`",
-            lambda run: _sets_only(run.scenario, OF_ARRIVALS_FIRST),
+            lambda run: _sets_only(run.scenario, ARRIVALS_FIRST_KEYS),
         ),
-        Condition("no codec on a device", lambda run: not run.times_codec_on_device),
-        Condition("batches and messages of one size", _has_equal_messages),
-        Condition("messages meet on the server's link alone, and the workers' links have equal latency"),
+        FastPathCondition("no codec on a device", lambda run: not run.times_codec_on_device),
+        FastPathCondition("batches and messages of one size", _has_equal_messages),
+        FastPathCondition("messages meet on the server's link alone, and the workers' links have equal latency"),
         _PAYS_OFF,
     ),
 )
-SIDE_BY_SIDE: Final = Way(
+SIDE_BY_SIDE: Final = FastPath(
     "side by side",
     "computes the gradients of several ranks at once, on threads, processes or devices",
-    (Condition("several cores or devices, and a model of at least 50,000 parameters or one of PyTorch"),),
+    (FastPathCondition("several cores or devices, and a model of at least 50,000 parameters or one of PyTorch"),),
 )
 
-WAYS: Final = (
+FAST_PATHS: Final = (
     NO_VALUES,
     VECTORIZED,
     TIMED_AS,
@@ -320,6 +335,6 @@ WAYS: Final = (
 )
 
 
-def names_of(used: Set[Way]) -> list[str]:
+def ordered_names(used: Set[FastPath]) -> list[str]:
     """Return the names of the given fast paths, in the order of the table."""
-    return [way.name for way in WAYS if way in used]
+    return [path.name for path in FAST_PATHS if path in used]

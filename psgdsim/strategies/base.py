@@ -6,8 +6,8 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any
 
-from psgdsim.base.errors import StrategyError, shown
-from psgdsim.base.registry import Family
+from psgdsim.base.errors import StrategyError, format_value
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.settings import Count
 from psgdsim.base.sources import is_built_in
 from psgdsim.codecs.base import Codec
@@ -16,15 +16,15 @@ from psgdsim.core.copying_node import CopyingNode
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Steps, Updates
-from psgdsim.strategies.other_names import NAMES
+from psgdsim.strategies.other_names import STRATEGY_ALIASES
 
 Program = Callable[[Node, Task], Coroutine[Any, Any, None]]
 """The program of one role: an `async def` that takes a node and a task."""
 
-Row = dict[str, Any]
+StepRow = dict[str, Any]
 
 
-def _accept(_world_size: int, _codec: Codec) -> None:
+def _no_check(_world_size: int, _codec: Codec) -> None:
     """Accept any setting."""
 
 
@@ -38,12 +38,12 @@ def _no_choice(_world_size: int, _codec: Codec) -> Mapping[str, Any]:
     return {}
 
 
-def _no_summary(_world_size: int, _rows: Sequence[Row]) -> dict[str, Any]:
+def _no_summary(_world_size: int, _rows: Sequence[StepRow]) -> dict[str, Any]:
     """Add nothing to the summary."""
     return {}
 
 
-def _guarded(program: Program) -> Program:
+def _guard_program(program: Program) -> Program:
     """Wrap a program so that it always returns a coroutine, even if it raises or is not an `async def`.
 
     A user's program also gets a node that copies arrays. A program that starts another must use this wrapper.
@@ -51,17 +51,19 @@ def _guarded(program: Program) -> Program:
     function: Callable[..., Any] = program
     needs_copies = not is_built_in(getattr(program, "program", program))  # `Symmetric` only marks its program
 
-    def start(node: Node, task: Task, *more: Any) -> Coroutine[Any, Any, None]:
+    def start(node: Node, task: Task, *args: Any) -> Coroutine[Any, Any, None]:
         if needs_copies and type(node) is not CopyingNode:
             node = CopyingNode(node, task.first_step)
         try:
-            running = function(node, task, *more)
+            coroutine = function(node, task, *args)
         except Exception as error:
             return _fail(error)
-        if isinstance(running, Coroutine):
-            return running
-        name = getattr(program, "__qualname__", shown(program))
-        return _fail(StrategyError(f"a strategy's program must be an `async def`; {name} returned {shown(running)}"))
+        if isinstance(coroutine, Coroutine):
+            return coroutine
+        name = getattr(program, "__qualname__", format_value(program))
+        return _fail(
+            StrategyError(f"a strategy's program must be an `async def`; {name} returned {format_value(coroutine)}")
+        )
 
     return start
 
@@ -104,7 +106,7 @@ class Strategy:
     """
 
     worker: Program
-    check: Callable[[int, Codec], None] = _accept
+    check: Callable[[int, Codec], None] = _no_check
     _: KW_ONLY
     server: Program | None = None
     num_servers: int = 0
@@ -112,7 +114,7 @@ class Strategy:
     check_task: Callable[[Task, int], None] | None = None
     describe: Callable[[Task, int], str] = _no_note
     choose: Callable[[int, Codec], Mapping[str, Any]] = _no_choice
-    summarize: Callable[[int, Sequence[Row]], dict[str, Any]] = _no_summary
+    summarize: Callable[[int, Sequence[StepRow]], dict[str, Any]] = _no_summary
     steps: Steps = Steps()
     models: Models = Models()
     updates: Updates = Updates()
@@ -130,7 +132,7 @@ class Strategy:
 
         An error in starting the program is raised when it runs, like any other error.
         """
-        return _guarded(self.worker if self.server is None or rank < world_size else self.server)
+        return _guard_program(self.worker if self.server is None or rank < world_size else self.server)
 
     def counting_ranks(self, world_size: int) -> range:
         """Return the ranks that count the steps of a run: those that end them with `Node.checkpoint`."""
@@ -165,10 +167,10 @@ def with_accumulation(strategy: Strategy, accumulation: Count = 1) -> Strategy:
         accumulation: number of micro-batches that each batch is computed in, one after the other. Needs less memory
             for activations, and takes the same simulated time. `batch_size` counts the samples of all micro-batches.
     """
-    return in_micro_batches(strategy, accumulation, "accumulation")
+    return with_micro_batches(strategy, accumulation, "accumulation")
 
 
-def in_micro_batches(strategy: Strategy, num: int, key: str) -> Strategy:
+def with_micro_batches(strategy: Strategy, num: int, key: str) -> Strategy:
     """Return a strategy whose task computes each batch in `num` micro-batches; errors name the strategy's `key`."""
     if num == 1:
         return strategy
@@ -187,5 +189,5 @@ def in_micro_batches(strategy: Strategy, num: int, key: str) -> Strategy:
     return replace(strategy, check_task=check_task, steps=replace(strategy.steps, accumulation=num))
 
 
-strategies = Family("strategy", product=Strategy, finish=with_accumulation, names=NAMES)
+strategies = PartRegistry("strategy", product=Strategy, finish=with_accumulation, names=STRATEGY_ALIASES)
 register_strategy = strategies.register

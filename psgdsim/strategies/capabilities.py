@@ -10,7 +10,7 @@ from pydantic import Field
 
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count, Settings
-from psgdsim.core.privacy import Budget
+from psgdsim.core.privacy import PrivacyBudget
 from psgdsim.core.task import Task
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.data.blocks.assignment import Redundancy, num_holders
@@ -18,7 +18,7 @@ from psgdsim.strategies.async_updates import AsyncUpdates
 
 
 @dataclass(frozen=True)
-class Turns:
+class StaggeredExchanges:
     """Exchanges that overlap with local steps, but not with each other.
 
     Args:
@@ -70,7 +70,7 @@ class Steps:
     repeats_from: int | None = None
     redundancy: int | Callable[[Task, int], float] | None = None
     between_steps: str | None = "acts on single steps"
-    turns: Turns | None = None
+    turns: StaggeredExchanges | None = None
     num_updates: Callable[[int], float] | None = lambda _world_size: 1
     mean_weight: Callable[[Mapping[float, float]], float] | None = None
     has_own_optimizer: bool = False
@@ -170,8 +170,8 @@ class Updates:
         is_in_pieces: whether the codec gets each update in several pieces: buckets, fragments or the shards of servers.
         sends_state: whether workers also send state that depends on their data, such as control variates.
         is_postprocessed: set by `postprocessed`.
-        is_attackable: whether the server's program takes a third argument, the `Attackers`, and forges their updates
-            with an `Aggregator`.
+        is_attackable: whether the server's program takes a third argument, the `AttackerGroup`, and forges their
+            updates with an `UpdateAggregator`.
         is_summed: whether payloads are summed in transit, as in a ring, instead of being decoded one by one.
         is_weighted: whether an update is a mean of the same step over workers, weighted by their samples.
         has_feedback: whether values that the scenario's codec drops are included in a later update even without error
@@ -195,7 +195,7 @@ class Updates:
     has_downlink_feedback: bool = True
     sends_models: bool = False
     takes_signed_steps: bool = False
-    privacy: Budget | None = None
+    privacy: PrivacyBudget | None = None
     island: int = 1
     fragments: int = 1
 

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.settings import NonNegative
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
@@ -41,7 +41,7 @@ class DelayCompensation:
         return Kernel("compensate", lazy_jit(self.correct))
 
 
-delay_compensations = Family("delay compensation", product=DelayCompensation)
+delay_compensations = PartRegistry("delay compensation", product=DelayCompensation)
 register_delay_compensation = delay_compensations.register
 
 

@@ -4,57 +4,68 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from psgdsim.base.names import Differs, FamilyNames, Given, In, Meaning, Preset, Refusal, Translation, only, plain
+from psgdsim.base.names import (
+    AliasError,
+    AliasInput,
+    AliasTarget,
+    FamilyAliases,
+    PartPreset,
+    RejectedAlias,
+    Translation,
+    UnitAlias,
+    accept_only,
+    normalize_name,
+)
 from psgdsim.strategies.catalogue.methods import PRESETS
 
-_OWN: Final = "a strategy of your own can do it (docs/own_strategy.md)"
+_OWN_STRATEGY_HINT: Final = "a strategy of your own can do it (docs/own_strategy.md)"
 
-_KINDS: Final[dict[str, Preset | Differs]] = {
+_KIND_ALIASES: Final[dict[str, PartPreset | RejectedAlias]] = {
     **PRESETS,
-    "hogwild": Differs("Hogwild! shares memory; over a network, a server applies the gradients", "{kind: asgd}"),
-    "downpour downpour_sgd": Differs("Downpour SGD is asynchronous SGD with a server", "{kind: asgd}"),
-    "zero deepspeed deepspeed_zero": Differs("ZeRO has three stages", "{kind: all_reduce, shard: {stage: 2}}"),
-    "hsdp hybrid_shard": Differs("HSDP needs the size of its groups", "{kind: fsdp, shard: {group: 8}}"),
-    "post_local_sgd post_local": Differs(
+    "hogwild": RejectedAlias("Hogwild! shares memory; over a network, a server applies the gradients", "{kind: asgd}"),
+    "downpour downpour_sgd": RejectedAlias("Downpour SGD is asynchronous SGD with a server", "{kind: asgd}"),
+    "zero deepspeed deepspeed_zero": RejectedAlias("ZeRO has three stages", "{kind: all_reduce, shard: {stage: 2}}"),
+    "hsdp hybrid_shard": RejectedAlias("HSDP needs the size of its groups", "{kind: fsdp, shard: {group: 8}}"),
+    "post_local_sgd post_local": RejectedAlias(
         "post-local SGD needs the number of its synchronous steps", "{kind: local_sgd, period: 4, post_local: 100}"
     ),
-    "coded coded_sgd coded_computing cdc": Differs(
+    "coded coded_sgd coded_computing cdc": RejectedAlias(
         "coding saves either waiting (gradient_coding) or bytes (coded_shuffle)",
         "{kind: gradient_coding, stragglers: 1}",
     ),
-    "fedopt fedadagrad": Differs(
+    "fedopt fedadagrad": RejectedAlias(
         "this is fedavg with an optimizer on the server",
         "{kind: fedavg, server_optimizer: {kind: adagrad, learning_rate: 0.1}}",
     ),
-    "fedper fedbn fedrep": Differs(
+    "fedper fedbn fedrep": RejectedAlias(
         "name the layers that stay on the clients", '{kind: fedavg, local_parameters: ["layers/1/*"]}'
     ),
-    "dp_fedavg dp_sgd": Differs(
+    "dp_fedavg dp_sgd": RejectedAlias(
         "psgdsim's privacy protects whole clients, not single samples",
         "{kind: fedavg, privacy: {clip: 1.0, noise: 1.0}}",
     ),
-    "dpsgd": Differs("choose d_psgd, which is decentralised, or privacy in fedavg", "{kind: d_psgd}"),
-    "fedmedian fedtrimmedavg": Differs(
+    "dpsgd": RejectedAlias("choose d_psgd, which is decentralised, or privacy in fedavg", "{kind: d_psgd}"),
+    "fedmedian fedtrimmedavg": RejectedAlias(
         "this is fedavg with the aggregation median or trimmed_mean",
         "{kind: fedavg, client_fraction: 1.0, aggregation: {kind: median}}",
     ),
-    "fednova feddyn fedma fedmd moon ditto pfedme qfedavg fedpaq": Differs(
+    "fednova feddyn fedma fedmd moon ditto pfedme qfedavg fedpaq": RejectedAlias(
         "psgdsim lacks this method; a client's round can be your own PyTorch function (docs/training_step.md)"
     ),
-    "pipeline pipeline_parallel gpipe pipedream tensor_parallel model_parallel megatron split_learning": Differs(
+    "pipeline pipeline_parallel gpipe pipedream tensor_parallel model_parallel megatron split_learning": RejectedAlias(
         "psgdsim simulates data parallelism only; to divide a model's memory among workers,", "{kind: fsdp}"
     ),
-    "adasum bulyan gradient_tracking": Differs(f"psgdsim lacks this method; {_OWN}"),
+    "adasum bulyan gradient_tracking": RejectedAlias(f"psgdsim lacks this method; {_OWN_STRATEGY_HINT}"),
 }
 
-_KEYS: Final[dict[str, Meaning]] = {
+_KEY_ALIASES: Final[dict[str, AliasTarget]] = {
     "H tau local_steps inner_steps num_local_steps local_iterations local_iters local_updates": "period",
     "sync_every sync_period sync_interval sync_steps averaging_period average_every communication_period": "period",
     "comm_period comm_interval": "period",
     "outer_lr": "outer_learning_rate",
     "outer_nesterov": "nesterov",
     "algo collective": "algorithm",
-    "bucket_cap_mb bucket_size_mb bucket_mb": In("bucket_size", "MiB"),
+    "bucket_cap_mb bucket_size_mb bucket_mb": UnitAlias("bucket_size", "MiB"),
     "aggregator aggregate aggregation_rule robust_aggregation defense defence": "aggregation",
     "topology mixing_graph communication_graph": "graph",
     "num_servers n_servers num_ps": "servers",
@@ -62,26 +73,27 @@ _KEYS: Final[dict[str, Meaning]] = {
     "min_nodes min_replicas min_replica_size": "min_workers",
     "on_failure on_fault on_worker_failure": "on_peer_loss",
     "micro_batches num_micro_batches": "accumulation",
-    "gradient_accumulation_steps accumulation_steps accumulate_grad_batches backward_passes_per_step": Differs(
+    "gradient_accumulation_steps accumulation_steps accumulate_grad_batches backward_passes_per_step": RejectedAlias(
         "in psgdsim, batch_size counts all micro-batches, so multiply it by $value", "accumulation: $value"
     ),
-    "compression compressor codec comm_hook": Differs(
-        "the codec is not a part of the strategy", at_top="codec: $value"
+    "compression compressor codec comm_hook": RejectedAlias(
+        "the codec is not a part of the strategy", top_level="codec: $value"
     ),
-    "inner_lr client_lr local_lr eta_l inner_learning_rate client_learning_rate": Differs(
-        "workers use the scenario's optimizer", at_top="optimizer.learning_rate: $value"
+    "inner_lr client_lr local_lr eta_l inner_learning_rate client_learning_rate": RejectedAlias(
+        "workers use the scenario's optimizer", top_level="optimizer.learning_rate: $value"
     ),
-    "inner_optimizer client_optimizer local_optimizer": Differs(
-        "workers use the scenario's optimizer", at_top="optimizer: $value"
+    "inner_optimizer client_optimizer local_optimizer": RejectedAlias(
+        "workers use the scenario's optimizer", top_level="optimizer: $value"
     ),
-    "backend": Differs(
-        "a simulation needs none; real mode has real.collectives. For NCCL's connections,", at_top="network.tcp: nccl"
+    "backend": RejectedAlias(
+        "a simulation needs none; real mode has real.collectives. For NCCL's connections,",
+        top_level="network.tcp: nccl",
     ),
 }
 
-NAMES: Final = FamilyNames(
-    _KINDS,
-    _KEYS,
+STRATEGY_ALIASES: Final = FamilyAliases(
+    _KIND_ALIASES,
+    _KEY_ALIASES,
     values={
         "sync synchronous": "bsp",
         "asynchronous asp": "async",
@@ -95,89 +107,96 @@ NAMES: Final = FamilyNames(
         "iid": "subsets",
         "dpa": "duplicate",
     },
-    line="strategy: $value",
+    usage_line="strategy: $value",
 )
 
 
-def bound_of_ssp(given: Given) -> dict[str, Any]:
+def translate_ssp_bound(entry: AliasInput) -> dict[str, Any]:
     """Read it as `staleness_bound` with `sync: ssp`, and refuse it otherwise."""
-    if given.beside.get("sync") == "ssp":
-        return {"staleness_bound": given.value}
-    why = "`sync: ringmaster` drops stale gradients; to let fast workers wait instead,"
-    raise Refusal(Differs(why, at_top="strategy: {kind: ssp, staleness_bound: $value}"))
+    if entry.siblings.get("sync") == "ssp":
+        return {"staleness_bound": entry.value}
+    reason = "`sync: ringmaster` drops stale gradients; to let fast workers wait instead,"
+    raise AliasError(RejectedAlias(reason, top_level="strategy: {kind: ssp, staleness_bound: $value}"))
 
 
-def with_backup(given: Given) -> dict[str, Any]:
+def translate_backup(entry: AliasInput) -> dict[str, Any]:
     """Read it as `backup`, with `sync: backup`."""
-    return {"sync": "backup", "backup": given.value}
+    return {"sync": "backup", "backup": entry.value}
 
 
-def _share_of_clients(given: Given) -> dict[str, float]:
+def _translate_num_clients(entry: AliasInput) -> dict[str, float]:
     """Divide it by `world_size`, for `client_fraction`."""
-    num = given.scenario.get("world_size")
-    if type(num) is not int or type(given.value) is not int or not 1 <= given.value <= num:
-        raise Refusal(Differs(f"expected a number of clients from 1 to world_size ({num}); got $value"))
-    return {"client_fraction": given.value / num}
+    num = entry.scenario.get("world_size")
+    if type(num) is not int or type(entry.value) is not int or not 1 <= entry.value <= num:
+        raise AliasError(RejectedAlias(f"expected a number of clients from 1 to world_size ({num}); got $value"))
+    return {"client_fraction": entry.value / num}
 
 
-def _server_optimizer(given: Given) -> dict[str, Any]:
+def _translate_server_optimizer(entry: AliasInput) -> dict[str, Any]:
     """Without a kind, take `sgd` at learning rate 1, which is how a server steps without an optimizer."""
-    if not isinstance(given.value, dict) or "kind" in given.value:
-        return {"server_optimizer": given.value}
-    return {"server_optimizer": {"kind": "sgd", "learning_rate": 1.0, **given.value}}
+    if not isinstance(entry.value, dict) or "kind" in entry.value:
+        return {"server_optimizer": entry.value}
+    return {"server_optimizer": {"kind": "sgd", "learning_rate": 1.0, **entry.value}}
 
 
-def _of_server(key: str, otherwise: Differs) -> Translation:
+def _server_optimizer_alias(key: str, otherwise: RejectedAlias) -> Translation:
     """Return the translation for a letter that FedOpt uses for the server, and other papers for the clients."""
 
-    def translate(given: Given) -> dict[str, Any]:
+    def translate(entry: AliasInput) -> dict[str, Any]:
         """Give it to the `server_optimizer`, and refuse it without one."""
-        if not given.beside.get("server_optimizer"):
-            raise Refusal(otherwise)
-        return {f"server_optimizer.{key}": given.value}
+        if not entry.siblings.get("server_optimizer"):
+            raise AliasError(otherwise)
+        return {f"server_optimizer.{key}": entry.value}
 
     return translate
 
 
-def _weights(given: Given) -> dict[str, Any]:
+def _translate_weights(entry: AliasInput) -> dict[str, Any]:
     """Read `metropolis` as the default weights."""
-    return {} if plain(given.value) in ("metropolis", "metropolishastings") else {"weights": given.value}
+    return {} if normalize_name(entry.value) in ("metropolis", "metropolishastings") else {"weights": entry.value}
 
 
-OF_GOSSIP: Final[dict[str, Meaning]] = {
-    "weights mixing": _weights,
-    "gossip_steps gossip_rounds local_steps period": only(1, Differs("every step has one exchange; remove it")),
+GOSSIP_ALIASES: Final[dict[str, AliasTarget]] = {
+    "weights mixing": _translate_weights,
+    "gossip_steps gossip_rounds local_steps period": accept_only(
+        1, RejectedAlias("every step has one exchange; remove it")
+    ),
 }
 
-OF_CLIENTS: Final[dict[str, Meaning]] = {
+CLIENT_ALIASES: Final[dict[str, AliasTarget]] = {
     "C fraction fraction_fit fraction_train participation participation_rate sample_fraction": "client_fraction",
-    "clients_per_round num_clients_per_round cohort_size concurrency": _share_of_clients,
+    "clients_per_round num_clients_per_round cohort_size concurrency": _translate_num_clients,
     "E epochs epochs_per_round client_epochs num_local_epochs": "local_epochs",
     "period H inner_steps num_local_steps steps_per_round": "local_steps",
     "mu proximal_mu prox_mu": "proximal",
-    "B local_batch_size": Differs("the clients' batch is the scenario's", at_top="batch_size: $value"),
-    "min_fit_clients min_train_nodes": Differs(
+    "B local_batch_size": RejectedAlias("the clients' batch is the scenario's", top_level="batch_size: $value"),
+    "min_fit_clients min_train_nodes": RejectedAlias(
         "Flower takes the larger of a share and a number, but psgdsim only one; for a number in place of the share,",
         "clients_per_round: $value",
     ),
-    "min_available_clients min_available_nodes": Differs("all world_size clients are available; remove it"),
-    "fraction_evaluate fraction_eval min_evaluate_clients": Differs(
-        "the server evaluates; to score each client as well,", at_top="evaluate.per_worker: true"
+    "min_available_clients min_available_nodes": RejectedAlias("all world_size clients are available; remove it"),
+    "fraction_evaluate fraction_eval min_evaluate_clients": RejectedAlias(
+        "the server evaluates; to score each client as well,", top_level="evaluate.per_worker: true"
     ),
-    "weighted": only(True, Differs("clients are weighted by their samples, unless there is an aggregation")),
+    "weighted": accept_only(
+        True, RejectedAlias("clients are weighted by their samples, unless there is an aggregation")
+    ),
 }
 """The names of Flower and of the papers, for all federated strategies."""
 
-OF_SERVER_OPTIMIZER: Final[dict[str, Meaning]] = {
-    "server_optimizer": _server_optimizer,
+SERVER_OPTIMIZER_ALIASES: Final[dict[str, AliasTarget]] = {
+    "server_optimizer": _translate_server_optimizer,
     "server_opt": "server_optimizer",
     "server_lr server_learning_rate global_lr": "server_optimizer.learning_rate",
     "server_momentum": "server_optimizer.momentum",
     "beta1": "server_optimizer.b1",
     "beta2": "server_optimizer.b2",
-    "eta": _of_server(
-        "learning_rate", Differs("in FedAvg, this is the clients' rate", at_top="optimizer.learning_rate: $value")
+    "eta": _server_optimizer_alias(
+        "learning_rate",
+        RejectedAlias("in FedAvg, this is the clients' rate", top_level="optimizer.learning_rate: $value"),
     ),
-    "tau": _of_server("tau", Differs("in FedAvg, this is the number of local steps", "local_steps: $value")),
+    "tau": _server_optimizer_alias(
+        "tau", RejectedAlias("in FedAvg, this is the number of local steps", "local_steps: $value")
+    ),
 }
 """The names of Flower's FedOpt."""

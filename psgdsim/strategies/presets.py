@@ -6,12 +6,12 @@ from psgdsim.base.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.local.local_sgd import local_sgd
-from psgdsim.strategies.server.parameter_server import Servers, parameter_server
+from psgdsim.strategies.server.parameter_server import NumServers, parameter_server
 from psgdsim.strategies.sync.all_reduce import all_reduce
 
 
 @register_strategy("ssgd")
-def ssgd(servers: Servers = 1, downlink: Codec | None = None) -> Strategy:
+def ssgd(servers: NumServers = 1, downlink: Codec | None = None) -> Strategy:
     """Synchronous SGD with a parameter server: `parameter_server` with `sync: bsp`.
 
     Args:

@@ -39,7 +39,7 @@ class Symmetric:
 
 
 @dataclass(frozen=True)
-class _Wrapper(Symmetric):
+class _SymmetricWrapper(Symmetric):
     inner: Symmetric
 
     @property
@@ -47,6 +47,6 @@ class _Wrapper(Symmetric):
         return self.inner.is_built_in
 
 
-def marked_like(inner: Program, wrapper: Program) -> Program:
+def inherit_symmetry(inner: Program, wrapper: Program) -> Program:
     """Return `wrapper`, marked `Symmetric` if `inner` is; the wrapper must treat all ranks alike."""
-    return _Wrapper(wrapper, inner) if isinstance(inner, Symmetric) else wrapper
+    return _SymmetricWrapper(wrapper, inner) if isinstance(inner, Symmetric) else wrapper

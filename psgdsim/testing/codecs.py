@@ -12,10 +12,10 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.host import uncompiled
 from psgdsim.codecs.purity import check_purity
-from psgdsim.codecs.shapes import returned
+from psgdsim.codecs.shapes import trace_codec
 from psgdsim.core import wire
 
-ROUNDING: Final = 2**-6
+SUM_TOLERANCE: Final = 2**-6
 """The tolerance for sums of payloads, relative to the largest addends: a few bfloat16 rounding errors."""
 
 
@@ -62,11 +62,11 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
     """
     if not isinstance(codec, Codec):
         raise TypeError(f"expected a codec, as its factory returns it, such as top_k(ratio=0.1); got {codec!r}")
-    tried = example_updates() if updates is None else updates
-    check_purity(codec, tried[0])
-    for update in tried:
-        returned(codec, update)
-        jitted = _Jitted(codec, update)
+    examples = example_updates() if updates is None else updates
+    check_purity(codec, examples[0])
+    for update in examples:
+        trace_codec(codec, update)
+        jitted = _JittedCodec(codec, update)
         _check_steps(jitted)
         _check_wire(jitted)
         if codec.pack is not None or codec.unpack is not None:
@@ -76,18 +76,18 @@ def check_codec(codec: Codec, updates: list[Any] | None = None, *, keeps_zero: b
             _check_zero(jitted)
         if codec.is_summable:
             _check_sum(jitted)
-        _law(jitted.num_traces <= 2, "what is called many times with the same shapes compiles once", update)
+        _assert_law(jitted.num_traces <= 2, "what is called many times with the same shapes compiles once", update)
     if not codec.is_on_host:
-        _check_plain(_Jitted(codec, tried[-1]))
+        _check_eager(_JittedCodec(codec, examples[-1]))
 
 
-class _Jitted:
+class _JittedCodec:
     """A codec's functions, compiled for one update, with a count of their traces.
 
     Attributes:
         codec: the codec.
         update: the update.
-        start: the initial state of an encoder or decoder.
+        initial_state: the initial state of an encoder or decoder.
         num_traces: how often `encode` and `decode` have been traced.
     """
 
@@ -96,10 +96,13 @@ class _Jitted:
         if codec.is_on_host:
             self._encode, self._decode = uncompiled(codec.encode), uncompiled(codec.decode)
         else:
-            self._encode, self._decode = jax.jit(self._counted(codec.encode)), jax.jit(self._counted(codec.decode))
-        self.start = jax.jit(codec.init)(update)
+            self._encode, self._decode = (
+                jax.jit(self._count_traces(codec.encode)),
+                jax.jit(self._count_traces(codec.decode)),
+            )
+        self.initial_state = jax.jit(codec.init)(update)
 
-    def _counted(self, function: Any) -> Any:
+    def _count_traces(self, function: Any) -> Any:
         def call(*arguments: Any) -> Any:
             self.num_traces += 1
             return function(*arguments)
@@ -109,12 +112,12 @@ class _Jitted:
     def encode(self, update: Any = None, state: Any = None, seed: int = 0) -> tuple[Any, Any]:
         """Encode the update, or another with the same shapes; the state defaults to the initial one."""
         update = self.update if update is None else update
-        state = self.start if state is None else state
+        state = self.initial_state if state is None else state
         return self._encode(update, state, jax.random.key(seed))  # type: ignore[no-any-return]
 
     def decode(self, payload: Any, state: Any = None) -> tuple[Any, Any]:
         """Decode a payload; the state defaults to the initial one."""
-        return self._decode(payload, self.start if state is None else state, self.update)  # type: ignore[no-any-return]
+        return self._decode(payload, self.initial_state if state is None else state, self.update)  # type: ignore[no-any-return]
 
 
 def _same_bits(a: Any, b: Any) -> bool:
@@ -129,103 +132,105 @@ def _shapes(tree: Any) -> Any:
     return jax.tree.map(lambda leaf: (np.shape(leaf), str(getattr(leaf, "dtype", type(leaf).__name__))), tree)
 
 
-def _law(is_kept: bool, law: str, update: Any) -> None:  # noqa: FBT001 - reads as a sentence at the call
-    if not is_kept:
+def _assert_law(holds: bool, law: str, update: Any) -> None:  # noqa: FBT001 - reads as a sentence at the call
+    if not holds:
         raise AssertionError(f"codec breaks the law that {law}, for an update of shapes {_shapes(update)}")
 
 
-def _check_steps(jitted: _Jitted) -> None:
+def _check_steps(jitted: _JittedCodec) -> None:
     """Encode and decode three times, carrying the states forward."""
-    update, start = jitted.update, jitted.start
+    update, start = jitted.update, jitted.initial_state
     encoder = decoder = start
     for seed in range(3):
         payload, encoder = jitted.encode(state=encoder, seed=seed)
         decoded, decoder = jitted.decode(payload, decoder)
         if not jitted.codec.is_on_host:
-            _law(_shapes(encoder) == _shapes(start), "the encoder's state keeps its shapes", update)
-            _law(_shapes(decoder) == _shapes(start), "the decoder's state keeps its shapes", update)
+            _assert_law(_shapes(encoder) == _shapes(start), "the encoder's state keeps its shapes", update)
+            _assert_law(_shapes(decoder) == _shapes(start), "the decoder's state keeps its shapes", update)
         is_like = _shapes(decoded) == _shapes(update)
-        _law(is_like, "what is decoded has the tree, shapes and dtypes of the update", update)
+        _assert_law(is_like, "what is decoded has the tree, shapes and dtypes of the update", update)
     first, again = (jitted.encode()[0] for _ in range(2))
-    _law(_same_bits(first, again), "the same update, state and key give the same payload", update)
+    _assert_law(_same_bits(first, again), "the same update, state and key give the same payload", update)
 
 
-def _check_wire(jitted: _Jitted) -> None:
+def _check_wire(jitted: _JittedCodec) -> None:
     codec, update = jitted.codec, jitted.update
-    sent = trees.numbers(jitted.encode()[0])
-    expected = sent if codec.is_on_host else jax.eval_shape(codec.encode, update, jitted.start, jax.random.key(0))[0]
+    sent = trees.to_host(jitted.encode()[0])
+    expected = (
+        sent if codec.is_on_host else jax.eval_shape(codec.encode, update, jitted.initial_state, jax.random.key(0))[0]
+    )
     frame = wire.pack(sent)
-    _law(wire.nbytes(expected) == len(frame), "the size of a frame is known from shapes alone", update)
+    _assert_law(wire.nbytes(expected) == len(frame), "the size of a frame is known from shapes alone", update)
     _, received = wire.unpack_frame(frame)
-    _law(_same_bits(sent, received), "a payload crosses the wire bit for bit", update)
-    here, there = (jitted.decode(payload)[0] for payload in (sent, received))
-    _law(_same_bits(here, there), "what crossed the wire decodes as what did not", update)
+    _assert_law(_same_bits(sent, received), "a payload crosses the wire bit for bit", update)
+    local, remote = (jitted.decode(payload)[0] for payload in (sent, received))
+    _assert_law(_same_bits(local, remote), "what crossed the wire decodes as what did not", update)
 
 
-def _check_pack(jitted: _Jitted) -> None:
+def _check_pack(jitted: _JittedCodec) -> None:
     codec, update = jitted.codec, jitted.update
-    _law(codec.pack is not None and codec.unpack is not None, "`pack` and `unpack` come together", update)
-    payload = trees.numbers(jitted.encode()[0])
+    _assert_law(codec.pack is not None and codec.unpack is not None, "`pack` and `unpack` come together", update)
+    payload = trees.to_host(jitted.encode()[0])
     packed: Any = codec.pack and codec.pack(payload, update)
     _, received = wire.unpack_frame(wire.pack(packed))
     unpacked = codec.unpack and codec.unpack(received, update)
-    _law(_same_bits(payload, unpacked), "`unpack` gives back what was packed", update)
+    _assert_law(_same_bits(payload, unpacked), "`unpack` gives back what was packed", update)
 
 
-def _check_resume(jitted: _Jitted) -> None:
+def _check_resume(jitted: _JittedCodec) -> None:
     """Save both states after two steps, and compare resuming from the file with an uninterrupted run."""
-    ends, _ = _two_steps(jitted, (jitted.start, jitted.start), 0)
+    states, _ = _run_two_steps(jitted, (jitted.initial_state, jitted.initial_state), 0)
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "states.safetensors"
-        save(file, ends)
-        loaded = load(file, ends if jitted.codec.is_on_host else (jitted.start, jitted.start)).tree
-    _law(_same_bits(ends, loaded), "states come back from a checkpoint bit for bit", jitted.update)
-    after, seen = _two_steps(jitted, ends, 2)
-    resumed, seen_again = _two_steps(jitted, loaded, 2)
-    is_same = _same_bits((after, seen), (resumed, seen_again))
-    _law(is_same, "resuming from a checkpoint gives the same bits as an uninterrupted run", jitted.update)
+        save(file, states)
+        loaded = load(file, states if jitted.codec.is_on_host else (jitted.initial_state, jitted.initial_state)).tree
+    _assert_law(_same_bits(states, loaded), "states come back from a checkpoint bit for bit", jitted.update)
+    continued, outputs = _run_two_steps(jitted, states, 2)
+    resumed, resumed_outputs = _run_two_steps(jitted, loaded, 2)
+    is_same = _same_bits((continued, outputs), (resumed, resumed_outputs))
+    _assert_law(is_same, "resuming from a checkpoint gives the same bits as an uninterrupted run", jitted.update)
 
 
-def _two_steps(jitted: _Jitted, ends: tuple[Any, Any], first: int) -> tuple[tuple[Any, Any], list[Any]]:
+def _run_two_steps(jitted: _JittedCodec, states: tuple[Any, Any], first_seed: int) -> tuple[tuple[Any, Any], list[Any]]:
     """Run two more steps; return the encoder and decoder states, and each packed payload and decoded update."""
-    codec, seen = jitted.codec, []
-    for seed in (first, first + 1):
-        payload, encoder = jitted.encode(state=ends[0], seed=seed)
-        sent = trees.numbers(payload)
+    codec, outputs = jitted.codec, []
+    for seed in (first_seed, first_seed + 1):
+        payload, encoder = jitted.encode(state=states[0], seed=seed)
+        sent = trees.to_host(payload)
         packed = sent if codec.pack is None else codec.pack(sent, jitted.update)
         received = packed if codec.unpack is None else codec.unpack(packed, jitted.update)
-        decoded, decoder = jitted.decode(received, ends[1])
-        ends = encoder, decoder
-        seen.append((packed, decoded))
-    return ends, seen
+        decoded, decoder = jitted.decode(received, states[1])
+        states = encoder, decoder
+        outputs.append((packed, decoded))
+    return states, outputs
 
 
-def _check_zero(jitted: _Jitted) -> None:
+def _check_zero(jitted: _JittedCodec) -> None:
     payload, _ = jitted.encode(jax.tree.map(np.zeros_like, jitted.update))
     decoded, _ = jitted.decode(payload)
     is_zero = all(not np.any(leaf) for leaf in jax.tree.leaves(decoded))
-    _law(is_zero, "zeros decode to zeros", jitted.update)
+    _assert_law(is_zero, "zeros decode to zeros", jitted.update)
 
 
-def _check_plain(jitted: _Jitted) -> None:
+def _check_eager(jitted: _JittedCodec) -> None:
     """Compare jitted with eager execution."""
     codec, update = jitted.codec, jitted.update
-    plain, _ = codec.encode(update, jitted.start, jax.random.key(0))
-    _law(_same_bits(plain, jitted.encode()[0]), "jitted and plain encode give the same bits", update)
-    decoded = codec.decode(plain, jitted.start, update)[0], jitted.decode(plain)[0]
+    plain, _ = codec.encode(update, jitted.initial_state, jax.random.key(0))
+    _assert_law(_same_bits(plain, jitted.encode()[0]), "jitted and plain encode give the same bits", update)
+    decoded = codec.decode(plain, jitted.initial_state, update)[0], jitted.decode(plain)[0]
     pairs = zip(*map(jax.tree.leaves, decoded), strict=True)
     is_close = all(np.allclose(a, b, rtol=1e-6, atol=1e-6 * np.max(np.abs(a), initial=0)) for a, b in pairs)
-    _law(is_close, "jitted and plain decode give the same values", update)
+    _assert_law(is_close, "jitted and plain decode give the same values", update)
 
 
-def _check_sum(jitted: _Jitted) -> None:
+def _check_sum(jitted: _JittedCodec) -> None:
     generator = np.random.default_rng(1)
     other = jax.tree.map(lambda leaf: generator.standard_normal(leaf.shape).astype(leaf.dtype), jitted.update)
     both = jax.tree.map(lambda a, b: a + b, jitted.update, other)
-    payloads = [jitted.encode(each)[0] for each in (jitted.update, other, both)]
+    payloads = [jitted.encode(update)[0] for update in (jitted.update, other, both)]
     coded = [[np.asarray(leaf, np.float64) for leaf in jax.tree.leaves(payload)] for payload in payloads]
-    is_kept = all(
-        np.abs(a + b - total).max(initial=0.0) <= ROUNDING * (np.abs(a) + np.abs(b)).max(initial=0.0)
+    holds = all(
+        np.abs(a + b - total).max(initial=0.0) <= SUM_TOLERANCE * (np.abs(a) + np.abs(b)).max(initial=0.0)
         for a, b, total in zip(*coded, strict=True)
     )
-    _law(is_kept, "payloads may be added (is_summable): the sum of two is the payload of the sum", jitted.update)
+    _assert_law(holds, "payloads may be added (is_summable): the sum of two is the payload of the sum", jitted.update)

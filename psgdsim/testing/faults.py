@@ -13,24 +13,24 @@ from typing import Any, Final, NamedTuple
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.extras import install_command
 from psgdsim.base.user_cache import user_cache_folder
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.disturbances.faults import Draw, Fault
+from psgdsim.scenario.disturbances.faults import Fault, RandomFaultValues
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.yaml.writer import write
-from psgdsim.testing.fault_laws import Observed, flaws, observe
+from psgdsim.testing.fault_laws import ObservedRun, find_violations, observe_run
 from psgdsim.testing.schedules import Spec, tiny_scenario
 
 MAX_EVENTS: Final = 5
-TICKS: Final = 64
+TICKS_PER_RUN: Final = 64
 """Times are multiples of the run's duration without faults, divided by this."""
 
 MAX_EVALUATIONS: Final = 32
 
-Data = Mapping[str, Any]
+ScenarioData = Mapping[str, Any]
 
 
-class Event(NamedTuple):
+class FaultEvent(NamedTuple):
     """One fault of a script.
 
     Attributes:
@@ -49,20 +49,20 @@ class Event(NamedTuple):
     is_pair: bool
 
 
-class Find(NamedTuple):
+class FaultFinding(NamedTuple):
     """A scenario with the smallest fault script that was found, and the law that its run breaks."""
 
-    scenario: Data
+    scenario: ScenarioData
     flaw: str
 
     def __str__(self) -> str:
         return f"{self.flaw}\nThis scenario shows it:\n\n{write(self.scenario)}"
 
 
-class _Subject:
+class _FaultScriptRunner:
     """A scenario, prepared for many runs."""
 
-    def __init__(self, data: Data, on_end: Callable[[Exception | None], None] = lambda _error: None) -> None:
+    def __init__(self, data: ScenarioData, on_end: Callable[[Exception | None], None] = lambda _error: None) -> None:
         self._on_end = on_end
         self._data = {key: value for key, value in data.items() if key not in ("faults", "sweep", "checkpoint")}
         self._data["execution"] = "exact"
@@ -70,7 +70,7 @@ class _Subject:
         schedule = experiment.task.schedule
         if schedule.last_step == 0 or not experiment.task.model.facts.has_values:
             raise ScenarioError(
-                f"{for_caller('--faults', 'search_faults')}: expected a scenario that trains a model "
+                f"{cli_or_python('--faults', 'search_faults')}: expected a scenario that trains a model "
                 "for at least one step"
             )
         every = 1 + min(schedule.last_step, 10_000) // (MAX_EVALUATIONS + 1)
@@ -78,33 +78,33 @@ class _Subject:
         task = replace(experiment.task, schedule=schedule)
         scenario = experiment.scenario.model_copy(update={"trace": "off"})
         self._experiment = replace(experiment, scenario=scenario, task=task)
-        self._calm = observe(self._experiment)
-        if self._calm.outcome.error is not None:
-            raise self._calm.outcome.error
-        self._tick = self._calm.outcome.time / TICKS
+        self._fault_free = observe_run(self._experiment)
+        if self._fault_free.outcome.error is not None:
+            raise self._fault_free.outcome.error
+        self._tick = self._fault_free.outcome.time / TICKS_PER_RUN
 
-    def try_script(self, script: Sequence[Event]) -> Find | None:
+    def try_script(self, script: Sequence[FaultEvent]) -> FaultFinding | None:
         """Return the flaw that a script brings out, if any."""
-        faults: list[Data] = []
+        faults: list[ScenarioData] = []
         now = 0.0
         try:
             for event in script:
                 now = self._end_of_recovery(faults, now) if event.gap is None else now + event.gap * self._tick
-                if (drawn := event.kind.drawn(self._draw(event, now))) is not None:
-                    given = {key: value for key, value in drawn.items() if value is not None}
-                    faults.append({"kind": event.kind.kind, **given})
+                if (drawn := event.kind.drawn(self._make_draw(event, now))) is not None:
+                    options = {key: value for key, value in drawn.items() if value is not None}
+                    faults.append({"kind": event.kind.kind, **options})
             run = self._run(faults)
         except ScenarioError:  # such as a cut through the middle of a host
             return None
         self._on_end(run.outcome.error)
-        flaw = next(flaws(self._experiment, run, self._calm), None)
-        return None if flaw is None else Find({**self._data, "faults": faults}, flaw)
+        flaw = next(find_violations(self._experiment, run, self._fault_free), None)
+        return None if flaw is None else FaultFinding({**self._data, "faults": faults}, flaw)
 
-    def _run(self, faults: Sequence[Data]) -> Observed:
+    def _run(self, faults: Sequence[ScenarioData]) -> ObservedRun:
         specs = from_dict({**self._data, "faults": faults}).faults
-        return observe(replace(self._experiment, faults=tuple(spec.build() for spec in specs)), self._calm)
+        return observe_run(replace(self._experiment, faults=tuple(spec.build() for spec in specs)), self._fault_free)
 
-    def _end_of_recovery(self, faults: Sequence[Data], now: float) -> float:
+    def _end_of_recovery(self, faults: Sequence[ScenarioData], now: float) -> float:
         """Return a time just before the next new member has its state [s]; `now` if there is none."""
         history = self._run(faults).outcome.membership if faults else None
         for change in () if history is None else history.changes:
@@ -112,7 +112,7 @@ class _Subject:
                 return change.time - min(change.recover_s, self._tick) / 4
         return now
 
-    def _draw(self, event: Event, now: float) -> Draw:
+    def _make_draw(self, event: FaultEvent, now: float) -> RandomFaultValues:
         experiment, size = self._experiment, self._experiment.world_size
         ranks = [event.rank % size]
         if event.is_pair and size > 2:
@@ -123,15 +123,17 @@ class _Subject:
             silent_seconds = seconds + timeout if event.length % 2 == 0 else seconds
             length, silence = f"{seconds:.4g} s", f"{silent_seconds:.4g} s"
         is_elastic = experiment.strategy.recovery.elasticity is not None
-        return Draw(ranks, f"{now:.6g} s", length, silence, f"{TICKS * self._tick:.4g} s", is_elastic)
+        return RandomFaultValues(
+            ranks, f"{now:.6g} s", length, silence, f"{TICKS_PER_RUN * self._tick:.4g} s", is_elastic
+        )
 
 
 def search_faults(
-    scenarios: Sequence[Data],
+    scenarios: Sequence[ScenarioData],
     num_scripts: int = 100,
     seed: int = 0,
     on_end: Callable[[Exception | None], None] = lambda _error: None,
-) -> Find | None:
+) -> FaultFinding | None:
     """Run scenarios under random crashes, returns, freezes, cuts, delays and late joins, in place of their own faults.
 
     A run may end with an error that names a lost rank. It must not deadlock, fail otherwise, or lose half its progress
@@ -158,20 +160,20 @@ def search_faults(
         from hypothesis import strategies as st
     except ModuleNotFoundError:
         raise PsgdsimError(f"a search for faults needs Hypothesis: {install_command('faults')}") from None
-    subjects = [_Subject(each, on_end) for each in scenarios]
+    runners = [_FaultScriptRunner(scenario, on_end) for scenario in scenarios]
     events = st.builds(
-        Event,
+        FaultEvent,
         kind=st.sampled_from([kind for kind in Fault.__subclasses__() for _ in range(kind.search_weight)]),
-        rank=st.integers(0, max(each["world_size"] for each in scenarios) - 1),
-        gap=st.integers(0, TICKS * 3 // 4) | st.integers(0, 4) | st.none(),
-        length=st.integers(1, 4) | st.integers(1, TICKS // 2) | st.none(),
+        rank=st.integers(0, max(scenario["world_size"] for scenario in scenarios) - 1),
+        gap=st.integers(0, TICKS_PER_RUN * 3 // 4) | st.integers(0, 4) | st.none(),
+        length=st.integers(1, 4) | st.integers(1, TICKS_PER_RUN // 2) | st.none(),
         is_pair=st.booleans(),
     )
-    cases = st.tuples(st.sampled_from(subjects), st.lists(events, min_size=1, max_size=MAX_EVENTS))
+    cases = st.tuples(st.sampled_from(runners), st.lists(events, min_size=1, max_size=MAX_EVENTS))
     phases = hypothesis.Phase.generate, hypothesis.Phase.shrink
     settings = hypothesis.settings(max_examples=num_scripts, database=None, deadline=None, phases=phases)
     try:
-        subject, script = hypothesis.find(
+        runner, script = hypothesis.find(
             cases,
             lambda case: case[0].try_script(case[1]) is not None,
             settings=settings,
@@ -179,7 +181,7 @@ def search_faults(
         )
     except hypothesis.errors.NoSuchExample:
         return None
-    return subject.try_script(script)
+    return runner.try_script(script)
 
 
 def churn_scenario(strategy: Spec, world_size: int) -> dict[str, Any]:

@@ -65,7 +65,7 @@ def run_program(
     Raises:
         PsgdsimError: the program fails, or waits for a message that no rank sends.
     """
-    return _run(program, num_ranks, topology, model, SimNode)
+    return _simulate_program(program, num_ranks, topology, model, SimNode)
 
 
 def time_program(
@@ -95,7 +95,7 @@ def time_program(
         >>> round(run.time, 9), run.sent
         (1.5015, [1500, 1500, 1500, 1500])
     """
-    return _run(program, num_ranks, topology, model, _SizedNode)
+    return _simulate_program(program, num_ranks, topology, model, _ShapeOnlyNode)
 
 
 def sized(nbytes: int) -> Value:
@@ -104,8 +104,8 @@ def sized(nbytes: int) -> Value:
     return Computed(shape((nbytes,), np.uint8))
 
 
-def _run(
-    program: Program, num_ranks: int, topology: TopologyPart, model: NetworkModel | None, kind: type[SimNode]
+def _simulate_program(
+    program: Program, num_ranks: int, topology: TopologyPart, model: NetworkModel | None, node_class: type[SimNode]
 ) -> ProgramRun:
     results: dict[int, Any] = {}
 
@@ -113,23 +113,23 @@ def _run(
         results[node.rank] = await program(CopyingNode(node))
         await node.checkpoint(1, [])
 
-    experiment = _experiment(num_ranks)
+    experiment = _placeholder_experiment(num_ranks)
     scenario = experiment.scenario if model is None else experiment.scenario.model_copy(update={"network": model})
     experiment = replace(experiment, scenario=scenario, strategy=Strategy(worker), topology=topology)
-    outcome = Simulation(experiment, make_node=kind).run()
+    outcome = Simulation(experiment, make_node=node_class).run()
     if outcome.error is not None:
         raise outcome.error
     return ProgramRun(outcome.time, [results[rank] for rank in range(num_ranks)], outcome.reports)
 
 
-class _SizedNode(SimNode):
+class _ShapeOnlyNode(SimNode):
     """A simulated rank whose values have only shapes."""
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         """Return the shapes of the kernel's result."""
         leaves, structure = jax.tree.flatten(unwrap(arguments))
         shapes = ((tuple(leaf.shape), leaf.dtype) if hasattr(leaf, "dtype") else leaf for leaf in leaves)
-        return wrap(_shapes_of(kernel, structure, tuple(shapes)))
+        return wrap(_result_shapes(kernel, structure, tuple(shapes)))
 
     def frame_sizes(self, payload: Any) -> tuple[int, int]:
         """Return the size of the tensors, without a header."""
@@ -137,7 +137,7 @@ class _SizedNode(SimNode):
 
 
 @functools.lru_cache(4096)
-def _shapes_of(kernel: Kernel, structure: Any, leaves: tuple[Any, ...]) -> Any:
+def _result_shapes(kernel: Kernel, structure: Any, leaves: tuple[Any, ...]) -> Any:
     """Return the shapes of a kernel's result, for arguments whose arrays are given as `(shape, dtype)`."""
     arrays = {i: jax.ShapeDtypeStruct(*leaf) for i, leaf in enumerate(leaves) if isinstance(leaf, tuple)}  # type: ignore[no-untyped-call]
 
@@ -148,7 +148,7 @@ def _shapes_of(kernel: Kernel, structure: Any, leaves: tuple[Any, ...]) -> Any:
     return jax.eval_shape(call, *arrays.values())
 
 
-def _experiment(num_ranks: int) -> Experiment:
+def _placeholder_experiment(num_ranks: int) -> Experiment:
     """Return a placeholder experiment in which only the number of ranks matters."""
     scenario = {
         "name": "timing",

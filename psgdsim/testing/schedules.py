@@ -82,7 +82,7 @@ class RandomSchedules:
             stop: a fixed stopping rule; random by default.
         """
         generator = rng.stream(seed, "random schedule")
-        times, delays = _times(generator, self.experiment.num_ranks), _delays(generator)
+        times, delays = _draw_compute_times(generator, self.experiment.num_ranks), _draw_delays(generator)
         multicast = MULTICASTS[generator.integers(len(MULTICASTS))]
         steps = int(generator.integers(1, MAX_STEPS + 1))
         end = float(generator.exponential(5.0)) if generator.random() < 1 / 4 else None
@@ -90,7 +90,7 @@ class RandomSchedules:
         drawn = replace(self.experiment.task.schedule, last_step=steps, max_time=end)
         scenario = self.experiment.scenario.model_copy(update={"seed": seed})
         task = self.experiment.task.derived(schedule=stop or drawn)
-        network = TopologyPart(functools.partial(_build, multicast=multicast), multicast)
+        network = TopologyPart(functools.partial(_build_topology, multicast=multicast), multicast)
         return replace(self.experiment, scenario=scenario, task=task, topology=network, compute=times, changes=changes)
 
     def run(self, seed: int, *, cancel_at: float = math.inf, stop: Schedule | None = None) -> Outcome:
@@ -117,19 +117,21 @@ class RandomSchedules:
         if outcome.error is not None and not isinstance(outcome.error, CancelledRunError):
             problems = [str(outcome.error)]
         elif not simulation.was_cancelled:
-            problems += self._disagreements(outcome)
+            problems += self._replica_mismatches(outcome)
             problems += [f"rank {rank}: {', '.join(messages)}" for rank, messages in simulation.unreceived().items()]
         if problems:
             when = "" if cancel_at == math.inf else f", cancelled at {cancel_at!r} s"
             raise AssertionError(f"schedule of seed {seed}{when}: " + "; ".join(problems))
         return outcome
 
-    def _disagreements(self, outcome: Outcome) -> list[str]:
+    def _replica_mismatches(self, outcome: Outcome) -> list[str]:
         replicas = self.experiment.strategy.replicas(self.experiment.world_size)
-        odd = [rank for rank in replicas if outcome.reports[rank].digest != outcome.reports[replicas[0]].digest]
-        if not odd:
+        differing = [rank for rank in replicas if outcome.reports[rank].digest != outcome.reports[replicas[0]].digest]
+        if not differing:
             return []
-        return [f"rank {odd[0]} ends with other parameters than rank {replicas[0]}, which `is_replicated` rules out"]
+        return [
+            f"rank {differing[0]} ends with other parameters than rank {replicas[0]}, which `is_replicated` rules out"
+        ]
 
     def failures(self, seeds: Iterable[int]) -> Iterator[str]:
         """Run many schedules; yield the error message of each one that fails."""
@@ -166,14 +168,14 @@ def _tiny_task(world_size: int) -> Task:
     return build(from_dict(tiny_scenario("all_reduce", world_size))).task
 
 
-def _build(num_hosts: int, multicast: Multicast) -> Topology:
+def _build_topology(num_hosts: int, multicast: Multicast) -> Topology:
     """Build a network of one link with infinite bandwidth, so that only message delays take time."""
     hosts = tuple(f"host{i}" for i in range(num_hosts))
     links = (Link("net", math.inf, 0.0),)
     return Topology(hosts, links, lambda src, dst: () if src == dst else (0,), multicast, lambda _host, _up: (0,))
 
 
-def _times(generator: np.random.Generator, num_ranks: int) -> ComputeTime:
+def _draw_compute_times(generator: np.random.Generator, num_ranks: int) -> ComputeTime:
     """Draw a model of compute times."""
     draws: tuple[Draw, ...] = (
         lambda _: 1.0,
@@ -187,7 +189,7 @@ def _times(generator: np.random.Generator, num_ranks: int) -> ComputeTime:
     )
 
 
-def _delays(generator: np.random.Generator) -> Draw | None:
+def _draw_delays(generator: np.random.Generator) -> Draw | None:
     """Draw a distribution of message delays, or None for no delays."""
     scale = float(generator.choice([0.01, 1.0, 10.0]))
     draws: tuple[Draw | None, ...] = (

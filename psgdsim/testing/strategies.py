@@ -19,16 +19,16 @@ from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.scenario import from_dict
 from psgdsim.strategies.base import strategies
 from psgdsim.testing.faults import churn_scenario, search_faults
-from psgdsim.testing.hand_over import flaw_of_hand_over
+from psgdsim.testing.hand_over import find_resume_problem
 from psgdsim.testing.schedules import RandomSchedules, Spec, tiny_scenario
 from psgdsim.testing.training import run_scenario
 
-SINGLE: Final = 2e-6
+FLOAT32_TOLERANCE: Final = 2e-6
 """The tolerance for reordered float32 sums of a few numbers near 1: a few times 2^-23 for each."""
 
 NUM_SCRIPTS: Final = 100
 
-TWIN_STEPS: Final = 7
+REAL_MODE_STEPS: Final = 7
 """A prime, so that the run ends in the middle of a round of most periods."""
 
 
@@ -74,21 +74,21 @@ def check_strategy(
     _check_schedules(schedules, num_schedules)
     _check_cancelling(schedules, max(1, num_schedules // 10))
     if schedules.experiment.strategy.is_lock_step:
-        _check_times(schedules)
-    _check_hand_over(schedules)
+        _check_timing_invariance(schedules)
+    _check_resume(schedules)
     if alone is not None:
-        _check_alone(alone)
+        _check_single_worker(alone)
     if is_symmetric:
         _check_symmetry(strategy, world_size)
     if has_twin:
-        _check_twin(strategy, world_size)
+        _check_real_mode(strategy, world_size)
     if faults:
         _check_faults(strategy, world_size, NUM_SCRIPTS if faults is True else faults)
 
 
-def _law(is_kept: bool, law: str, what: object) -> None:  # noqa: FBT001 - reads as a sentence at the call
-    if not is_kept:
-        raise AssertionError(f"the strategy breaks the law that {law}: {what}")
+def _assert_law(holds: bool, law: str, detail: object) -> None:  # noqa: FBT001 - reads as a sentence at the call
+    if not holds:
+        raise AssertionError(f"the strategy breaks the law that {law}: {detail}")
 
 
 # --- schedules ----------------------------------------------------------------------------------------------------
@@ -97,7 +97,7 @@ def _law(is_kept: bool, law: str, what: object) -> None:  # noqa: FBT001 - reads
 def _check_schedules(schedules: RandomSchedules, num: int) -> None:
     failure = next(iter(schedules.failures(range(num))), None)
     law = "it terminates with every message received and all replicas equal, under any timing"
-    _law(failure is None, law, failure)
+    _assert_law(failure is None, law, failure)
 
 
 def _check_cancelling(schedules: RandomSchedules, num: int) -> None:
@@ -108,22 +108,22 @@ def _check_cancelling(schedules: RandomSchedules, num: int) -> None:
         try:
             schedules.run(seed, cancel_at=when)
         except AssertionError as failure:
-            _law(False, law, failure)
+            _assert_law(False, law, failure)
 
 
-def _check_times(schedules: RandomSchedules) -> None:
+def _check_timing_invariance(schedules: RandomSchedules) -> None:
     stop = schedules.experiment.task.schedule
     digests = {schedules.run(seed, stop=stop).reports[0].digest for seed in range(5)}
-    _law(len(digests) == 1, "in lock step, times do not change what is computed", "5 schedules end differently")
+    _assert_law(len(digests) == 1, "in lock step, times do not change what is computed", "5 schedules end differently")
 
 
-def _check_hand_over(schedules: RandomSchedules) -> None:
+def _check_resume(schedules: RandomSchedules) -> None:
     experiment = schedules.experiment
     with_momentum = replace(experiment, task=_task_with_momentum(experiment.world_size))
-    flaw = flaw_of_hand_over(with_momentum, (2, 3))
-    if flaw is not None and flaw_of_hand_over(with_momentum, ()) is not None:  # it rejects stateful optimizers
-        flaw = flaw_of_hand_over(experiment, (2, 3))
-    _law(flaw is None, "it resumes from the state that it saves", flaw)
+    flaw = find_resume_problem(with_momentum, (2, 3))
+    if flaw is not None and find_resume_problem(with_momentum, ()) is not None:  # it rejects stateful optimizers
+        flaw = find_resume_problem(experiment, (2, 3))
+    _assert_law(flaw is None, "it resumes from the state that it saves", flaw)
 
 
 @functools.cache
@@ -138,40 +138,40 @@ def _check_faults(strategy: Spec, world_size: int, num_scripts: int) -> None:
         from_dict(smallest := churn_scenario(strategy, 2))
         if world_size > 2:
             scenarios.insert(0, smallest)
-    find = search_faults(scenarios, num_scripts)
-    _law(find is None, "faults leave it consistent", find)
+    finding = search_faults(scenarios, num_scripts)
+    _assert_law(finding is None, "faults leave it consistent", finding)
 
 
 # --- limits and symmetries ----------------------------------------------------------------------------------------
 
 
-def _check_alone(strategy: Spec) -> None:
+def _check_single_worker(strategy: Spec) -> None:
     experiment = RandomSchedules.of(strategy, 1).experiment
     task = experiment.task
     state = task.init.function(0, None)
     for step in task.steps():
         _, [gradient] = task.gradients.function([state.params], [task.blocks(1).ids(step, 0)])
         state = task.apply.function(state, gradient)
-    _compare("one worker alone is plain SGD", run_scenario(experiment).models, [state.params])
+    _assert_models_close("one worker alone is plain SGD", run_scenario(experiment).models, [state.params])
 
 
 def _check_symmetry(strategy: Spec, world_size: int) -> None:
     experiment = RandomSchedules.of(strategy, world_size).experiment
     task = experiment.task.derived()
-    turned = _TurnedTask(**{field.name: getattr(task, field.name) for field in fields(Task)})
-    models = [run_scenario(each).models for each in (replace(experiment, task=turned), experiment)]
-    _compare("it does not matter which worker has which samples", *models)
+    rotated = _RotatedTask(**{field.name: getattr(task, field.name) for field in fields(Task)})
+    models = [run_scenario(variant).models for variant in (replace(experiment, task=rotated), experiment)]
+    _assert_models_close("it does not matter which worker has which samples", *models)
 
 
-class _TurnedTask(Task):
+class _RotatedTask(Task):
     """A task whose blocks are rotated by one position."""
 
     def blocks(self, num_blocks: int) -> SampleOrder:
         """Return the order with block i + 1 in the place of block i."""
-        return _TurnedOrder(super().blocks(num_blocks), num_blocks)
+        return _RotatedOrder(super().blocks(num_blocks), num_blocks)
 
 
-class _TurnedOrder(SampleOrder):
+class _RotatedOrder(SampleOrder):
     def __init__(self, order: SampleOrder, num_blocks: int) -> None:
         self._order, self._num_blocks = order, num_blocks
 
@@ -183,17 +183,21 @@ class _TurnedOrder(SampleOrder):
         return self._order.ids(step, (block + 1) % self._num_blocks)
 
 
-def _compare(law: str, got: Sequence[Any], expected: Sequence[Any]) -> None:
+def _assert_models_close(law: str, got: Sequence[Any], expected: Sequence[Any]) -> None:
     leaves: list[list[Any]] = [jax.tree.leaves(list(models)) for models in (got, expected)]
-    for one, other in itertools.zip_longest(*leaves):
-        is_close = one is not None and other is not None and np.allclose(one, other, rtol=SINGLE, atol=SINGLE)
-        _law(is_close, law, f"expected {np.asarray(other).tolist()}; got {np.asarray(one).tolist()}")
+    for actual, wanted in itertools.zip_longest(*leaves):
+        is_close = (
+            actual is not None
+            and wanted is not None
+            and np.allclose(actual, wanted, rtol=FLOAT32_TOLERANCE, atol=FLOAT32_TOLERANCE)
+        )
+        _assert_law(is_close, law, f"expected {np.asarray(wanted).tolist()}; got {np.asarray(actual).tolist()}")
 
 
 # --- twins --------------------------------------------------------------------------------------------------------
 
 
-def _check_twin(strategy: Spec, world_size: int) -> None:
+def _check_real_mode(strategy: Spec, world_size: int) -> None:
     import psgdsim
 
     kind = strategy if isinstance(strategy, str) else strategy["kind"]
@@ -201,11 +205,17 @@ def _check_twin(strategy: Spec, world_size: int) -> None:
     if module == "__main__":
         raise PsgdsimError(f"strategy {kind!r}: expected it in a module that other processes can import; got __main__")
     plugins = [] if module.startswith("psgdsim.") else [module]
-    scenario: Mapping[str, Any] = {**tiny_scenario(strategy, world_size), "plugins": plugins, "max_steps": TWIN_STEPS}
+    scenario: Mapping[str, Any] = {
+        **tiny_scenario(strategy, world_size),
+        "plugins": plugins,
+        "max_steps": REAL_MODE_STEPS,
+    }
     with tempfile.TemporaryDirectory() as folder:
         sim, real = (psgdsim.run(scenario, mode=mode, quiet=True, out=Path(folder) / mode) for mode in ("sim", "real"))
         law = "both modes end with the same bits and bytes"
         for name in ("params_sha256", "steps"):
-            _law(real.summary[name] == sim.summary[name], law, f"{name}: {real.summary[name]}, {sim.summary[name]}")
+            _assert_law(
+                real.summary[name] == sim.summary[name], law, f"{name}: {real.summary[name]}, {sim.summary[name]}"
+            )
         sent = [run.summary["bytes"]["sent"] for run in (real, sim)]
-        _law(sent[0] == sent[1], law, f"bytes by rank: {sent[0]} for real, {sent[1]} in simulation")
+        _assert_law(sent[0] == sent[1], law, f"bytes by rank: {sent[0]} for real, {sent[1]} in simulation")

@@ -7,7 +7,7 @@ from typing import Final
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.ranks.inbox import Inbox
+from psgdsim.sim.ranks.inbox import OrderedInbox
 from psgdsim.sim.simulation import Simulation
 
 TIME_LIMIT: Final = 1e7
@@ -18,10 +18,10 @@ class CancelledRunError(StrategyError):
     """A run was cancelled on purpose."""
 
 
-def end_if_endless(simulation: Simulation, limit: float) -> None:
+def set_time_limit(simulation: Simulation, limit: float) -> None:
     """Fail a run that is deadlocked at time `limit` [s], or still runs at twice that time."""
-    simulation.env.at(limit, simulation.programs.look)  # finds a deadlock, which the next event would hide
-    simulation.env.at(2 * limit, lambda: simulation.programs.fail(0, StrategyError("the run never ends")))
+    simulation.env.call_at(limit, simulation.programs.look)  # finds a deadlock, which the next event would hide
+    simulation.env.call_at(2 * limit, lambda: simulation.programs.fail(0, StrategyError("the run never ends")))
 
 
 class WatchedSimulation(Simulation):
@@ -30,7 +30,7 @@ class WatchedSimulation(Simulation):
     def __init__(self, experiment: Experiment, cancel_at: float = math.inf) -> None:
         super().__init__(experiment)
         self.cluster.link_stats.series.edge = math.inf  # the links' time series is unused and costs a third of a run
-        end_if_endless(self, TIME_LIMIT)
+        set_time_limit(self, TIME_LIMIT)
         self.was_cancelled = False
         if cancel_at < math.inf:
             self.env.timeout(cancel_at).callbacks.append(lambda _: self._cancel())
@@ -42,18 +42,18 @@ class WatchedSimulation(Simulation):
 
     def unfinished(self) -> list[str]:
         """Describe the coroutines that should have ended with the run but did not."""
-        left = {node.rank: len(node.jobs) + len(node.mailbox.waiters) for node in self.nodes}
-        found = [f"rank {rank}: {num} coroutines still run" for rank, num in left.items() if num]
+        num_running = {node.rank: len(node.jobs) + len(node.mailbox.waiters) for node in self.nodes}
+        problems = [f"rank {rank}: {num} coroutines still run" for rank, num in num_running.items() if num]
         cancelled = [program for program in self.programs.running.values() if program.is_cancelled]
-        return found + [str(program.error) for program in cancelled if program.error is not None]
+        return problems + [str(program.error) for program in cancelled if program.error is not None]
 
     def unreceived(self) -> dict[int, list[str]]:
         """Return, for each rank, the messages that were sent to it but not received."""
-        by_rank = {node.rank: _unreceived(node.mailbox) for node in self.nodes}
+        by_rank = {node.rank: _describe_unreceived(node.mailbox) for node in self.nodes}
         return {rank: messages for rank, messages in by_rank.items() if messages}
 
 
-def _unreceived(mailbox: Inbox) -> list[str]:
-    come = [(message, "not received") for message in mailbox.unread]
-    due = [(message, "still in flight") for message in mailbox.in_flight]
-    return [f"{message.tag!r} from rank {message.src} {fate}" for message, fate in come + due]
+def _describe_unreceived(mailbox: OrderedInbox) -> list[str]:
+    unread = [(message, "not received") for message in mailbox.unread]
+    in_flight = [(message, "still in flight") for message in mailbox.in_flight]
+    return [f"{message.tag!r} from rank {message.src} {status}" for message, status in unread + in_flight]

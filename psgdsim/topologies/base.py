@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Literal
 
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.topologies.link_names import LinkNames
 from psgdsim.topologies.other_names import NAMES
 
@@ -40,7 +40,7 @@ class Link:
     dst: str = ""
 
 
-def _same(rank: int) -> int:
+def _default_host_of(rank: int) -> int:
     return rank
 
 
@@ -72,7 +72,7 @@ class Topology:
     relay_route: Callable[[int, bool], tuple[int, ...]]
     switches: tuple[str, ...] = ()
     grid: tuple[int, ...] = ()
-    host_of: Callable[[int], int] = _same
+    host_of: Callable[[int], int] = _default_host_of
     speeds: tuple[float, ...] = ()
     between_hosts: Topology | None = None
     twins: tuple[tuple[str, str], ...] = ()
@@ -153,5 +153,5 @@ class TopologyPart:
     build_with_servers: Callable[[int, int], Topology] | None = None
 
 
-topologies = Family("topology", product=TopologyPart, names=NAMES)
+topologies = PartRegistry("topology", product=TopologyPart, names=NAMES)
 register_topology = topologies.register

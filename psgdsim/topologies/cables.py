@@ -11,7 +11,7 @@ from typing import NamedTuple
 from psgdsim.topologies.base import Link
 
 
-class Row(NamedTuple):
+class LinkRow(NamedTuple):
     """The description of a link in the user's input.
 
     Args:
@@ -37,7 +37,7 @@ class Row(NamedTuple):
     place: str = ""
 
 
-class Cable(NamedTuple):
+class CableLinks(NamedTuple):
     """The connection between two nodes.
 
     Args:
@@ -49,7 +49,7 @@ class Cable(NamedTuple):
     is_shared: bool
 
 
-def cables(rows: Iterable[Row]) -> list[Cable]:
+def pair_into_cables(rows: Iterable[LinkRow]) -> list[CableLinks]:
     """Pair rows into cables.
 
     A row from a to b and a row from b to a are the two directions of one cable. An unpaired row is a symmetric cable,
@@ -60,44 +60,44 @@ def cables(rows: Iterable[Row]) -> list[Cable]:
         The cables in order of first appearance. Link names are unique: those of parallel cables end in `#1`, `#2`, ...
 
     Example:
-        >>> down, up = Row("cloud", "home", 1e8, 0.01), Row("home", "cloud", 1e7, 0.01)
-        >>> [(link.name, link.bandwidth) for link in cables([down, up])[0].links]
+        >>> down, up = LinkRow("cloud", "home", 1e8, 0.01), LinkRow("home", "cloud", 1e7, 0.01)
+        >>> [(link.name, link.bandwidth) for link in pair_into_cables([down, up])[0].links]
         [('cloud->home', 100000000.0), ('home->cloud', 10000000.0)]
     """
-    alone: dict[object, deque[list[Row]]] = defaultdict(deque)
-    found: list[list[Row]] = []
+    unpaired: dict[object, deque[list[LinkRow]]] = defaultdict(deque)
+    cable_rows: list[list[LinkRow]] = []
     for row in rows:
-        alike = row[2:4] if row.is_shared else None  # shared rows pair only if their values are equal
-        if not row.is_undirected and alone[row.dst, row.src, alike]:
-            alone[row.dst, row.src, alike].popleft().append(row)
+        shared_values = row[2:4] if row.is_shared else None  # shared rows pair only if their values are equal
+        if not row.is_undirected and unpaired[row.dst, row.src, shared_values]:
+            unpaired[row.dst, row.src, shared_values].popleft().append(row)
             continue
-        found.append([row])
+        cable_rows.append([row])
         if not row.is_undirected:
-            alone[row.src, row.dst, alike].append(found[-1])
-    return list(_named([Cable(_links(*cable), cable[0].is_shared) for cable in found]))
+            unpaired[row.src, row.dst, shared_values].append(cable_rows[-1])
+    return list(_with_unique_names([CableLinks(_cable_links(*cable), cable[0].is_shared) for cable in cable_rows]))
 
 
-def _links(there: Row, back: Row | None = None) -> tuple[Link, ...]:
-    src, dst = there[:2]
-    if there.is_shared:
-        return (Link(f"{src}--{dst}", there.bandwidth, there.latency, src, dst),)
-    forth = Link(f"{src}->{dst}", there.bandwidth, there.latency, src, dst)
-    if back is None and there.is_one_way:
-        return (forth,)
-    back = back or there
-    return forth, Link(f"{dst}->{src}", back.bandwidth, back.latency, dst, src)
+def _cable_links(row: LinkRow, reverse_row: LinkRow | None = None) -> tuple[Link, ...]:
+    src, dst = row[:2]
+    if row.is_shared:
+        return (Link(f"{src}--{dst}", row.bandwidth, row.latency, src, dst),)
+    forward = Link(f"{src}->{dst}", row.bandwidth, row.latency, src, dst)
+    if reverse_row is None and row.is_one_way:
+        return (forward,)
+    reverse_row = reverse_row or row
+    return forward, Link(f"{dst}->{src}", reverse_row.bandwidth, reverse_row.latency, dst, src)
 
 
-def _named(found: list[Cable]) -> Iterator[Cable]:
+def _with_unique_names(all_cables: list[CableLinks]) -> Iterator[CableLinks]:
     """Yield the cables, with duplicate link names numbered."""
-    num = Counter(link.name for cable in found for link in cable.links)
-    numbers = {name: itertools.count(1) for name, times in num.items() if times > 1}
+    name_counts = Counter(link.name for cable in all_cables for link in cable.links)
+    numbers = {name: itertools.count(1) for name, times in name_counts.items() if times > 1}
 
-    def named(link: Link) -> Link:
+    def make_unique(link: Link) -> Link:
         if link.name not in numbers:
             return link
         names = (f"{link.name}#{number}" for number in numbers[link.name])
-        return replace(link, name=next(name for name in names if name not in num))
+        return replace(link, name=next(name for name in names if name not in name_counts))
 
-    for cable in found:
-        yield cable._replace(links=tuple(map(named, cable.links)))
+    for cable in all_cables:
+        yield cable._replace(links=tuple(map(make_unique, cable.links)))

@@ -10,7 +10,7 @@ from pydantic import Field
 from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
-from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names, pick, room
+from psgdsim.topologies.wiring import NodePath, TopologyBuilder, check_count, host_names, link_capacity, pick_ecmp_route
 
 Count = Annotated[int, Field(ge=1, le=10_000)]
 Oversubscription = Annotated[float, Field(ge=1, le=1000)]
@@ -42,38 +42,38 @@ def leaf_spine(
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
     """
-    rate, num_hosts = capacity(bandwidth), room(leaves * hosts_per_leaf, "hosts_per_leaf")
-    room(leaves * spines, "spines", "links between switches")
+    rate, num_hosts = link_capacity(bandwidth), check_count(leaves * hosts_per_leaf, "hosts_per_leaf")
+    check_count(leaves * spines, "spines", "links between switches")
     uplink = rate * hosts_per_leaf / (spines * oversubscription)
     rates = (rate, uplink)
     shape = (leaves, spines, hosts_per_leaf)
-    return TopologyPart(lambda _num_hosts: _leaf_spine(shape, rates, latency, multicast), multicast, num_hosts)
+    return TopologyPart(lambda _num_hosts: _build_leaf_spine(shape, rates, latency, multicast), multicast, num_hosts)
 
 
-def _leaf_spine(
+def _build_leaf_spine(
     shape: tuple[int, int, int], rates: tuple[float, float], latency: float, multicast: Multicast
 ) -> Topology:
     """Build the network; `rates` are the bandwidths of host links and of links between switches."""
     num_leaves, num_spines, per_leaf = shape
     hosts = host_names(num_leaves * per_leaf)
     leaves, spines = [f"leaf{i}" for i in range(num_leaves)], [f"spine{i}" for i in range(num_spines)]
-    wiring = Wiring()
+    wiring = TopologyBuilder()
     for i, host in enumerate(hosts):
-        wiring.join(host, leaves[i // per_leaf], rates[0], latency)
+        wiring.add_cable(host, leaves[i // per_leaf], rates[0], latency)
     for leaf in leaves:
         for spine in spines:
-            wiring.join(leaf, spine, rates[1], latency)
+            wiring.add_cable(leaf, spine, rates[1], latency)
 
-    def path(src: int, dst: int) -> Path:
+    def path(src: int, dst: int) -> NodePath:
         up, down = src // per_leaf, dst // per_leaf
         if up == down:
             return (hosts[src], leaves[up], hosts[dst])
-        return (hosts[src], leaves[up], spines[pick(num_spines, src, dst)], leaves[down], hosts[dst])
+        return (hosts[src], leaves[up], spines[pick_ecmp_route(num_spines, src, dst)], leaves[down], hosts[dst])
 
-    def relay_path(host: int) -> Path:
+    def relay_path(host: int) -> NodePath:
         return (hosts[host], leaves[host // per_leaf], spines[0])
 
-    topology = wiring.topology(hosts, (*spines, *leaves), path, multicast, relay_path)
+    topology = wiring.build(hosts, (*spines, *leaves), path, multicast, relay_path)
     return replace(topology, twins=tuple((spine, "spine") for spine in spines))
 
 
@@ -100,40 +100,44 @@ def fat_tree(
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
     """
-    rate = capacity(bandwidth)
+    rate = link_capacity(bandwidth)
     rates = (rate, rate / oversubscription)
-    return TopologyPart(lambda _num_hosts: _fat_tree(k // 2, rates, latency, multicast), multicast, k**3 // 4)
+    return TopologyPart(lambda _num_hosts: _build_fat_tree(k // 2, rates, latency, multicast), multicast, k**3 // 4)
 
 
-def _fat_tree(half: int, rates: tuple[float, float], latency: float, multicast: Multicast) -> Topology:
-    """Return the fat-tree of switches with `2 * half` ports; `rates` as in `_leaf_spine`."""
+def _build_fat_tree(half: int, rates: tuple[float, float], latency: float, multicast: Multicast) -> Topology:
+    """Return the fat-tree of switches with `2 * half` ports; `rates` as in `_build_leaf_spine`."""
     pod = half * half
     hosts = host_names(2 * half * pod)
     edges, aggregations = ([f"{kind}{i}" for i in range(2 * pod)] for kind in ("edge", "aggregation"))
     cores = [f"core{i}" for i in range(pod)]
-    wiring = Wiring()
+    wiring = TopologyBuilder()
     for i, host in enumerate(hosts):
-        wiring.join(host, edges[i // half], rates[0], latency)
+        wiring.add_cable(host, edges[i // half], rates[0], latency)
     for i in range(2 * pod):
         for lane in range(half):
-            wiring.join(edges[i], aggregations[i // half * half + lane], rates[1], latency)
+            wiring.add_cable(edges[i], aggregations[i // half * half + lane], rates[1], latency)
         for j in range(half):
-            wiring.join(aggregations[i], cores[i % half * half + j], rates[1], latency)
+            wiring.add_cable(aggregations[i], cores[i % half * half + j], rates[1], latency)
 
-    def up(host: int, lane: int) -> Path:
+    def path_up(host: int, lane: int) -> NodePath:
         """Return the path from a host to its pod's aggregation switch with index `lane`."""
         return (hosts[host], edges[host // half], aggregations[host // pod * half + lane])
 
-    def path(src: int, dst: int) -> Path:
+    def path(src: int, dst: int) -> NodePath:
         if src // half == dst // half:
             return (hosts[src], edges[src // half], hosts[dst])
-        lane = pick(half, src, dst)
+        lane = pick_ecmp_route(half, src, dst)
         if src // pod == dst // pod:
-            return (*up(src, lane), *reversed(up(dst, lane)[:2]))
-        return (*up(src, lane), cores[lane * half + pick(half, src, dst, 1)], *reversed(up(dst, lane)))
+            return (*path_up(src, lane), *reversed(path_up(dst, lane)[:2]))
+        return (
+            *path_up(src, lane),
+            cores[lane * half + pick_ecmp_route(half, src, dst, 1)],
+            *reversed(path_up(dst, lane)),
+        )
 
-    topology = wiring.topology(
-        hosts, (*cores, *aggregations, *edges), path, multicast, lambda host: (*up(host, 0), cores[0])
+    topology = wiring.build(
+        hosts, (*cores, *aggregations, *edges), path, multicast, lambda host: (*path_up(host, 0), cores[0])
     )
-    of_pods = [(switch, f"pod{i // half}") for i, switch in enumerate(aggregations)]
-    return replace(topology, twins=(*of_pods, *((core, "core") for core in cores)))
+    pod_groups = [(switch, f"pod{i // half}") for i, switch in enumerate(aggregations)]
+    return replace(topology, twins=(*pod_groups, *((core, "core") for core in cores)))

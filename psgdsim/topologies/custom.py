@@ -7,22 +7,22 @@ from typing import Annotated
 
 from pydantic import Field
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
-from psgdsim.topologies.cables import Row
-from psgdsim.topologies.graph import Cable, Graph, hint
-from psgdsim.topologies.names import Name
-from psgdsim.topologies.network_file import Network, read_network
-from psgdsim.topologies.wiring import capacity
-from psgdsim.topologies.written import Defaults, link
+from psgdsim.topologies.cables import LinkRow
+from psgdsim.topologies.graph import Cable, NetworkGraph, suggest_name
+from psgdsim.topologies.names import NodeName
+from psgdsim.topologies.network_file import NetworkDescription, read_network
+from psgdsim.topologies.wiring import link_capacity
+from psgdsim.topologies.written import LinkDefaults, make_link_row
 
 
 @register_topology("custom")
 def custom(
-    hosts: tuple[Name, ...] = (),
+    hosts: tuple[NodeName, ...] = (),
     links: tuple[Cable, ...] = (),
-    switches: tuple[Name, ...] = (),
+    switches: tuple[NodeName, ...] = (),
     multicast: Multicast = "unicast",
     file: Annotated[str, Field(min_length=1, max_length=4096)] | None = None,
     bandwidth: Annotated[Bandwidth, Field(gt=0)] | None = None,
@@ -60,44 +60,50 @@ def custom(
         bandwidth: default for links without a bandwidth; null for no limit.
         latency: default for links without a latency.
     """
-    network = _network(hosts, links, switches, file, Defaults(bandwidth, latency))
-    graph = Graph((*network.hosts, *network.switches), network.rows, network.source)
+    network = _load_network(hosts, links, switches, file, LinkDefaults(bandwidth, latency))
+    graph = NetworkGraph((*network.hosts, *network.switches), network.rows, network.source)
     graph.check_connected(network.hosts)
-    build = functools.partial(_topology, network, graph, multicast)
+    build = functools.partial(_build_topology, network, graph, multicast)
     return TopologyPart(build, multicast, len(network.hosts), has_written_names=True)
 
 
-def _network(
-    hosts: tuple[str, ...], links: tuple[Cable, ...], switches: tuple[str, ...], file: str | None, defaults: Defaults
-) -> Network:
+def _load_network(
+    hosts: tuple[str, ...],
+    links: tuple[Cable, ...],
+    switches: tuple[str, ...],
+    file: str | None,
+    defaults: LinkDefaults,
+) -> NetworkDescription:
     if file is not None:
         if links:
             raise ValueError("file: expected either a file or hosts and links; got a file and links")
-        return _with_first(read_network(file, switches, defaults), hosts)
+        return _with_hosts_first(read_network(file, switches, defaults), hosts)
     if not hosts:
         raise ValueError("expected hosts and links, or a file (GraphML or an edge list); got neither")
-    return Network(hosts, switches, tuple(_row(f"links: number {i}", cable, defaults) for i, cable in enumerate(links)))
+    return NetworkDescription(
+        hosts, switches, tuple(_cable_to_row(f"links: number {i}", cable, defaults) for i, cable in enumerate(links))
+    )
 
 
-def _with_first(network: Network, hosts: tuple[str, ...]) -> Network:
+def _with_hosts_first(network: NetworkDescription, hosts: tuple[str, ...]) -> NetworkDescription:
     """Return the network with `hosts` moved to the front of its host list."""
     others = {*network.hosts}
     for name in hosts:
         if name not in others:
-            why = "it is listed twice" if name in network.hosts else hint(name, network.hosts)
-            raise ValueError(f"hosts: expected different hosts of the file; got {shown(name)}; {why}")
+            why = "it is listed twice" if name in network.hosts else suggest_name(name, network.hosts)
+            raise ValueError(f"hosts: expected different hosts of the file; got {format_value(name)}; {why}")
         others.remove(name)
     return network._replace(hosts=(*hosts, *(name for name in network.hosts if name in others)))
 
 
-def _row(place: str, cable: Cable, defaults: Defaults) -> Row:
+def _cable_to_row(place: str, cable: Cable, defaults: LinkDefaults) -> LinkRow:
     values = {**cable, "duplex": cable.get("duplex") == "shared"}
     if "bandwidth" in cable:
-        values["bandwidth"] = capacity(cable["bandwidth"], f"{place}: bandwidth")
-    return link(place, (cable["src"], cable["dst"]), values, defaults)
+        values["bandwidth"] = link_capacity(cable["bandwidth"], f"{place}: bandwidth")
+    return make_link_row(place, (cable["src"], cable["dst"]), values, defaults)
 
 
-def _topology(network: Network, graph: Graph, multicast: Multicast, num_hosts: int) -> Topology:
+def _build_topology(network: NetworkDescription, graph: NetworkGraph, multicast: Multicast, num_hosts: int) -> Topology:
     hosts = network.hosts
     if num_hosts > len(hosts):
         raise ValueError(f"hosts: expected at least {num_hosts}, one per rank; got {len(hosts)}")

@@ -9,14 +9,14 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
-from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names, pick, room
+from psgdsim.topologies.wiring import NodePath, TopologyBuilder, check_count, host_names, link_capacity, pick_ecmp_route
 
 Extent = Annotated[int, Field(ge=1, le=100_000)]
 
-MAX_MESHED: Final = 2000
+MAX_MESH_HOSTS: Final = 2000
 """The maximum number of hosts in a full mesh: 4 million links, which need 1 to 2 GB."""
 
 
@@ -33,13 +33,13 @@ def ring(bandwidth: Bandwidth | None, latency: Duration, multicast: Multicast = 
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
     """
-    rate = capacity(bandwidth)
-    return TopologyPart(lambda num_hosts: _torus((num_hosts,), rate, latency, multicast, ()), multicast)
+    rate = link_capacity(bandwidth)
+    return TopologyPart(lambda num_hosts: _build_torus((num_hosts,), rate, latency, multicast, ()), multicast)
 
 
 @register_topology("torus")
 @also_called(
-    keys={"shape": "dims", "rows cols columns": Differs("list the hosts along each dimension", "dims: [2, 4]")}
+    keys={"shape": "dims", "rows cols columns": RejectedAlias("list the hosts along each dimension", "dims: [2, 4]")}
 )
 def torus(
     dims: Annotated[Sequence[Extent], Field(min_length=1, max_length=8)],
@@ -61,9 +61,9 @@ def torus(
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
     """
-    sizes, rate = tuple(dims), capacity(bandwidth)
-    num_hosts = room(math.prod(sizes), "dims")
-    return TopologyPart(lambda _num_hosts: _torus(sizes, rate, latency, multicast, sizes), multicast, num_hosts)
+    sizes, rate = tuple(dims), link_capacity(bandwidth)
+    num_hosts = check_count(math.prod(sizes), "dims")
+    return TopologyPart(lambda _num_hosts: _build_torus(sizes, rate, latency, multicast, sizes), multicast, num_hosts)
 
 
 @register_topology("full_mesh")
@@ -79,48 +79,48 @@ def full_mesh(bandwidth: Bandwidth | None, latency: Duration, multicast: Multica
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
     """
-    rate = capacity(bandwidth)
+    rate = link_capacity(bandwidth)
 
     def build(num_hosts: int) -> Topology:
         hosts = host_names(num_hosts)
-        wiring = Wiring()
+        wiring = TopologyBuilder()
         for a, b in combinations(hosts, 2):
-            wiring.join(a, b, rate, latency)
+            wiring.add_cable(a, b, rate, latency)
 
-        def path(src: int, dst: int) -> Path:
+        def path(src: int, dst: int) -> NodePath:
             return (hosts[src], hosts[dst])
 
-        return wiring.topology(hosts, (), path, multicast, lambda host: path(host, 0) if host else hosts[:1])
+        return wiring.build(hosts, (), path, multicast, lambda host: path(host, 0) if host else hosts[:1])
 
-    return TopologyPart(build, multicast, limit=MAX_MESHED)
+    return TopologyPart(build, multicast, limit=MAX_MESH_HOSTS)
 
 
-def _torus(
+def _build_torus(
     sizes: tuple[int, ...], rate: float, latency: float, multicast: Multicast, grid: tuple[int, ...]
 ) -> Topology:
     """Return the torus of these sizes."""
     hosts = host_names(math.prod(sizes))
     strides = tuple(math.prod(sizes[axis + 1 :]) for axis in range(len(sizes)))
-    wiring = Wiring()
+    wiring = TopologyBuilder()
     for host in range(len(hosts)):
         for size, stride in zip(sizes, strides, strict=True):
             if size > 1:
-                wiring.join(hosts[host], hosts[_neighbour(host, size, stride, 1)], rate, latency)
+                wiring.add_cable(hosts[host], hosts[_neighbour(host, size, stride, 1)], rate, latency)
 
-    def path(src: int, dst: int) -> Path:
+    def path(src: int, dst: int) -> NodePath:
         names, host = [hosts[src]], src
         for axis, (size, stride) in enumerate(zip(sizes, strides, strict=True)):
             ahead = (dst // stride - src // stride) % size
-            is_backward = 2 * ahead > size or (2 * ahead == size and pick(2, src, dst, axis) == 1)
+            is_backward = 2 * ahead > size or (2 * ahead == size and pick_ecmp_route(2, src, dst, axis) == 1)
             for _ in range(size - ahead if is_backward else ahead):
                 host = _neighbour(host, size, stride, -1 if is_backward else 1)
                 names.append(hosts[host])
         return names
 
-    return wiring.topology(hosts, (), path, multicast, lambda host: path(host, 0), grid)
+    return wiring.build(hosts, (), path, multicast, lambda host: path(host, 0), grid)
 
 
 def _neighbour(host: int, size: int, stride: int, step: int) -> int:
     """Return the host one step away along the dimension of this size and stride."""
-    place = host // stride % size
-    return host + ((place + step) % size - place) * stride
+    coordinate = host // stride % size
+    return host + ((coordinate + step) % size - coordinate) * stride

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
-from psgdsim.topologies.wiring import Path, Wiring, capacity, host_names
+from psgdsim.topologies.wiring import NodePath, TopologyBuilder, host_names, link_capacity
 
 
 @register_topology("dumbbell")
@@ -28,22 +28,22 @@ def dumbbell(
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
     """
-    rate, bottleneck = capacity(bandwidth), capacity(bottleneck_bandwidth, "bottleneck_bandwidth")
+    rate, bottleneck = link_capacity(bandwidth), link_capacity(bottleneck_bandwidth, "bottleneck_bandwidth")
 
     def build(num_hosts: int) -> Topology:
         hosts = host_names(num_hosts)
         sides = ["left" if 2 * i < num_hosts else "right" for i in range(num_hosts)]
-        wiring = Wiring()
+        wiring = TopologyBuilder()
         for host, side in zip(hosts, sides, strict=True):
-            wiring.join(host, side, rate, latency)
-        wiring.join("left", "right", bottleneck, bottleneck_latency)
+            wiring.add_cable(host, side, rate, latency)
+        wiring.add_cable("left", "right", bottleneck, bottleneck_latency)
 
-        def path(src: int, dst: int) -> Path:
+        def path(src: int, dst: int) -> NodePath:
             return (hosts[src], *dict.fromkeys((sides[src], sides[dst])), hosts[dst])
 
-        def relay_path(host: int) -> Path:
+        def relay_path(host: int) -> NodePath:
             return (hosts[host], *dict.fromkeys((sides[host], "left")))
 
-        return wiring.topology(hosts, ("left", "right"), path, multicast, relay_path)
+        return wiring.build(hosts, ("left", "right"), path, multicast, relay_path)
 
     return TopologyPart(build, multicast)

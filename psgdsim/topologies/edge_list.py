@@ -7,35 +7,43 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.io.files import decode
-from psgdsim.base.tables.schema import Column, parse_table
+from psgdsim.base.tables.schema import ColumnSpec, parse_table
 from psgdsim.base.units import TIME
-from psgdsim.topologies.names import checked_name
-from psgdsim.topologies.wiring import MAX_HOSTS, room
-from psgdsim.topologies.written import LINK, Defaults, Written, bandwidth, is_shared, link, said
-
-_COLUMNS: Final = (
-    Column("src", checked_name, ("source", "from", "node1", "u"), has_numbers=False),
-    Column("dst", checked_name, ("target", "destination", "to", "node2", "v"), has_numbers=False),
-    Column("bandwidth", bandwidth, ("capacity", "rate", "speed"), default=None),
-    Column("latency", TIME.parse, ("delay",), default=None),
-    Column("duplex", is_shared, has_numbers=False, default=None),
+from psgdsim.topologies.names import validate_name
+from psgdsim.topologies.wiring import MAX_HOSTS, check_count
+from psgdsim.topologies.written import (
+    LINK_PARSERS,
+    LinkDefaults,
+    ParsedNetwork,
+    is_shared_duplex,
+    make_link_row,
+    parse_attributes,
+    parse_bandwidth,
 )
 
-_MEANT: Final = {
+_COLUMNS: Final = (
+    ColumnSpec("src", validate_name, ("source", "from", "node1", "u"), has_numbers=False),
+    ColumnSpec("dst", validate_name, ("target", "destination", "to", "node2", "v"), has_numbers=False),
+    ColumnSpec("bandwidth", parse_bandwidth, ("capacity", "rate", "speed"), default=None),
+    ColumnSpec("latency", TIME.parse, ("delay",), default=None),
+    ColumnSpec("duplex", is_shared_duplex, has_numbers=False, default=None),
+)
+
+_LOOKALIKE_ATTRIBUTES: Final = {
     "bandwidth": re.compile(r"(bandwidth|capacity|rate|speed|throughput|bw|[kmg]bps)(\b|_)", re.IGNORECASE),
     "latency": re.compile(r"(latency|delay|lat|rtt|ping)(\b|_)", re.IGNORECASE),
 }
 """Attributes of networkx that a default must not silently replace."""
 
-_HEAD: Final = 50
+_NUM_HEAD_LINES: Final = 50
 """The number of lines searched for the first link, below any comments."""
 
-_MAX_ATTRIBUTES: Final = 10_000
+_MAX_ATTRIBUTE_CHARS: Final = 10_000
 
 
-def read_edge_list(source: str, data: bytes, defaults: Defaults) -> Written:
+def read_edge_list(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNetwork:
     """Return the network in an edge list.
 
     Args:
@@ -50,53 +58,60 @@ def read_edge_list(source: str, data: bytes, defaults: Defaults) -> Written:
         text = decode(data)
     except ValueError as error:
         raise ValueError(f"{source}:{error}") from None
-    is_from_networkx = any(map(_parts, text.splitlines()[:_HEAD]))
-    rows = _from_networkx(source, text) if is_from_networkx else _from_table(source, text)
-    links = [link(f"{source}:{line}: {src} to {dst}", (src, dst), values, defaults) for line, src, dst, values in rows]
-    room(len(links), source, "links")
+    is_from_networkx = any(map(_split_networkx_line, text.splitlines()[:_NUM_HEAD_LINES]))
+    rows = _parse_networkx_rows(source, text) if is_from_networkx else _parse_table_rows(source, text)
+    links = [
+        make_link_row(f"{source}:{line}: {src} to {dst}", (src, dst), values, defaults)
+        for line, src, dst, values in rows
+    ]
+    check_count(len(links), source, "links")
     names = dict.fromkeys(name for row in links for name in (row.src, row.dst))
-    return Written([(name, False) for name in names], links)
+    return ParsedNetwork([(name, False) for name in names], links)
 
 
-_Rows = Iterator[tuple[int, str, str, dict[str, Any]]]
+_EdgeRows = Iterator[tuple[int, str, str, dict[str, Any]]]
 
 
-def _from_table(source: str, text: str) -> _Rows:
+def _parse_table_rows(source: str, text: str) -> _EdgeRows:
     for line, (src, dst, *values) in parse_table(text, _COLUMNS, MAX_HOSTS, source):
-        yield line, src, dst, {key: value for key, value in zip(LINK, values, strict=True) if value is not None}
+        yield line, src, dst, {key: value for key, value in zip(LINK_PARSERS, values, strict=True) if value is not None}
 
 
-def _from_networkx(source: str, text: str) -> _Rows:
+def _parse_networkx_rows(source: str, text: str) -> _EdgeRows:
     for line, row in enumerate(text.splitlines(), start=1):
         if not row.strip() or row.startswith("#"):
             continue
         try:
-            parts = _parts(row)
+            parts = _split_networkx_line(row)
             if parts is None:
-                raise ValueError(f"expected two names and attributes, a b {{...}}, as in other lines; got {shown(row)}")
-            src, dst, values = checked_name(parts[0]), checked_name(parts[1]), _attributes(parts[2])
+                raise ValueError(
+                    f"expected two names and attributes, a b {{...}}, as in other lines; got {format_value(row)}"
+                )
+            src, dst, values = validate_name(parts[0]), validate_name(parts[1]), _parse_literal_dict(parts[2])
         except ValueError as error:
             raise ValueError(f"{source}:{line}: {error}") from None
         place = f"{source}:{line}: {src} to {dst}"
-        known = said(place, values, LINK)
-        for key, form in _MEANT.items():
-            if key not in known and (odd := next(filter(form.match, values), None)):
-                raise ValueError(f"{place}: unknown attribute {shown(odd)}; expected {key!r}, a text with its unit")
-        yield line, src, dst, known
+        parsed = parse_attributes(place, values, LINK_PARSERS)
+        for key, pattern in _LOOKALIKE_ATTRIBUTES.items():
+            if key not in parsed and (lookalike := next(filter(pattern.match, values), None)):
+                raise ValueError(
+                    f"{place}: unknown attribute {format_value(lookalike)}; expected {key!r}, a text with its unit"
+                )
+        yield line, src, dst, parsed
 
 
-def _parts(row: str) -> tuple[str, str, str] | None:
+def _split_networkx_line(row: str) -> tuple[str, str, str] | None:
     """Split a line in the default format of `networkx.write_edgelist` into two names and a dictionary."""
     ends, _, attributes = row.rstrip().partition("{")
     names = ends[:-1].split(ends[-1]) if ends else []
     return (names[0], names[1], f"{{{attributes}") if len(names) == 2 and attributes.endswith("}") else None
 
 
-def _attributes(text: str) -> dict[str, object]:
+def _parse_literal_dict(text: str) -> dict[str, object]:
     """Parse a dictionary of literals without evaluating any code."""
-    if len(text) > _MAX_ATTRIBUTES:
-        raise ValueError(f"expected attributes of at most {_MAX_ATTRIBUTES} characters; got {len(text)}")
+    if len(text) > _MAX_ATTRIBUTE_CHARS:
+        raise ValueError(f"expected attributes of at most {_MAX_ATTRIBUTE_CHARS} characters; got {len(text)}")
     try:
         return {str(key): value for key, value in ast.literal_eval(text).items()}
     except (ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
-        raise ValueError(f"expected attributes such as {{'bandwidth': '1 Gbit/s'}}; got {shown(text)}") from None
+        raise ValueError(f"expected attributes such as {{'bandwidth': '1 Gbit/s'}}; got {format_value(text)}") from None

@@ -10,19 +10,26 @@ from collections.abc import Iterator
 from io import BytesIO
 from typing import Any, Final
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.io.files import decode
-from psgdsim.topologies.cables import Row
-from psgdsim.topologies.graphml_outline import Edges, outline
-from psgdsim.topologies.names import checked_name
-from psgdsim.topologies.written import LINK, Defaults, Written, choice, link, said
+from psgdsim.topologies.cables import LinkRow
+from psgdsim.topologies.graphml_outline import GraphmlEdges, scan_graphml
+from psgdsim.topologies.names import validate_name
+from psgdsim.topologies.written import (
+    LINK_PARSERS,
+    LinkDefaults,
+    ParsedNetwork,
+    make_link_row,
+    parse_attributes,
+    parse_choice,
+)
 
-_ROLE: Final = {"role": functools.partial(choice, valid=("host", "switch"))}
+_NODE_PARSERS: Final = {"role": functools.partial(parse_choice, valid=("host", "switch"))}
 
-_DECLARED: Final = re.compile(r"^(\s*<\?xml[^>]*?)\s+encoding=(\"[^\"]*\"|'[^']*')")
+_ENCODING_DECLARATION: Final = re.compile(r"^(\s*<\?xml[^>]*?)\s+encoding=(\"[^\"]*\"|'[^']*')")
 
 
-def read_graphml(source: str, data: bytes, defaults: Defaults) -> Written:
+def read_graphml(source: str, data: bytes, defaults: LinkDefaults) -> ParsedNetwork:
     """Return the network in a GraphML document.
 
     Args:
@@ -33,52 +40,54 @@ def read_graphml(source: str, data: bytes, defaults: Defaults) -> Written:
     Raises:
         ValueError: the document is invalid; the message names the line.
     """
-    data = _as_declared(data)
-    nodes, edges = outline(source, data)
-    graph = _graph(source, data)
-    usual = said(source, graph.graph["node_default"], _ROLE)
-    places = []
+    data = _utf16_to_utf8(data)
+    nodes, edges = scan_graphml(source, data)
+    graph = _parse_multigraph(source, data)
+    node_defaults = parse_attributes(source, graph.graph["node_default"], _NODE_PARSERS)
+    named_nodes = []
     for line, node in nodes:
-        name = _name(source, line, node)
-        role = {**usual, **said(f"{source}:{line}: {name}", graph.nodes[node], _ROLE)}.get("role")
-        places.append((name, role == "switch"))
-    return Written(places, list(_links(source, edges, graph, defaults)))
+        name = _validate_node_name(source, line, node)
+        role = {**node_defaults, **parse_attributes(f"{source}:{line}: {name}", graph.nodes[node], _NODE_PARSERS)}.get(
+            "role"
+        )
+        named_nodes.append((name, role == "switch"))
+    return ParsedNetwork(named_nodes, list(_link_rows(source, edges, graph, defaults)))
 
 
-def _as_declared(data: bytes) -> bytes:
+def _utf16_to_utf8(data: bytes) -> bytes:
     """Convert a document with a UTF-16 byte-order mark to UTF-8; editors often leave the declared encoding stale."""
     if not data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return data
     try:
-        return _DECLARED.sub(r"\1", decode(data)).encode()
+        return _ENCODING_DECLARATION.sub(r"\1", decode(data)).encode()
     except ValueError:
         return data
 
 
-def _links(source: str, edges: Edges, graph: Any, defaults: Defaults) -> Iterator[Row]:
+def _link_rows(source: str, edges: GraphmlEdges, graph: Any, defaults: LinkDefaults) -> Iterator[LinkRow]:
     """Yield the links in file order, which networkx preserves only among parallel edges."""
-    usual = said(source, graph.graph["edge_default"], LINK)
+    edge_defaults = parse_attributes(source, graph.graph["edge_default"], LINK_PARSERS)
     parallel: dict[object, Iterator[dict[str, Any]]] = {}
     for line, src, dst, is_directed in edges:
         ends = (src, dst) if is_directed else frozenset((src, dst))
         values = next(parallel.setdefault(ends, iter(graph[src][dst].values())), None)
         if values is None:
             raise ValueError(f"{source}:{line}: expected an id that no other link between these ends has")
-        names = _name(source, line, src), _name(source, line, dst)
+        names = _validate_node_name(source, line, src), _validate_node_name(source, line, dst)
         place = f"{source}:{line}: {' to '.join(names)}"
-        row = link(place, names, {**usual, **said(place, values, LINK)}, defaults)
+        row = make_link_row(place, names, {**edge_defaults, **parse_attributes(place, values, LINK_PARSERS)}, defaults)
         yield row._replace(is_undirected=not is_directed, is_one_way=is_directed)
 
 
-def _name(source: str, line: int, text: str) -> str:
+def _validate_node_name(source: str, line: int, text: str) -> str:
     try:
-        return checked_name(text)
+        return validate_name(text)
     except ValueError as error:
         raise ValueError(f"{source}:{line}: {error}") from None
 
 
-def _graph(source: str, data: bytes) -> Any:
-    """Parse a document that `outline` has validated into a multigraph."""
+def _parse_multigraph(source: str, data: bytes) -> Any:
+    """Parse a document that `scan_graphml` has validated into a multigraph."""
     import networkx as nx
 
     try:
@@ -87,4 +96,4 @@ def _graph(source: str, data: bytes) -> Any:
             return nx.read_graphml(BytesIO(data), force_multigraph=True)
     # networkx converts numbers and looks up type names without validating them first.
     except (nx.NetworkXError, LookupError, ValueError, TypeError, AttributeError) as error:
-        raise ValueError(f"{source}: not valid GraphML: {shown(str(error))}") from None
+        raise ValueError(f"{source}: not valid GraphML: {format_value(str(error))}") from None

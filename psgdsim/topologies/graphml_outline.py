@@ -6,22 +6,22 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from xml.parsers import expat
 
-from psgdsim.base.errors import shown
-from psgdsim.topologies.wiring import room
+from psgdsim.base.errors import format_value
+from psgdsim.topologies.wiring import check_count
 
 MAX_DEPTH: Final = 32
 
 _ENCODINGS: Final = ("utf-8", "utf-16", "us-ascii", "iso-8859-1")
 """The encodings that the parser supports natively."""
 
-_GRAPH: Final = 2
+_GRAPH_DEPTH: Final = 2
 """The nesting depth of the `graph` element; `graphml` has depth 1."""
 
-Nodes = list[tuple[int, str]]
+GraphmlNodes = list[tuple[int, str]]
 """Line and name of each node, in the order of the file."""
 
 
-class Edge(NamedTuple):
+class GraphmlEdge(NamedTuple):
     """An edge: its line, its two ends, and whether it is directed."""
 
     line: int
@@ -30,18 +30,18 @@ class Edge(NamedTuple):
     is_directed: bool
 
 
-Edges = list[Edge]
+GraphmlEdges = list[GraphmlEdge]
 """The edges in file order."""
 
 
-def outline(source: str, data: bytes) -> tuple[Nodes, Edges]:
+def scan_graphml(source: str, data: bytes) -> tuple[GraphmlNodes, GraphmlEdges]:
     """Return the nodes and edges of a GraphML document without attributes; `source` prefixes errors.
 
     Raises:
         ValueError: the document is not GraphML with exactly one graph, declares a document type (whose entities could
             expand without bound), or is too large.
     """
-    scanner = _Scanner(source)
+    scanner = _GraphmlScanner(source)
     try:
         scanner.parser.Parse(data, True)
     except expat.ExpatError as error:
@@ -52,70 +52,72 @@ def outline(source: str, data: bytes) -> tuple[Nodes, Edges]:
     return scanner.nodes, scanner.edges
 
 
-class _Scanner:
+class _GraphmlScanner:
     """A single-pass scanner that keeps only the nodes and edges of a document."""
 
     def __init__(self, source: str) -> None:
-        self.nodes: Nodes = []
-        self.edges: Edges = []
+        self.nodes: GraphmlNodes = []
+        self.edges: GraphmlEdges = []
         self.has_graph = False
         self._source, self._depth, self._namespace = source, 0, ""
         self._is_in_graph = self._is_directed = False
         self.parser = expat.ParserCreate(namespace_separator=" ")
         self.parser.XmlDeclHandler = self._check_encoding
         self.parser.StartDoctypeDeclHandler = self._refuse_doctype
-        self.parser.StartElementHandler = self._start
-        self.parser.EndElementHandler = self._end
+        self.parser.StartElementHandler = self._start_element
+        self.parser.EndElementHandler = self._end_element
 
-    def _fail(self, message: str) -> ValueError:
+    def _make_error(self, message: str) -> ValueError:
         return ValueError(f"{self._source}:{self.parser.CurrentLineNumber}: {message}")
 
     def _check_encoding(self, _version: str, encoding: str | None, _is_standalone: int) -> None:
         if encoding is not None and encoding.lower() not in _ENCODINGS:
-            raise self._fail(f"encoding: expected one of {', '.join(_ENCODINGS)}; got {shown(encoding)}")
+            raise self._make_error(f"encoding: expected one of {', '.join(_ENCODINGS)}; got {format_value(encoding)}")
 
     def _refuse_doctype(self, name: str, *_: object) -> None:
-        raise self._fail(f"expected no document type, which could declare entities; got <!DOCTYPE {name[:40]}>")
+        raise self._make_error(f"expected no document type, which could declare entities; got <!DOCTYPE {name[:40]}>")
 
-    def _start(self, name: str, attributes: Mapping[str, str]) -> None:
+    def _start_element(self, name: str, attributes: Mapping[str, str]) -> None:
         namespace, _, element = name.rpartition(" ")
         self._depth += 1
         if self._depth > MAX_DEPTH:
-            raise self._fail(f"expected at most {MAX_DEPTH} levels of elements; got more")
+            raise self._make_error(f"expected at most {MAX_DEPTH} levels of elements; got more")
         if self._depth == 1:
             self._namespace = namespace
             if element != "graphml":
-                raise self._fail(f"expected the element graphml; got {shown(element)}")
+                raise self._make_error(f"expected the element graphml; got {format_value(element)}")
         if namespace != self._namespace:  # extensions of drawing tools
             return
         if element == "graph":
             self._enter_graph(attributes)
-        elif self._is_in_graph and self._depth == _GRAPH + 1 and element in {"node", "edge"}:
+        elif self._is_in_graph and self._depth == _GRAPH_DEPTH + 1 and element in {"node", "edge"}:
             (self._add_node if element == "node" else self._add_edge)(attributes)
 
-    def _end(self, _name: str) -> None:
-        self._is_in_graph &= self._depth != _GRAPH
+    def _end_element(self, _name: str) -> None:
+        self._is_in_graph &= self._depth != _GRAPH_DEPTH
         self._depth -= 1
 
     def _enter_graph(self, attributes: Mapping[str, str]) -> None:
-        if self.has_graph or self._depth != _GRAPH:
-            raise self._fail("expected one graph, directly inside graphml; got another one")
+        if self.has_graph or self._depth != _GRAPH_DEPTH:
+            raise self._make_error("expected one graph, directly inside graphml; got another one")
         self._is_directed = attributes.get("edgedefault") == "directed"
         self.has_graph = self._is_in_graph = True
 
     def _add_node(self, attributes: Mapping[str, str]) -> None:
-        self.nodes.append((self.parser.CurrentLineNumber, self._required("node", "id", attributes)))
-        room(len(self.nodes), self._source, "hosts and switches")
+        self.nodes.append((self.parser.CurrentLineNumber, self._require_attribute("node", "id", attributes)))
+        check_count(len(self.nodes), self._source, "hosts and switches")
 
     def _add_edge(self, attributes: Mapping[str, str]) -> None:
-        src, dst = (self._required("edge", key, attributes) for key in ("source", "target"))
-        usual = "true" if self._is_directed else "false"
-        if (said := attributes.get("directed", usual)) != usual:
-            raise self._fail(f'edge: expected directed="{usual}", as the graph says; got {shown(said)}')
-        self.edges.append(Edge(self.parser.CurrentLineNumber, src, dst, self._is_directed))
-        room(len(self.edges), self._source, "links")
+        src, dst = (self._require_attribute("edge", key, attributes) for key in ("source", "target"))
+        default = "true" if self._is_directed else "false"
+        if (declared := attributes.get("directed", default)) != default:
+            raise self._make_error(
+                f'edge: expected directed="{default}", as the graph says; got {format_value(declared)}'
+            )
+        self.edges.append(GraphmlEdge(self.parser.CurrentLineNumber, src, dst, self._is_directed))
+        check_count(len(self.edges), self._source, "links")
 
-    def _required(self, element: str, key: str, attributes: Mapping[str, str]) -> str:
+    def _require_attribute(self, element: str, key: str, attributes: Mapping[str, str]) -> str:
         if key not in attributes:
-            raise self._fail(f"{element}: {key}: required")
+            raise self._make_error(f"{element}: {key}: required")
         return attributes[key]

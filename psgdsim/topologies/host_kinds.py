@@ -38,7 +38,7 @@ class HostKind(Section):
     )
 
 
-_UNLISTED: Final = HostKind(count=None)
+_DEFAULT_KIND: Final = HostKind(count=None)
 
 
 class HostLayout(NamedTuple):
@@ -65,7 +65,7 @@ def check_kinds(kinds: Sequence[HostKind]) -> None:
             raise ValueError(f"hosts.kinds: expected count: null only in the last kind of {role}s; got more after it")
 
 
-def lay_out(
+def lay_out_hosts(
     kinds: Sequence[HostKind],
     num_workers: int,
     num_servers: int,
@@ -78,25 +78,25 @@ def lay_out(
     used: list[HostKind] = []
     homes: list[int] = []
 
-    def fill(hosts: Iterator[HostKind], num_ranks: int, usual_room: int) -> None:
+    def fill(hosts: Iterator[HostKind], num_ranks: int, default_slots: int) -> None:
         while len(homes) < num_ranks:
             used.append(next(hosts))
-            room = used[-1].ranks or usual_room
-            homes.extend([len(used) - 1] * min(room, num_ranks - len(homes)))
+            slots = used[-1].ranks or default_slots
+            homes.extend([len(used) - 1] * min(slots, num_ranks - len(homes)))
 
-    general = _hosts([*kinds, _UNLISTED], WORKER)
-    fill(general, num_workers, ranks_per_host)
+    worker_hosts = _hosts_with_role([*kinds, _DEFAULT_KIND], WORKER)
+    fill(worker_hosts, num_workers, ranks_per_host)
 
-    reserved = list(itertools.islice(_hosts(kinds, SERVER), num_servers))
+    reserved = list(itertools.islice(_hosts_with_role(kinds, SERVER), num_servers))
     num_unreserved = max(0, num_servers - sum(kind.ranks or 1 for kind in reserved))
     if are_servers_beside:
         homes += [server % len(used) for server in range(num_unreserved)]
     elif used[-1].ranks is not None:
         homes += [homes[-1]] * min(num_unreserved, used[-1].ranks - homes.count(homes[-1]))
-    fill(general, num_workers + num_unreserved, 1)
+    fill(worker_hosts, num_workers + num_unreserved, 1)
     fill(iter(reserved), num_workers + num_servers, 1)
 
-    relay = next(_hosts(kinds, RELAY), None)
+    relay = next(_hosts_with_role(kinds, RELAY), None)
     if relay is None or not has_relay:
         return HostLayout(used, homes, None)
     if relay not in used:
@@ -104,39 +104,39 @@ def lay_out(
     return HostLayout(used, homes, used.index(relay))
 
 
-def _hosts(kinds: Sequence[HostKind], role: str) -> Iterator[HostKind]:
+def _hosts_with_role(kinds: Sequence[HostKind], role: str) -> Iterator[HostKind]:
     """Yield the kind of each host that has a role."""
     for kind in kinds:
         if role in kind.role:
             yield from itertools.repeat(kind) if kind.count is None else [kind] * kind.count
 
 
-def with_kinds(bare: Topology, layout: HostLayout) -> Topology:
+def apply_host_kinds(base: Topology, layout: HostLayout) -> Topology:
     """Return a network with the speeds and the links of its hosts, and with the relay on its host.
 
     Raises:
         ValueError: a host has an `uplink` or a `downlink`, but not exactly one cable to a switch.
     """
-    speeds = [kind.speed for kind in layout.kinds] + [1.0] * (len(bare.hosts) - len(layout.kinds))
-    found = replace(bare, speeds=tuple(speeds), links=_links(bare, layout.kinds))
+    speeds = [kind.speed for kind in layout.kinds] + [1.0] * (len(base.hosts) - len(layout.kinds))
+    topology = replace(base, speeds=tuple(speeds), links=_override_host_links(base, layout.kinds))
     relay = layout.relay
     if relay is None:
-        return found
+        return topology
     return replace(
-        found,
+        topology,
         relay_host=relay,
-        relay_route=lambda host, is_upload: bare.route(host, relay) if is_upload else bare.route(relay, host),
+        relay_route=lambda host, is_upload: base.route(host, relay) if is_upload else base.route(relay, host),
     )
 
 
-def _links(bare: Topology, kinds: Sequence[HostKind]) -> tuple[Link, ...]:
+def _override_host_links(base: Topology, kinds: Sequence[HostKind]) -> tuple[Link, ...]:
     indices = defaultdict[tuple[str, str], list[int]](list)
-    for index, link in enumerate(bare.links):
+    for index, link in enumerate(base.links):
         indices[link.src, "uplink"].append(index)
         indices[link.dst, "downlink"].append(index)
-    links = list(bare.links)
-    switches = set(bare.switches)
-    for host, kind in zip(bare.hosts, kinds, strict=False):
+    links = list(base.links)
+    switches = set(base.switches)
+    for host, kind in zip(base.hosts, kinds, strict=False):
         if kind.uplink is None and kind.downlink is None:
             continue
         ups, downs = indices[host, "uplink"], indices[host, "downlink"]

@@ -21,15 +21,15 @@ class LinkNames:
         self._links: dict[str, list[int]] = defaultdict(list)
         for i, name in enumerate(names):
             self._links[name].append(i)
-        alone = dict(self._links)
-        for name, links in alone.items():
-            common, _, number = name.rpartition("#")
-            if number.isdecimal() and common not in alone:
-                self._links[common] += links
-        self.matching = functools.cache(self._matching)
+        by_full_name = dict(self._links)
+        for name, links in by_full_name.items():
+            stem, _, number = name.rpartition("#")
+            if number.isdecimal() and stem not in by_full_name:
+                self._links[stem] += links
+        self.matching = functools.cache(self._find_matches)
 
-    def _matching(self, pattern: str) -> tuple[int, ...]:
+    def _find_matches(self, pattern: str) -> tuple[int, ...]:
         if pattern in self._links:
             return tuple(self._links[pattern])
-        is_meant = re.compile(translate(pattern)).match
-        return tuple(sorted({i for name, links in self._links.items() if is_meant(name) for i in links}))
+        matches = re.compile(translate(pattern)).match
+        return tuple(sorted({i for name, links in self._links.items() if matches(name) for i in links}))

@@ -11,24 +11,24 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.io.files import read_bounded
-from psgdsim.topologies.cables import Row
+from psgdsim.topologies.cables import LinkRow
 from psgdsim.topologies.edge_list import read_edge_list
-from psgdsim.topologies.graph import hint
+from psgdsim.topologies.graph import suggest_name
 from psgdsim.topologies.graphml import read_graphml
-from psgdsim.topologies.written import NO_DEFAULTS, Defaults, Written
+from psgdsim.topologies.written import NO_DEFAULTS, LinkDefaults, ParsedNetwork
 
 MAX_NBYTES: Final = 2**23
 
-_EDGE_LISTS: Final = (".edges", ".edgelist", ".csv", ".tsv", ".txt")
-_READERS: Final[dict[str, Callable[[str, bytes, Defaults], Written]]] = {
+_EDGE_LIST_SUFFIXES: Final = (".edges", ".edgelist", ".csv", ".tsv", ".txt")
+_READERS: Final[dict[str, Callable[[str, bytes, LinkDefaults], ParsedNetwork]]] = {
     ".graphml": read_graphml,
-    **dict.fromkeys(_EDGE_LISTS, read_edge_list),
+    **dict.fromkeys(_EDGE_LIST_SUFFIXES, read_edge_list),
 }
 
 
-class Network(NamedTuple):
+class NetworkDescription(NamedTuple):
     """The description of a network.
 
     Args:
@@ -40,11 +40,11 @@ class Network(NamedTuple):
 
     hosts: tuple[str, ...]
     switches: tuple[str, ...]
-    rows: tuple[Row, ...]
+    rows: tuple[LinkRow, ...]
     source: str | None = None
 
 
-def read_network(path: str, switches: tuple[str, ...] = (), defaults: Defaults = NO_DEFAULTS) -> Network:
+def read_network(path: str, switches: tuple[str, ...] = (), defaults: LinkDefaults = NO_DEFAULTS) -> NetworkDescription:
     """Return the network in a file.
 
     Args:
@@ -58,32 +58,34 @@ def read_network(path: str, switches: tuple[str, ...] = (), defaults: Defaults =
     """
     suffix = Path(path).suffix.lower()
     if suffix not in _READERS:
-        raise ValueError(f"file: expected a name that ends in {', '.join(_READERS)}; got {shown(path)}")
+        raise ValueError(f"file: expected a name that ends in {', '.join(_READERS)}; got {format_value(path)}")
     try:
         data = read_bounded(path, MAX_NBYTES)
     except ValueError as error:
         raise ValueError(f"file: {error}") from None
-    return _network(path, data, switches, defaults)
+    return _parse_network(path, data, switches, defaults)
 
 
 @functools.lru_cache(maxsize=2)  # a scenario's parts are built several times
-def _network(path: str, data: bytes, patterns: tuple[str, ...], defaults: Defaults) -> Network:
+def _parse_network(path: str, data: bytes, patterns: tuple[str, ...], defaults: LinkDefaults) -> NetworkDescription:
     source = f"file: {path}"
-    places, links = _READERS[Path(path).suffix.lower()](source, data, defaults)
-    names = [name for name, _ in places]
-    listed = _matching(patterns, names)
-    switches = {name for name, is_switch in places if is_switch or name in listed}
+    nodes, links = _READERS[Path(path).suffix.lower()](source, data, defaults)
+    names = [name for name, _ in nodes]
+    listed = _match_switches(patterns, names)
+    switches = {name for name, is_switch in nodes if is_switch or name in listed}
     hosts = tuple(name for name in names if name not in switches)
     if not hosts:
         raise ValueError(f"{source}: expected at least one host; there are {len(switches)} switches and no host")
-    return Network(hosts, tuple(name for name in names if name in switches), tuple(links), source)
+    return NetworkDescription(hosts, tuple(name for name in names if name in switches), tuple(links), source)
 
 
-def _matching(patterns: tuple[str, ...], names: list[str]) -> set[str]:
-    known, found = set(names), set[str]()
+def _match_switches(patterns: tuple[str, ...], names: list[str]) -> set[str]:
+    known, switches = set(names), set[str]()
     for pattern in patterns:
         matches = {pattern} if pattern in known else {name for name in names if fnmatchcase(name, pattern)}
         if not matches:
-            raise ValueError(f"switches: nothing in the file is called {shown(pattern)}; {hint(pattern, names)}")
-        found |= matches
-    return found
+            raise ValueError(
+                f"switches: nothing in the file is called {format_value(pattern)}; {suggest_name(pattern, names)}"
+            )
+        switches |= matches
+    return switches

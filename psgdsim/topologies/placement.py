@@ -13,7 +13,7 @@ from psgdsim.base.names import also_called
 from psgdsim.base.settings import Section
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart
-from psgdsim.topologies.host_kinds import HostCount, HostKind, HostLayout, check_kinds, lay_out, with_kinds
+from psgdsim.topologies.host_kinds import HostCount, HostKind, HostLayout, apply_host_kinds, check_kinds, lay_out_hosts
 
 
 class Loopback(Section):
@@ -51,7 +51,7 @@ class Hosts(Section):
 
     def layout(self, num_ranks: int, num_servers: int = 0, multicast: Multicast = "unicast") -> HostLayout:
         """Return the hosts of `num_ranks` ranks; the last `num_servers` ranks are servers."""
-        return lay_out(
+        return lay_out_hosts(
             self.kinds,
             num_ranks - num_servers,
             num_servers,
@@ -72,30 +72,30 @@ class Hosts(Section):
     def check(self, part: TopologyPart, num_ranks: int, num_servers: int = 0) -> None:
         """Raise `ValueError` if the ranks do not fit; the message begins with the offending key."""
         if self.has_own_links:
-            self._build(part, num_servers, num_ranks)
+            self._build_topology(part, num_servers, num_ranks)
         else:
-            self._checked_layout(part, num_ranks, num_servers)
+            self._validate_layout(part, num_ranks, num_servers)
 
-    def _checked_layout(self, part: TopologyPart, num_ranks: int, num_servers: int) -> HostLayout:
+    def _validate_layout(self, part: TopologyPart, num_ranks: int, num_servers: int) -> HostLayout:
         check_kinds(self.kinds)
         layout = self.layout(num_ranks, num_servers, part.multicast)
-        room = part.limit if part.max_hosts is None else part.max_hosts
-        if room is not None and len(layout.kinds) > room:
-            raise ValueError(self._lack_of_room(layout, num_servers, room))
+        max_hosts = part.limit if part.max_hosts is None else part.max_hosts
+        if max_hosts is not None and len(layout.kinds) > max_hosts:
+            raise ValueError(self._format_capacity_error(layout, num_servers, max_hosts))
         if self.loopback.per_rank and self.loopback.bandwidth is None:
             raise ValueError("hosts.loopback.per_rank: expected a bandwidth beside it, such as 450 GB/s")
         return layout
 
-    def _lack_of_room(self, layout: HostLayout, num_servers: int, room: int) -> str:
+    def _format_capacity_error(self, layout: HostLayout, num_servers: int, max_hosts: int) -> str:
         num_workers = len(layout.homes) - num_servers
         beside = " beside them" if self.servers == "beside" else ""
         noun = "servers" if num_servers > 1 else "server"
         others = f" and {num_servers} {noun}{beside}" if num_servers else ""
         others += "" if layout.relay is None else " and the relay"
         need = f"{len(layout.kinds)} hosts ({num_workers} ranks, {self.ranks_per_host} per host{others})"
-        would_fit = num_servers and self.num_hosts(num_workers) <= room
+        would_fit = num_servers and self.num_hosts(num_workers) <= max_hosts
         advice = "; hosts.servers: beside puts servers on the workers' hosts" if would_fit else ""
-        return f"topology: expected room for {need}; there is room for {room}{advice}"
+        return f"topology: expected room for {need}; there is room for {max_hosts}{advice}"
 
     def place(self, part: TopologyPart, num_servers: int = 0) -> TopologyPart:
         """Return a part whose `build` takes the number of ranks instead of that of hosts.
@@ -104,59 +104,59 @@ class Hosts(Section):
             part: the network.
             num_servers: the number of servers, which are the last ranks.
         """
-        build = functools.partial(self._build, part, num_servers)
+        build = functools.partial(self._build_topology, part, num_servers)
         return replace(part, build=build, max_hosts=None, build_with_servers=None)
 
-    def _build(self, part: TopologyPart, num_servers: int, num_ranks: int) -> Topology:
-        layout = self._checked_layout(part, num_ranks, num_servers)
+    def _build_topology(self, part: TopologyPart, num_servers: int, num_ranks: int) -> Topology:
+        layout = self._validate_layout(part, num_ranks, num_servers)
         num_hosts = len(layout.kinds)
         num_without_workers = num_hosts - 1 - layout.homes[num_ranks - num_servers - 1]
         if part.build_with_servers is not None and (self.servers == "own" or num_without_workers):
-            bare = part.build_with_servers(num_hosts, num_without_workers)
+            base = part.build_with_servers(num_hosts, num_without_workers)
         else:
-            bare = part.build(num_hosts)
+            base = part.build(num_hosts)
         if self.kinds:
-            bare = with_kinds(bare, layout)
+            base = apply_host_kinds(base, layout)
         if self.ranks_per_host == 1 and layout.homes[-1] == num_ranks - 1:
-            return bare
-        bare = replace(bare, host_of=layout.homes.__getitem__)
-        return self._with_rank_links(bare, num_ranks) if self.loopback.per_rank else self._with_loopbacks(bare)
+            return base
+        base = replace(base, host_of=layout.homes.__getitem__)
+        return self._with_rank_links(base, num_ranks) if self.loopback.per_rank else self._with_loopbacks(base)
 
-    def _with_rank_links(self, bare: Topology, num_ranks: int) -> Topology:
+    def _with_rank_links(self, base: Topology, num_ranks: int) -> Topology:
         """Join the ranks of each host by a switch that never blocks; messages between hosts do not cross it."""
-        first, num_hosts = len(bare.links), len(bare.hosts)
-        homes = (*range(num_hosts), *map(bare.host_of, range(num_ranks)))
+        first, num_hosts = len(base.links), len(base.hosts)
+        host_ids = (*range(num_hosts), *map(base.host_of, range(num_ranks)))
         rate, latency = self.loopback.bandwidth or math.inf, self.loopback.latency
         links = []
-        for rank, host in enumerate(homes[num_hosts:]):
-            name, switch = f"rank{rank}", f"{bare.hosts[host]}.switch"
+        for rank, host in enumerate(host_ids[num_hosts:]):
+            name, switch = f"rank{rank}", f"{base.hosts[host]}.switch"
             links += [Link(f"{name}.out", rate, latency, name, switch), Link(f"{name}.in", rate, 0.0, switch, name)]
 
         def route(src: int, dst: int) -> tuple[int, ...]:
-            if homes[src] != homes[dst] or src == dst or min(src, dst) < num_hosts:
-                return bare.route(homes[src], homes[dst])
+            if host_ids[src] != host_ids[dst] or src == dst or min(src, dst) < num_hosts:
+                return base.route(host_ids[src], host_ids[dst])
             return first + 2 * (src - num_hosts), first + 2 * (dst - num_hosts) + 1
 
         return replace(
-            bare,
-            hosts=tuple(bare.hosts[host] for host in homes),
-            links=(*bare.links, *links),
+            base,
+            hosts=tuple(base.hosts[host] for host in host_ids),
+            links=(*base.links, *links),
             route=route,
-            relay_route=lambda end, is_upload: bare.relay_route(homes[end], is_upload),
+            relay_route=lambda end, is_upload: base.relay_route(host_ids[end], is_upload),
             host_of=lambda rank: num_hosts + rank,
-            speeds=bare.speeds and tuple(bare.speeds[host] for host in homes),
-            between_hosts=bare,
+            speeds=base.speeds and tuple(base.speeds[host] for host in host_ids),
+            between_hosts=base,
         )
 
-    def _with_loopbacks(self, bare: Topology) -> Topology:
+    def _with_loopbacks(self, base: Topology) -> Topology:
         """Add a link from each host to itself, unless it would neither limit nor delay anything."""
         if self.loopback == Loopback():
-            return bare
+            return base
         rate = math.inf if self.loopback.bandwidth is None else self.loopback.bandwidth
-        loopbacks = (Link(f"{host}.loopback", rate, self.loopback.latency, host, host) for host in bare.hosts)
-        first = len(bare.links)
+        loopbacks = (Link(f"{host}.loopback", rate, self.loopback.latency, host, host) for host in base.hosts)
+        first = len(base.links)
         return replace(
-            bare,
-            links=(*bare.links, *loopbacks),
-            route=lambda src, dst: (first + src,) if src == dst else bare.route(src, dst),
+            base,
+            links=(*base.links, *loopbacks),
+            route=lambda src, dst: (first + src,) if src == dst else base.route(src, dst),
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart, register_topology
-from psgdsim.topologies.wiring import capacity, host_names
+from psgdsim.topologies.wiring import host_names, link_capacity
 
 _MEDIUM = "medium"
 
@@ -24,7 +24,7 @@ def shared_medium(bandwidth: Bandwidth | None, latency: Duration, multicast: Mul
         multicast: who copies a message to several hosts: `native`, the network; `relay`, one relay; `unicast`, the
             sender.
     """
-    medium = Link(_MEDIUM, capacity(bandwidth), latency, _MEDIUM, _MEDIUM)
+    medium = Link(_MEDIUM, link_capacity(bandwidth), latency, _MEDIUM, _MEDIUM)
 
     def build(num_hosts: int) -> Topology:
         return Topology(

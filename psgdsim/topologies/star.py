@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Link, Multicast, Topology, TopologyPart, register_topology
-from psgdsim.topologies.wiring import capacity, host_names
+from psgdsim.topologies.wiring import host_names, link_capacity
 
 
 @register_topology("star")
@@ -13,7 +13,7 @@ from psgdsim.topologies.wiring import capacity, host_names
     "switch single_switch",
     keys={
         "upload uplink_bandwidth upload_bandwidth": "uplink",
-        "downlink download downlink_bandwidth download_bandwidth": Differs(
+        "downlink download downlink_bandwidth download_bandwidth": RejectedAlias(
             "hosts receive at bandwidth, and workers also send at it unless uplink is set", "bandwidth: $value"
         ),
     },
@@ -35,7 +35,7 @@ def star(
         uplink: bandwidth from each worker's host to the switch, which is lower on home and mobile links; null for
             `bandwidth`. A host with only servers sends at `bandwidth`.
     """
-    rate = capacity(bandwidth)
+    rate = link_capacity(bandwidth)
     if uplink == 0:
         raise ValueError("uplink: expected more than 0 bit/s, or null for the same as bandwidth; got 0 bit/s")
 

@@ -12,19 +12,19 @@ from pydantic import Discriminator, Field, Tag
 from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration
 from psgdsim.topologies.base import Multicast, Topology, TopologyPart, register_topology
-from psgdsim.topologies.wiring import Path, Wiring, capacity, room
+from psgdsim.topologies.wiring import NodePath, TopologyBuilder, check_count, link_capacity
 
 Count = Annotated[int, Field(ge=1, le=10_000)]
 _Matrix = Sequence[Sequence[float | None]]
-_Values = _Matrix | float | None
-_Links = dict[tuple[str, str], tuple[float, float]]
+_MatrixOrScalar = _Matrix | float | None
+_SiteLinks = dict[tuple[str, str], tuple[float, float]]
 """The bandwidth and the latency of each link, by the switches at its ends."""
 
 # The form of a value chooses its type, so that an error speaks of only that form.
 _Entry = TypeVar("_Entry")
 _Matrices = Annotated[Sequence[Sequence[_Entry | None]], Tag("matrix")]
-_ONE: Final = Tag("one")
-_BY_FORM: Final = Discriminator(lambda value: "matrix" if isinstance(value, list | tuple) else "one")
+_SCALAR_TAG: Final = Tag("one")
+_FORM_DISCRIMINATOR: Final = Discriminator(lambda value: "matrix" if isinstance(value, list | tuple) else "one")
 
 MAX_SITES: Final = 100
 BACKBONE: Final = "backbone"
@@ -45,8 +45,8 @@ BACKBONE: Final = "backbone"
 def wan(
     sites: Annotated[Sequence[str], Field(min_length=1, max_length=MAX_SITES)] | Count,
     hosts_per_site: Count | Sequence[Count],
-    bandwidth: Annotated[_Matrices[Bandwidth] | Annotated[Bandwidth | None, _ONE], _BY_FORM],
-    latency: Annotated[_Matrices[Duration] | Annotated[Duration, _ONE], _BY_FORM],
+    bandwidth: Annotated[_Matrices[Bandwidth] | Annotated[Bandwidth | None, _SCALAR_TAG], _FORM_DISCRIMINATOR],
+    latency: Annotated[_Matrices[Duration] | Annotated[Duration, _SCALAR_TAG], _FORM_DISCRIMINATOR],
     local_bandwidth: Bandwidth | None = None,
     local_latency: Duration = 0.0,
     multicast: Multicast = "unicast",
@@ -71,45 +71,45 @@ def wan(
         per_site: whether each site has a single link, which its traffic with all other sites shares, as with access to
             the internet. It needs one `bandwidth` and one `latency`.
     """
-    names = _names([f"site{i}" for i in range(sites)] if isinstance(sites, int) else sites)
+    names = _validate_site_names([f"site{i}" for i in range(sites)] if isinstance(sites, int) else sites)
     counts = (hosts_per_site,) * len(names) if isinstance(hosts_per_site, int) else tuple(hosts_per_site)
     if len(counts) != len(names):
         raise ValueError(f"hosts_per_site: expected one number for each of {len(names)} sites; got {len(counts)}")
-    num_hosts = room(sum(counts), "hosts_per_site")
-    links = (_to_backbone if per_site else _in_pairs)(names, bandwidth, latency)
-    local = (capacity(local_bandwidth, "local_bandwidth"), local_latency)
-    between = (BACKBONE,) if per_site else ()
-    return TopologyPart(lambda _: _wan(names, counts, links, between, local, multicast), multicast, num_hosts)
+    num_hosts = check_count(sum(counts), "hosts_per_site")
+    links = (_backbone_links if per_site else _pairwise_links)(names, bandwidth, latency)
+    local = (link_capacity(local_bandwidth, "local_bandwidth"), local_latency)
+    transit = (BACKBONE,) if per_site else ()
+    return TopologyPart(lambda _: _build_wan(names, counts, links, transit, local, multicast), multicast, num_hosts)
 
 
-def _router(site: str) -> str:
+def _router_name(site: str) -> str:
     return f"{site}.router"
 
 
-def _in_pairs(sites: Sequence[str], bandwidth: _Values, latency: _Values) -> _Links:
+def _pairwise_links(sites: Sequence[str], bandwidth: _MatrixOrScalar, latency: _MatrixOrScalar) -> _SiteLinks:
     """Return a link from each site to each other one."""
     if len(sites) > MAX_SITES:
         raise ValueError(f"sites: expected at most {MAX_SITES}, or per_site: true; got {len(sites)}")
-    rates = _matrix("bandwidth", bandwidth, len(sites))
-    delays = _matrix("latency", latency, len(sites))
-    links: _Links = {}
+    rates = _to_matrix("bandwidth", bandwidth, len(sites))
+    delays = _to_matrix("latency", latency, len(sites))
+    links: _SiteLinks = {}
     for i, j in permutations(range(len(sites)), 2):
         delay = delays[i][j]
         if delay is None:
             raise ValueError(f"latency: expected a time from site {sites[i]!r} to {sites[j]!r}; got null")
-        links[_router(sites[i]), _router(sites[j])] = (capacity(rates[i][j]), delay)
+        links[_router_name(sites[i]), _router_name(sites[j])] = (link_capacity(rates[i][j]), delay)
     return links
 
 
-def _to_backbone(sites: Sequence[str], bandwidth: _Values, latency: _Values) -> _Links:
+def _backbone_links(sites: Sequence[str], bandwidth: _MatrixOrScalar, latency: _MatrixOrScalar) -> _SiteLinks:
     """Return the links from each site to the backbone switch, and back."""
     if isinstance(bandwidth, Sized) or isinstance(latency, Sized) or latency is None:
         raise ValueError("per_site: expected one bandwidth and one latency beside it; got a matrix")
-    link = (capacity(bandwidth), latency / 2)
-    return {ends: link for router in map(_router, sites) for ends in ((router, BACKBONE), (BACKBONE, router))}
+    link = (link_capacity(bandwidth), latency / 2)
+    return {ends: link for router in map(_router_name, sites) for ends in ((router, BACKBONE), (BACKBONE, router))}
 
 
-def _names(sites: Sequence[str]) -> tuple[str, ...]:
+def _validate_site_names(sites: Sequence[str]) -> tuple[str, ...]:
     """Check that the site names are valid in host and link names, and return them."""
     for site in sites:
         if re.fullmatch(r"[A-Za-z0-9_-]{1,40}", site) is None:
@@ -119,7 +119,7 @@ def _names(sites: Sequence[str]) -> tuple[str, ...]:
     return tuple(sites)
 
 
-def _matrix(name: str, rows: _Values, size: int) -> _Matrix:
+def _to_matrix(name: str, rows: _MatrixOrScalar, size: int) -> _Matrix:
     """Return a matrix of `size` by `size`; a single value fills it."""
     if not isinstance(rows, Sized):
         return [[rows] * size] * size
@@ -129,31 +129,31 @@ def _matrix(name: str, rows: _Values, size: int) -> _Matrix:
     return rows
 
 
-def _wan(
+def _build_wan(
     sites: tuple[str, ...],
     counts: tuple[int, ...],
-    links: _Links,
-    between: tuple[str, ...],
+    links: _SiteLinks,
+    transit: tuple[str, ...],
     local: tuple[float, float],
     multicast: Multicast,
 ) -> Topology:
-    """Return the network; routes between sites pass the switches `between`, and `local` is each host's link."""
+    """Return the network; routes between sites pass the switches `transit`, and `local` is each host's link."""
     hosts = tuple(f"{site}.host{i}" for site, count in zip(sites, counts, strict=True) for i in range(count))
-    routers = [_router(site) for site in sites]
-    home = [router for router, count in zip(routers, counts, strict=True) for _ in range(count)]
-    wiring = Wiring()
-    for host, router in zip(hosts, home, strict=True):
-        wiring.join(host, router, *local)
+    routers = [_router_name(site) for site in sites]
+    router_of = [router for router, count in zip(routers, counts, strict=True) for _ in range(count)]
+    wiring = TopologyBuilder()
+    for host, router in zip(hosts, router_of, strict=True):
+        wiring.add_cable(host, router, *local)
     for ends, link in links.items():
-        wiring.connect(*ends, *link)
+        wiring.add_link(*ends, *link)
 
-    def across(first: str, last: str) -> Path:
-        return (first,) if first == last else (first, *between, last)
+    def router_path(first: str, last: str) -> NodePath:
+        return (first,) if first == last else (first, *transit, last)
 
-    def path(src: int, dst: int) -> Path:
-        return (hosts[src], *across(home[src], home[dst]), hosts[dst])
+    def path(src: int, dst: int) -> NodePath:
+        return (hosts[src], *router_path(router_of[src], router_of[dst]), hosts[dst])
 
-    def relay_path(host: int) -> Path:
-        return (hosts[host], *across(home[host], routers[0]))
+    def relay_path(host: int) -> NodePath:
+        return (hosts[host], *router_path(router_of[host], routers[0]))
 
-    return wiring.topology(hosts, (*routers, *between), path, multicast, relay_path)
+    return wiring.build(hosts, (*routers, *transit), path, multicast, relay_path)

@@ -9,16 +9,16 @@ from itertools import pairwise
 
 from psgdsim.topologies.base import Link, Multicast, Topology
 
-Path = Sequence[str]
+NodePath = Sequence[str]
 """The hosts and switches that a message passes, both ends included."""
 
 MAX_HOSTS = 100_000
 
 _CACHED_ROUTES = 2**16
-_MASK = 2**64 - 1
+_UINT64_MASK = 2**64 - 1
 
 
-def capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
+def link_capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
     """Return the capacity [bit/s] that the parameter `name` gives, infinite for None.
 
     Raises:
@@ -29,18 +29,18 @@ def capacity(bandwidth: float | None, name: str = "bandwidth") -> float:
     return math.inf if bandwidth is None else bandwidth
 
 
-def room(count: int, name: str, what: str = "hosts in all") -> int:
-    """Check that the parameter `name`, a number of hosts or of `what`, is within bounds, and return it.
+def check_count(count: int, name: str, noun: str = "hosts in all") -> int:
+    """Check that the parameter `name`, a number of hosts or of `noun`, is within bounds, and return it.
 
     Raises:
         ValueError: `count` exceeds `MAX_HOSTS`.
     """
     if count > MAX_HOSTS:
-        raise ValueError(f"{name}: expected at most {MAX_HOSTS} {what}; got {count}")
+        raise ValueError(f"{name}: expected at most {MAX_HOSTS} {noun}; got {count}")
     return count
 
 
-def pick(count: int, src: int, dst: int, salt: int = 0) -> int:
+def pick_ecmp_route(count: int, src: int, dst: int, salt: int = 0) -> int:
     """Choose one of several equal-cost routes by hashing the two ends; deterministic, and uniform over many pairs.
 
     The hash is SplitMix64 (Steele, Lea and Flood, OOPSLA 2014), as a switch hashes a flow's addresses (equal-cost
@@ -57,9 +57,9 @@ def pick(count: int, src: int, dst: int, salt: int = 0) -> int:
     """
     state = salt
     for word in (src, dst):
-        state = (state + word + 0x9E3779B97F4A7C15) & _MASK
-        state = ((state ^ (state >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
-        state = ((state ^ (state >> 27)) * 0x94D049BB133111EB) & _MASK
+        state = (state + word + 0x9E3779B97F4A7C15) & _UINT64_MASK
+        state = ((state ^ (state >> 30)) * 0xBF58476D1CE4E5B9) & _UINT64_MASK
+        state = ((state ^ (state >> 27)) * 0x94D049BB133111EB) & _UINT64_MASK
         state ^= state >> 31
     return state % count
 
@@ -69,7 +69,7 @@ def host_names(count: int) -> tuple[str, ...]:
     return tuple(f"host{i}" for i in range(count))
 
 
-class Wiring:
+class TopologyBuilder:
     """A builder that collects the cables of a network and turns them into a `Topology`.
 
     Attributes:
@@ -80,28 +80,28 @@ class Wiring:
         self.links: list[Link] = []
         self._index: dict[tuple[str, str], int] = {}
 
-    def join(self, a: str, b: str, bandwidth: float, latency: float) -> None:
+    def add_cable(self, a: str, b: str, bandwidth: float, latency: float) -> None:
         """Add a full-duplex cable: a link from `a` to `b` and one back. Existing links are kept."""
         for src, dst in ((a, b), (b, a)):
-            self.connect(src, dst, bandwidth, latency)
+            self.add_link(src, dst, bandwidth, latency)
 
-    def connect(self, src: str, dst: str, bandwidth: float, latency: float) -> None:
+    def add_link(self, src: str, dst: str, bandwidth: float, latency: float) -> None:
         """Add a link in one direction, unless it already exists."""
         if (src, dst) not in self._index:
             self._index[src, dst] = len(self.links)
             self.links.append(Link(f"{src}->{dst}", bandwidth, latency, src, dst))
 
-    def along(self, path: Iterable[str]) -> tuple[int, ...]:
+    def path_links(self, path: Iterable[str]) -> tuple[int, ...]:
         """Return the links of a path, in order."""
         return tuple(self._index[ends] for ends in pairwise(path))
 
-    def topology(
+    def build(
         self,
         hosts: tuple[str, ...],
         switches: tuple[str, ...],
-        path: Callable[[int, int], Path],
+        path: Callable[[int, int], NodePath],
         multicast: Multicast,
-        relay_path: Callable[[int], Path],
+        relay_path: Callable[[int], NodePath],
         grid: tuple[int, ...] = (),
     ) -> Topology:
         """Return the finished network.
@@ -117,10 +117,10 @@ class Wiring:
 
         @functools.lru_cache(_CACHED_ROUTES)
         def route(src: int, dst: int) -> tuple[int, ...]:
-            return () if src == dst else self.along(path(src, dst))
+            return () if src == dst else self.path_links(path(src, dst))
 
         def relay_route(host: int, is_upload: bool) -> tuple[int, ...]:  # noqa: FBT001 - the contract
             to_relay = relay_path(host)
-            return self.along(to_relay if is_upload else reversed(to_relay))
+            return self.path_links(to_relay if is_upload else reversed(to_relay))
 
         return Topology(hosts, tuple(self.links), route, multicast, relay_route, switches, grid)

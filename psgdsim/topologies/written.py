@@ -8,37 +8,37 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import nearest, shown
+from psgdsim.base.errors import format_value, name_hint
 from psgdsim.base.units import BANDWIDTH, TIME
-from psgdsim.topologies.cables import Row
+from psgdsim.topologies.cables import LinkRow
 
-_ALIKE: Final = 0.8
+_MISSPELLING_CUTOFF: Final = 0.8
 """How similar an attribute's name must be to one of ours to be a misspelling of it, as `difflib` measures it."""
 
 
-class Written(NamedTuple):
+class ParsedNetwork(NamedTuple):
     """A network as described in a file.
 
     Args:
-        places: hosts and switches by name, with whether they are switches.
+        nodes: hosts and switches by name, with whether they are switches.
         links: the links between the nodes.
     """
 
-    places: list[tuple[str, bool]]
-    links: list[Row]
+    nodes: list[tuple[str, bool]]
+    links: list[LinkRow]
 
 
-class Defaults(NamedTuple):
+class LinkDefaults(NamedTuple):
     """The default bandwidth [bit/s] and latency [s] of links, or None."""
 
     bandwidth: float | None = None
     latency: float | None = None
 
 
-NO_DEFAULTS: Final = Defaults()
+NO_DEFAULTS: Final = LinkDefaults()
 
 
-def bandwidth(value: object) -> float:
+def parse_bandwidth(value: object) -> float:
     """Return a bandwidth [bit/s], infinite for `null`."""
     if value == "null":
         return math.inf
@@ -48,65 +48,69 @@ def bandwidth(value: object) -> float:
     return rate
 
 
-def is_shared(value: object) -> bool:
+def is_shared_duplex(value: object) -> bool:
     """Return whether both directions of a link share its bandwidth."""
-    return choice(value, ("full", "shared")) == "shared"
+    return parse_choice(value, ("full", "shared")) == "shared"
 
 
-def choice(value: object, valid: tuple[str, ...]) -> str:
+def parse_choice(value: object, valid: tuple[str, ...]) -> str:
     """Return `value` in lower case, after checking that it is in `valid`."""
     word = str(value).strip().lower()
     if word not in valid:
-        raise ValueError(f"expected one of {', '.join(valid)}; got {shown(value)}")
+        raise ValueError(f"expected one of {', '.join(valid)}; got {format_value(value)}")
     return word
 
 
-LINK: Final[Mapping[str, Callable[[object], Any]]] = {
-    "bandwidth": bandwidth,
+LINK_PARSERS: Final[Mapping[str, Callable[[object], Any]]] = {
+    "bandwidth": parse_bandwidth,
     "latency": TIME.parse,
-    "duplex": is_shared,
+    "duplex": is_shared_duplex,
 }
 """The attributes of a link, and their parsers."""
 
 
-def said(place: str, values: Mapping[str, object], known: Mapping[str, Callable[[object], Any]]) -> dict[str, Any]:
+def parse_attributes(
+    place: str, values: Mapping[str, object], parsers: Mapping[str, Callable[[object], Any]]
+) -> dict[str, Any]:
     """Parse the known attributes, and ignore the many others that drawing tools add.
 
     Args:
         place: the location of the attributes, which prefixes error messages.
         values: all attributes, in any letter case.
-        known: the known attributes, and their parsers.
+        parsers: the known attributes, and their parsers.
 
     Raises:
         ValueError: an attribute is misspelt, or its value is not valid.
     """
-    found = {}
+    parsed = {}
     for title, value in values.items():
         key = title.lower()
-        if key not in known:
-            if _is_misspelt(key, tuple(known)):
-                raise ValueError(f"{place}: unknown attribute {shown(title)}; {nearest(key, known)}")
+        if key not in parsers:
+            if _is_misspelt(key, tuple(parsers)):
+                raise ValueError(f"{place}: unknown attribute {format_value(title)}; {name_hint(key, parsers)}")
             continue
         try:
-            found[key] = known[key](value)
+            parsed[key] = parsers[key](value)
         except ValueError as error:
             raise ValueError(f"{place}: {key}: {error}") from None
-    return found
+    return parsed
 
 
 @functools.lru_cache(maxsize=64)  # the same few keys at every link
 def _is_misspelt(key: str, known: tuple[str, ...]) -> bool:
-    return bool(difflib.get_close_matches(key, known, n=1, cutoff=_ALIKE))
+    return bool(difflib.get_close_matches(key, known, n=1, cutoff=_MISSPELLING_CUTOFF))
 
 
-def link(place: str, ends: tuple[str, str], values: Mapping[str, Any], defaults: Defaults) -> Row:
+def make_link_row(place: str, ends: tuple[str, str], values: Mapping[str, Any], defaults: LinkDefaults) -> LinkRow:
     """Build a link's row from its parsed attributes and the defaults.
 
     Raises:
         ValueError: its bandwidth or latency is missing and has no default.
     """
-    known = {key: value for key, value in defaults._asdict().items() if value is not None} | dict(values)
+    attributes = {key: value for key, value in defaults._asdict().items() if value is not None} | dict(values)
     for key in ("bandwidth", "latency"):
-        if key not in known:
+        if key not in attributes:
             raise ValueError(f"{place}: {key}: required; a default for all links is topology.{key}")
-    return Row(*ends, known["bandwidth"], known["latency"], is_shared=known.get("duplex", False), place=place)
+    return LinkRow(
+        *ends, attributes["bandwidth"], attributes["latency"], is_shared=attributes.get("duplex", False), place=place
+    )

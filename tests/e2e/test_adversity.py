@@ -12,11 +12,11 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
-from psgdsim.base.registry import Part
+from psgdsim.base.registry import RegisteredPart
 from psgdsim.codecs import codecs, stateless
 from psgdsim.core.trace import Outcome, RankLog
 from psgdsim.runs import results
-from psgdsim.runs.judge import _early_end
+from psgdsim.runs.judge import _early_end_error
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
 from psgdsim.strategies.coded.placement import MAX_BLOCKS
@@ -83,15 +83,15 @@ def test_there_is_a_bound_on_blocks():
 
 @pytest.mark.parametrize("too_large", ["steps.csv", "trace.json", "summary.json", "params.npz"])
 def test_a_full_disk_costs_only_the_files_that_find_no_room(too_large, tmp_path, monkeypatch):
-    write = results.write_whole
+    write = results.write_atomically
 
     def write_if_there_is_room(path, content):
         if path.name == too_large:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         write(path, content)
 
-    monkeypatch.setattr(results, "write_whole", write_if_there_is_room)
-    monkeypatch.setattr("psgdsim.base.io.csv_files.write_whole", write_if_there_is_room)
+    monkeypatch.setattr(results, "write_atomically", write_if_there_is_room)
+    monkeypatch.setattr("psgdsim.base.io.csv_files.write_atomically", write_if_there_is_room)
     reason = rf"run: cannot write the run's results: No space left on device \(missing: {too_large}\)"
     with pytest.raises(PsgdsimError, match=reason):
         psgdsim.run("scenarios/ring_8nodes.yaml", out=tmp_path / "run", overrides="max_steps=1")
@@ -113,11 +113,11 @@ def test_a_strategy_that_ends_early_has_failed(tmp_path):
     assert result.summary["steps"] == 2
     experiment = build(load("scenarios/ring_8nodes.yaml", [*experiment, "max_steps=2"]))
     outcome = Outcome(0.0, [], [], [])
-    assert "ended after step 0 of 2" in str(_early_end(experiment, outcome))
+    assert "ended after step 0 of 2" in str(_early_end_error(experiment, outcome))
 
 
 def test_a_codec_that_decodes_to_another_shape_is_an_error(tmp_path, monkeypatch):
-    monkeypatch.setitem(codecs._parts, "narrow", Part("codec", "narrow", narrow))
+    monkeypatch.setitem(codecs._parts, "narrow", RegisteredPart("codec", "narrow", narrow))
     with pytest.raises(PsgdsimError, match="codec 'narrow': it decodes to"):
         psgdsim.run(
             "scenarios/plain_8nodes.yaml", out=tmp_path / "run", overrides=["codec={kind: narrow}", "max_steps=1"]

@@ -247,11 +247,11 @@ def test_a_benchmark_runs_at_a_tiny_size(script, bin_folder, tmp_path):
         if not all(map(environment["is_installed"], environment["TORCH"])):
             pytest.skip(f"needs {environment['TORCH'][0]}, which the benchmark would download")
     needs_namespaces = script in ("script_fidelity.py", "real/two_hosts.py", "real/cluster_fidelity.py")
-    if needs_namespaces and (missing := namespaces.missing()):
+    if needs_namespaces and (missing := namespaces.missing_requirement()):
         pytest.skip(f"needs {missing}")
     if script == "chat_data.py":
         try:
-            hub.tokenizer_of("HuggingFaceTB/SmolLM2-135M-Instruct", "main")
+            hub.tokenizer_folder("HuggingFaceTB/SmolLM2-135M-Instruct", "main")
         except ValueError as error:
             pytest.skip(str(error))
     arguments, check = TINY[script]

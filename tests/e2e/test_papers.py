@@ -14,7 +14,7 @@ from psgdsim import cli
 from psgdsim.cli.verify import papers as verify_papers
 from psgdsim.cli.verify.papers import PAPERS, reproductions, settings_of
 from psgdsim.scenario import load
-from psgdsim.scenario.examples import papers
+from psgdsim.scenario.examples import papers_folder
 from psgdsim.scenario.sweep_section import Sweep
 
 PAGE = Path(__file__).parents[2] / "docs" / "evidence" / "learning.md"
@@ -30,7 +30,7 @@ SMALL = {
 
 @pytest.mark.parametrize("stem", PAPERS)
 def test_every_setting_is_valid_and_has_a_published_value_on_the_page(stem):
-    file = papers() / f"{stem}.yaml"
+    file = papers_folder() / f"{stem}.yaml"
     settings = settings_of(load(file).sweep or Sweep())
     assert settings.keys() == PAPERS[stem].published.keys()
     assert len({repr(load(file, overrides)) for overrides in settings.values()}) >= len(settings)
@@ -39,12 +39,12 @@ def test_every_setting_is_valid_and_has_a_published_value_on_the_page(stem):
 
 
 def test_every_scenario_is_verified():
-    assert {file.stem for file in papers().glob("*.yaml")} == PAPERS.keys()
+    assert {file.stem for file in papers_folder().glob("*.yaml")} == PAPERS.keys()
 
 
 def test_the_experiments_that_the_page_counts_run_by_default(monkeypatch):
     evals = {name: np.ones(1) for name in ("step", "test_accuracy", "test_loss", "gradient_norm")}
-    monkeypatch.setattr(verify_papers, "_runs", lambda *_: [evals])
+    monkeypatch.setattr(verify_papers, "_run_seeds", lambda *_: [evals])
     counted = set(re.findall(r"^\| \[`(\w+)`\]", PAGE.read_text(encoding="utf-8"), re.MULTILINE))
     assert {re.split("[/:]", check.name)[0] for check in reproductions([], None, [])} == counted
     assert PAPERS.keys() - counted == {"robust_mnist"}
@@ -53,7 +53,7 @@ def test_the_experiments_that_the_page_counts_run_by_default(monkeypatch):
 
 def test_marina_is_compared_by_the_median_of_its_seeds(monkeypatch):
     runs = [{"gradient_norm": [math.sqrt(each)]} for each in (1.58e-6, 5.29e-6, 1.62e-6)]
-    monkeypatch.setattr(verify_papers, "_runs", lambda *_: runs)
+    monkeypatch.setattr(verify_papers, "_run_seeds", lambda *_: runs)
     [check] = reproductions(["marina_mushrooms/step-1"], None, [])
     assert (check.got, check.is_right, "median" in check.name) == ("1.62e-06", True, True)
 
@@ -61,7 +61,7 @@ def test_marina_is_compared_by_the_median_of_its_seeds(monkeypatch):
 @pytest.mark.parametrize("name", SMALL)
 def test_an_experiment_on_mnist_runs_on_smaller_digits(name):
     stem, _, setting = name.partition("/")
-    file = papers() / f"{stem}.yaml"
+    file = papers_folder() / f"{stem}.yaml"
     partition = load(file, settings_of(load(file).sweep)[setting]).data.partition.document()
     [check] = reproductions([name], 1, [DIGITS[0] % json.dumps(partition), *DIGITS[1:], *SMALL[name]])
     assert (check.name.partition(":")[0], check.is_right) == (name, False), check.source

@@ -134,7 +134,7 @@ def test_a_real_run_is_stopped_from_another_terminal_and_resumed(tiny):
 
 @pytest.mark.real
 def test_ranks_start_without_a_fork_server_if_the_system_refuses_its_socket(tiny, monkeypatch):
-    monkeypatch.setattr("psgdsim.real.launchers.forks.ForkServer", Mock(side_effect=PermissionError))
+    monkeypatch.setattr("psgdsim.real.launchers.forks.ForkServerHandle", Mock(side_effect=PermissionError))
     with launch.kept_template():
         assert hash_of(psgdsim.run(tiny, mode="real", out="real")) == hash_of(psgdsim.run(tiny, out="sim"))
 
@@ -156,7 +156,7 @@ def test_ranks_that_are_not_forked_get_time_for_their_imports(monkeypatch):
 
 def test_wildcards_are_expanded_on_windows(monkeypatch):
     monkeypatch.setattr(platforms, "IS_WINDOWS", True)
-    assert shell.expanded(["check", "t*.yaml", "data.path=*.csv"]) == ["check", "tiny.yaml", "data.path=*.csv"]
+    assert shell.expand_wildcards(["check", "t*.yaml", "data.path=*.csv"]) == ["check", "tiny.yaml", "data.path=*.csv"]
 
 
 @pytest.mark.parametrize("path", [r"C:\Users\a.csv", r"data\train.csv"])

@@ -17,8 +17,8 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs.results import backup
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.plan import plan
-from psgdsim.runs.sweeps.reuse import find
-from psgdsim.runs.sweeps.table import Record
+from psgdsim.runs.sweeps.reuse import match_finished_runs
+from psgdsim.runs.sweeps.table import SweepRecord
 
 
 def test_a_sweep_has_a_row_and_a_folder_for_each_run(tiny, tmp_path):
@@ -169,9 +169,9 @@ def labelled(tiny, *labels):
 
 def test_runs_are_found_whatever_they_were_called(tiny, tmp_path):
     for job in labelled(tiny, "short", "long"):
-        Record(tmp_path / job.name, job.key, job.settings, None).write()
+        SweepRecord(tmp_path / job.name, job.key, job.settings, None).write()
         (tmp_path / job.name / "summary.json").write_text("{}")
-    jobs, kept = find(labelled(tiny, "long", "longer", "short"), tmp_path, "sim", is_here=True)
+    jobs, kept = match_finished_runs(labelled(tiny, "long", "longer", "short"), tmp_path, "sim", is_local=True)
     assert [job.name for job in jobs] == ["length=short", "length=long", "length=short-2"]
     assert [kept[job.name].settings["length"] for job in jobs[:2]] == ["long", "longer"]
     assert json.loads((tmp_path / "length=short" / "sweep.json").read_text())["settings"]["length"] == "long"
@@ -194,7 +194,7 @@ def test_a_plugin_that_changes_meanwhile_is_noticed(tiny, tmp_path, monkeypatch)
 
 def test_a_run_that_was_resumed_keeps_its_folder(tiny, tmp_path):
     [job], _ = plan(tiny, {"world_size": ["2"]}, None, "sim", None)
-    Record(tmp_path / job.name, job.key, job.settings, None).write()
+    SweepRecord(tmp_path / job.name, job.key, job.settings, None).write()
     (tmp_path / job.name / "checkpoints").mkdir()
-    backup.set_aside(tmp_path / job.name)
-    assert find([job], tmp_path, "sim", is_here=True) == ([job._replace(name=f"{job.name}-2")], {})
+    backup.back_up_results(tmp_path / job.name)
+    assert match_finished_runs([job], tmp_path, "sim", is_local=True) == ([job._replace(name=f"{job.name}-2")], {})

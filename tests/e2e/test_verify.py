@@ -10,7 +10,7 @@ import pytest
 from psgdsim import cli
 from psgdsim.cli import verify
 from psgdsim.cli.verify.checks import at_most, compare
-from psgdsim.cli.verify.schedules import check_schedules, end_well
+from psgdsim.cli.verify.schedules import check_schedules, check_termination
 from psgdsim.strategies.base import Strategy, register_strategy, strategies
 
 CHECKS = [compare("time [s]", 2.0, 2.0, "a law"), at_most("messages", 3, 4, "another")]
@@ -36,7 +36,7 @@ def test_an_unknown_subject_is_an_error(capsys):
 
 def test_every_built_in_strategy_goes_through_schedules():
     built_in = {part.name for part in strategies if part.module.startswith("psgdsim.strategies.")}
-    assert {check.name.partition(",")[0] for check in end_well(1)} == built_in
+    assert {check.name.partition(",")[0] for check in check_termination(1)} == built_in
 
 
 @register_strategy("chatty_of_a_test")

@@ -211,10 +211,10 @@ def test_any_module_leaves_out_the_same_targets(torch, tiny, folders, has_own_lo
 def chat_model(transformers, folder):
     """Return SmolLM2 and its tokenizer; if the hub lacks it, distilgpt2 and its tokenizer with a chat template."""
     with contextlib.suppress(ValueError):
-        hub.folder_of(SMOLLM2)
+        hub.model_folder(SMOLLM2)
         return SMOLLM2, SMOLLM2
     try:
-        hub.folder_of(DISTILGPT2)
+        hub.model_folder(DISTILGPT2)
     except ValueError as error:
         pytest.skip(str(error))
     turns = "{% for m in messages %}{{ m.role }}:\n{{ m.content }}{{ eos_token }}{% endfor %}"

@@ -113,13 +113,13 @@ def test_an_answer_is_learnt_with_its_end_and_nothing_else(template, messages, l
         == re.findall("«(.*?)»", data.source.example)
     )
     assert [WORDS[token] for token in data.stop_tokens] == stops
-    assert report.warnings(data) == []
+    assert report.dataset_warnings(data) == []
 
 
 def test_what_the_model_never_sees_is_counted(tmp_path):
     template = each("{% if m.role != 'system' %}" + HEAD + TEXT + "<end>{% endif %}")
     rows = [[said("system", "rules"), TALK[0], said("assistant", "one three", reasoning="why")], TALK]
-    assert report.warnings(load(tmp_path, template, rows)) == [
+    assert report.dataset_warnings(load(tmp_path, template, rows)) == [
         "data: the tokenizer lacks some of the text: 1 of 2 answers (50%) have <unk>",
         "data: keys of messages that are not used: reasoning",
         "data: the chat template leaves out the text of 1 system messages; template: false uses none",
@@ -127,23 +127,25 @@ def test_what_the_model_never_sees_is_counted(tmp_path):
 
 
 def test_huge_rows_are_cut_before_they_are_tokenized(tmp_path, monkeypatch):
-    sizes, encodings = [], chat_tokens.Encoder._encodings
+    sizes, encodings = [], chat_tokens.ChatEncoder._encode_texts
     monkeypatch.setattr(
-        chat_tokens.Encoder, "_encodings", lambda self, texts: sizes.extend(map(len, texts)) or encodings(self, texts)
+        chat_tokens.ChatEncoder,
+        "_encode_texts",
+        lambda self, texts: sizes.extend(map(len, texts)) or encodings(self, texts),
     )
     data = load(tmp_path, PLAIN, [[TALK[0], said("assistant", "one " * 10**6)], TALK * 2500], length=16)
     assert max(sizes) < 2000
     assert data.train_inputs.shape == (2, 15)
-    assert (report.warnings(data), data.stop_tokens) == (["data: 2 of 2 samples are cut to length: 16"], (2,))
+    assert (report.dataset_warnings(data), data.stop_tokens) == (["data: 2 of 2 samples are cut to length: 16"], (2,))
     with pytest.raises(PsgdsimError, match="row 1: expected at most 2,000 messages; got 10,000"):
         load(tmp_path, PLAIN, [TALK * 2500], length=65536)
 
 
 def test_the_cache_follows_the_template(tmp_path, monkeypatch):
     monkeypatch.setenv("PSGDSIM_CACHE_DIR", str(tmp_path / "cache"))
-    monkeypatch.setattr(chat_reading, "MIN_CACHED", 0)
+    monkeypatch.setattr(chat_reading, "MIN_CACHED_NBYTES", 0)
     first, other = (load(tmp_path, template, [TALK]) for template in (PLAIN, PLAIN.replace("<end>", "<eos>")))
-    monkeypatch.setattr(chat_reading, "Encoder", None)
+    monkeypatch.setattr(chat_reading, "ChatEncoder", None)
     again = load(tmp_path, PLAIN, [TALK])
     assert (again.source, again.stop_tokens, other.stop_tokens) == (first.source, (2,), (1,))
     assert again.train_targets.tolist() == first.train_targets.tolist()

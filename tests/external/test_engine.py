@@ -22,11 +22,11 @@ from churn import scenario
 import psgdsim
 from psgdsim.base import trees
 from psgdsim.base.errors import ProgramError, PsgdsimError, ScenarioError
-from psgdsim.core.fast_paths import Exchange, Pattern
+from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.real import fingerprint
-from psgdsim.real.engine.backends import Backend, Store
-from psgdsim.real.engine.operations import Description, operation_for
-from psgdsim.report.compare.groups import read
+from psgdsim.real.engine.backends import ProcessGroupBackend, RendezvousStore
+from psgdsim.real.engine.operations import PayloadDescription, operation_for
+from psgdsim.report.compare.groups import read_runs
 from psgdsim.report.explain.critical_path import CriticalPath
 from psgdsim.report.explain.timeline import read_timeline
 
@@ -42,15 +42,17 @@ GLOO = {"collectives": "gloo", "heartbeat_timeout": "60 s"}
 @pytest.fixture(scope="module")
 def perform():
     """Run a collective with a thread for each of `RANKS`; return their results in that order."""
-    store = Store("127.0.0.1")
-    backend = Backend("gloo", ("127.0.0.1", store.port), 30.0)
+    store = RendezvousStore("127.0.0.1")
+    backend = ProcessGroupBackend("gloo", ("127.0.0.1", store.port), 30.0)
     with ThreadPoolExecutor(len(RANKS)) as pool:
         groups = list(pool.map(lambda rank: backend.connect("all", sorted(RANKS).index(rank), 3, "127.0.0.1"), RANKS))
 
         def perform(pattern, values):
             pairs = zip(RANKS, values, strict=True)
-            operations = {rank: operation_for(Exchange(pattern, RANKS), rank, value, "cpu") for rank, value in pairs}
-            described = [Description.decode(operations[rank].description) for rank in sorted(RANKS)]
+            operations = {
+                rank: operation_for(CollectiveSpec(pattern, RANKS), rank, value, "cpu") for rank, value in pairs
+            }
+            described = [PayloadDescription.decode(operations[rank].description) for rank in sorted(RANKS)]
             return list(pool.map(lambda rank, group: operations[rank].run(group, described), RANKS, groups))
 
         yield perform
@@ -79,10 +81,10 @@ def assert_same(found, expected):
 def test_sums_and_their_parts(perform, array, dtype):
     values = [array(np.arange(7) * factor, jnp.dtype(dtype)) for factor in (1, 2, 3)]
     total = (np.arange(7) * 6).astype(jnp.dtype(dtype))
-    sums = perform(Pattern.RING_ALL_REDUCE, values)
+    sums = perform(CollectivePattern.RING_ALL_REDUCE, values)
     assert_same(sums, [total] * 3)
     assert isinstance(sums[0], jax.Array) == (array is jnp.array)
-    assert_same(perform(Pattern.RING_REDUCE_SCATTER, values), [total[:2], total[2:4], total[4:]])
+    assert_same(perform(CollectivePattern.RING_REDUCE_SCATTER, values), [total[:2], total[2:4], total[4:]])
     assert values[0].tolist() == list(range(7))
 
 
@@ -92,31 +94,31 @@ def test_payloads_of_any_structure_are_gathered_and_broadcast(perform, array):
         None,
         (array(np.arange(100), np.uint16), "text", array(np.zeros((0, 2)), np.float32)),
     ]
-    assert_same(perform(Pattern.ALL_GATHER, payloads), [payloads] * 3)
-    assert_same(perform(Pattern.BROADCAST, payloads), [payloads[0]] * 3)
+    assert_same(perform(CollectivePattern.ALL_GATHER, payloads), [payloads] * 3)
+    assert_same(perform(CollectivePattern.BROADCAST, payloads), [payloads[0]] * 3)
 
 
 def test_stacked_payloads_are_gathered_and_swapped(perform, array):
     rows = np.arange(18, dtype=np.float32).reshape(3, 3, 2)
     values = [{"x": array(each)} for each in rows]
-    assert_same(perform(Pattern.GATHER_STACKED, values), [{"x": rows}] * 3)
-    assert_same(perform(Pattern.SWAP_STACKED, values), [{"x": each} for each in rows.swapaxes(0, 1)])
+    assert_same(perform(CollectivePattern.GATHER_STACKED, values), [{"x": rows}] * 3)
+    assert_same(perform(CollectivePattern.SWAP_STACKED, values), [{"x": each} for each in rows.swapaxes(0, 1)])
 
 
 def test_single_bytes_are_stacked(perform, array):
     values = [array(number, np.uint8) for number in range(3)]
-    assert_same(perform(Pattern.GATHER_STACKED, values), [np.arange(3, dtype=np.uint8)] * 3)
+    assert_same(perform(CollectivePattern.GATHER_STACKED, values), [np.arange(3, dtype=np.uint8)] * 3)
 
 
 def test_a_sum_of_unequal_vectors_is_an_error(perform):
     with pytest.raises(ProgramError, match=r"rank 2 has float32\[2\], rank 4 float32\[3\]"):
-        perform(Pattern.RING_ALL_REDUCE, [np.zeros(size, np.float32) for size in (2, 2, 3)])
+        perform(CollectivePattern.RING_ALL_REDUCE, [np.zeros(size, np.float32) for size in (2, 2, 3)])
 
 
 @pytest.mark.skipif(torch.distributed.is_nccl_available(), reason="PyTorch has NCCL")
 def test_a_backend_that_pytorch_lacks_is_named():
     with pytest.raises(PsgdsimError, match=r"nccl cannot be used here, because PyTorch .* is built without it"):
-        Backend("nccl", ("127.0.0.1", 0), 1.0).check()
+        ProcessGroupBackend("nccl", ("127.0.0.1", 0), 1.0).check()
 
 
 @pytest.mark.parametrize("setting", [{"emulate": "user"}, {"record": "order"}, {}])
@@ -138,7 +140,7 @@ def test_buckets_in_rounds_give_the_simulations_model_and_payload_also_after_a_r
     jax.tree.map(lambda one, other: np.testing.assert_allclose(one, other, atol=1e-6), real.params, sim.params)
     assert real.summary["bytes"]["total"] == sim.summary["bytes"]["payload_total"]
     assert any("bytes are modelled" in line for line in real.summary["remarks"])
-    assert "on gloo or nccl are modelled" in read([sim, real]).warnings[0]
+    assert "on gloo or nccl are modelled" in read_runs([sim, real]).warnings[0]
 
 
 STRAGGLING = '''
@@ -177,7 +179,7 @@ def test_the_critical_path_leads_through_a_straggler(tmp_path, monkeypatch):
     run = psgdsim.run(given, mode="real", out="run")
     events, _ = read_timeline(run.folder)
     for rank in range(3):
-        path = CriticalPath(events).until(rank, run.summary["time_s"])
+        path = CriticalPath(events).ending_at(rank, run.summary["time_s"])
         assert any(piece.rank == 1 and piece.event and piece.event.name == "straggle" for piece in path)
 
 
@@ -203,7 +205,11 @@ def test_nccls_own_cause_is_shown():
     error = RuntimeError(
         "NCCL error in: NCCLUtils.cpp:77\nncclInvalidUsage\nLast error:\nDuplicate GPU detected\nframe"
     )
-    assert Backend("nccl", ("127.0.0.1", 0), 1.0).explain(error).startswith("Duplicate GPU detected; NCCL_DEBUG")
+    assert (
+        ProcessGroupBackend("nccl", ("127.0.0.1", 0), 1.0)
+        .explain_error(error)
+        .startswith("Duplicate GPU detected; NCCL_DEBUG")
+    )
 
 
 def status_when(run, folder, is_met):

@@ -8,7 +8,7 @@ import pytest
 
 import psgdsim
 from psgdsim.errors import ScenarioError
-from psgdsim.planning.estimates.models import subject_of
+from psgdsim.planning.estimates.models import read_model
 
 transformers = pytest.importorskip("transformers")
 
@@ -19,7 +19,7 @@ transformers = pytest.importorskip("transformers")
 )
 def test_the_parameters_are_the_published_ones(name: str, parameters: float, active: float, tmp_path: Path) -> None:
     getattr(transformers, f"{name}Config")().save_pretrained(tmp_path)
-    keys = subject_of(tmp_path).keys
+    keys = read_model(tmp_path).keys
     assert keys["parameters"] == pytest.approx(parameters, rel=0.001)
     assert keys.get("active_parameters") == pytest.approx(active, rel=0.02)
 
@@ -48,4 +48,4 @@ def test_power_sgd_sends_the_factors_of_the_real_arrays(tmp_path: Path) -> None:
 def test_a_bad_configuration_gets_one_error(text: str, message: str, tmp_path: Path) -> None:
     (tmp_path / "config.json").write_text(text)
     with pytest.raises(ScenarioError, match=message):
-        subject_of(tmp_path)
+        read_model(tmp_path)

@@ -14,7 +14,7 @@ from safetensors.numpy import load_file, save_file
 
 import psgdsim
 from psgdsim.data.language.tokenizer_files import load_tokenizer
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models import from_torch, hub
 from psgdsim.scenario import from_dict
@@ -368,10 +368,10 @@ def cache(here, monkeypatch):
 
 
 def test_a_revision_pins_the_model_and_its_tokenizer_offline(cache):
-    assert load_tokenizer(cache, Source()).encode("very").ids == [2, 9, 3]
+    assert load_tokenizer(cache, DataProvenance()).encode("very").ids == [2, 9, 3]
     given = scenario(cache, TEXT | {"tokenizer": cache}, revision="2" * 40)
     assert task_of(given).dataset.test_inputs[0][0] == 5
-    assert hub.folder_of(cache, "2" * 40).name == "2" * 40
+    assert hub.model_folder(cache, "2" * 40).name == "2" * 40
     with pytest.raises(ScenarioError, match="at the revision 'v9'"):
         task_of(scenario(cache, TEXT, revision="v9"))
     with pytest.raises(ScenarioError, match="revision: expected none, because gpt is a folder"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from psgdsim.runs.gpu_check import checks
-from psgdsim.runs.gpu_check.trials import Trial
+from psgdsim.runs.gpu_check.trials import GpuTrial
 
 torch = pytest.importorskip("torch")
 
@@ -23,7 +23,7 @@ def test_all_trials_equal_the_simulation():
 
 @pytest.mark.skipif(torch.cuda.is_available(), reason="PyTorch has a GPU")
 def test_a_pytorch_without_the_gpu_is_named_with_its_fix():
-    [verdict] = checks.check_trials([Trial("PyTorch", "real", "cuda")], num_gpus=1)
+    [verdict] = checks.check_trials([GpuTrial("PyTorch", "real", "cuda")], num_gpus=1)
     assert (verdict.name, verdict.status) == ("PyTorch, real mode", "fails")
     assert "device: PyTorch cannot use 'cuda'" in verdict.detail
     assert verdict.advice == checks.devices.advice_for_torch()

@@ -13,7 +13,7 @@ import pytest
 from isolation import isolated
 
 import psgdsim
-from psgdsim.report.compare.groups import Group
+from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.explain.advice import findings
 from psgdsim.report.html import report
 from psgdsim.report.units import bytes_text
@@ -118,7 +118,7 @@ def test_what_limits_a_run_without_a_timeline_is_estimated():
             "train_loss": np.array(losses),
             "model": np.zeros(2, int),
         }
-        return Group({"name": name}, (result,))
+        return SeedGroup({"name": name}, (result,))
 
     def said(*groups):
         return [what for what, _ in findings(groups)]

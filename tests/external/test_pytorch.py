@@ -22,10 +22,10 @@ import psgdsim
 from psgdsim.base import rng, trees
 from psgdsim.cli.app import app
 from psgdsim.data.language.tokenizer_files import load_tokenizer
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models import from_torch, hub, in_precision
-from psgdsim.models.base import Problem
+from psgdsim.models.base import ModelContext
 from psgdsim.runs.export import save_model
 from psgdsim.runs.results.identity import identify
 from psgdsim.scenario import from_dict, load
@@ -197,7 +197,7 @@ def test_numbers_and_a_loss_of_ones_own_have_the_gradients_of_their_formulas(tor
     squared = from_torch(lambda: torch.nn.Linear(3, 1), predict="number")
     absolute = replace(squared, loss=lambda outputs, targets: jnp.abs(outputs[:, 0] - targets))
     for model, slope in ((squared, lambda errors: errors), (absolute, np.sign)):
-        built = model.prepare(model, Problem(inputs, targets, 1))
+        built = model.prepare(model, ModelContext(inputs, targets, 1))
         params = built.init(None, (3,), 1)
         errors = inputs @ params["weight"][0] + params["bias"] - targets
         gradient = jax.jit(jax.grad(built.train_loss))(params, inputs, targets, np.arange(2))
@@ -218,7 +218,7 @@ def test_numbers_and_a_loss_of_ones_own_have_the_gradients_of_their_formulas(tor
 def test_a_module_that_does_not_fit_is_one_clear_error(make, message, torch):
     model = from_torch(lambda: make(torch.nn))
     with pytest.raises(ValueError, match=re.escape(message)):
-        model.prepare(model, Problem(np.ones((2, 3), np.float32), np.zeros(2, np.int32), 2))
+        model.prepare(model, ModelContext(np.ones((2, 3), np.float32), np.zeros(2, np.int32), 2))
 
 
 def test_what_a_module_cannot_do_is_refused(torch, cnn):
@@ -341,9 +341,9 @@ def test_check_builds_a_pretrained_model(peft, language, tmp_path):
 def test_a_tokenizer_needs_a_vocabulary_in_the_models_folder(transformers, tmp_path):
     transformers.BertConfig().save_pretrained(tmp_path)
     with pytest.raises(ValueError, match=r"it has no tokenizer\.json"):
-        load_tokenizer(str(tmp_path), Source())
+        load_tokenizer(str(tmp_path), DataProvenance())
     (tmp_path / "vocab.txt").write_text("[PAD]\n[UNK]\n[CLS]\n[SEP]\n[MASK]\ngood\nfilm\n", encoding="utf-8")
-    assert load_tokenizer(str(tmp_path), Source()).encode("good film").ids == [2, 5, 6, 3]
+    assert load_tokenizer(str(tmp_path), DataProvenance()).encode("good film").ids == [2, 5, 6, 3]
 
 
 def test_an_adapter_that_cannot_hold_the_model_is_not_written(peft, language, tmp_path):
@@ -428,7 +428,7 @@ def test_neither_a_pickle_nor_code_of_a_checkpoint_is_read(peft, language, gpt, 
 def test_distilgpt2_has_the_loss_of_transformers_in_both_models(torch, transformers, peft):
     name, file = "distilbert/distilgpt2", ROOT / "scenarios" / "pretrained" / "distilgpt2_lora_diloco.yaml"
     try:
-        hub.folder_of(name)
+        hub.model_folder(name)
     except ValueError as error:
         pytest.skip(str(error))
     ours = f"model={{kind: transformer, width: 768, depth: 6, heads: 12, biases: true, weights: 'hf://{name}'}}"

@@ -9,10 +9,10 @@ from patience import PATIENT
 import psgdsim
 from psgdsim.base import rng, trees
 from psgdsim.errors import ScenarioError
-from psgdsim.models.pytorch.work import multiplications
+from psgdsim.models.pytorch.work import count_multiplications
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies.sync.overlap import fill
+from psgdsim.strategies.sync.overlap import assign_buckets
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}
 BUCKETS = {"kind": "all_reduce", "bucket_size": "4 KiB"}
@@ -121,7 +121,7 @@ def test_buckets_are_those_of_ddp(torch, modules, dense, bucket_size):
     backward = build(from_dict(dense | {"model": {"kind": "torch_deep"}})).task.backward
     names, tensors = zip(*reversed(list(modules.deep(10).named_parameters())), strict=True)
     expected, _ = torch.distributed._compute_bucket_assignment_by_size(list(tensors), [bucket_size])
-    buckets = fill(list(backward.leaf_work), backward.leaf_nbytes, bucket_size)
+    buckets = assign_buckets(list(backward.leaf_work), backward.leaf_nbytes, bucket_size)
     assert [[backward.leaf_names[i] for i in each] for each in buckets] == [[names[i] for i in it] for it in expected]
 
 
@@ -132,7 +132,7 @@ def test_multiplications_are_those_that_pytorch_counts(torch):
     twice = nn.Linear(9, 9)
     net = nn.Sequential(nn.Conv2d(2, 4, 3, groups=2), nn.ConvTranspose2d(4, 3, 3, 2), twice, nn.Tanh(), twice)
     inputs = torch.zeros(2, 2, 6, 6)
-    work = multiplications(net, dict(net.named_parameters()), lambda: net(inputs))
+    work = count_multiplications(net, dict(net.named_parameters()), lambda: net(inputs))
     with FlopCounterMode(display=False) as counter:
         net(inputs)
     assert 2 * sum(num for name, num in work.items() if "weight" in name) == counter.get_total_flops()

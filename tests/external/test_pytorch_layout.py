@@ -15,7 +15,7 @@ import psgdsim
 from psgdsim.base.layout import Layout
 from psgdsim.core.optimizers import muon
 from psgdsim.models import from_equinox, from_torch, register_model
-from psgdsim.models.pytorch.layout import layout_of
+from psgdsim.models.pytorch.layout import infer_layout
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 
@@ -63,7 +63,7 @@ def scenario(tiny):
 
 
 def layout(module):
-    return layout_of(module, dict(module.named_parameters()))
+    return infer_layout(module, dict(module.named_parameters()))
 
 
 def test_each_type_of_layer_has_its_axis():
@@ -192,8 +192,8 @@ def test_a_run_from_before_layouts_resumes_as_it_began(mode, old):
     [("net", {}, ["strategy.local_state=false"]), ("net", {"local_state": True}, []), ("resnet", {}, [])],
 )
 def test_only_an_earlier_run_of_a_library_module_keeps_averaging_its_local_state(model, written, expected, tmp_path):
-    from psgdsim.scenario.stored import old_overrides
+    from psgdsim.scenario.stored import legacy_overrides
 
     strategy = {"kind": "fedavg", "local_parameters": ["norm.*"]} | written
     (tmp_path / "scenario.yaml").write_text(json.dumps({"model": {"kind": model}, "strategy": strategy}), "utf-8")
-    assert old_overrides(tmp_path) == expected
+    assert legacy_overrides(tmp_path) == expected

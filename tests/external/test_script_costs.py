@@ -9,13 +9,13 @@ torch = pytest.importorskip("torch")
 from torch.nn.attention import SDPBackend, sdpa_kernel  # noqa: E402
 from torch.utils.flop_counter import FlopCounterMode  # noqa: E402
 
-from psgdsim.scripts.watcher.dispatch import Watch  # noqa: E402
-from psgdsim.scripts.watcher.lanes import Lane, Started  # noqa: E402
-from psgdsim.scripts.watcher.results import Results  # noqa: E402
+from psgdsim.scripts.watcher.dispatch import OpRecorder  # noqa: E402
+from psgdsim.scripts.watcher.lanes import EntryLane, StartedWork  # noqa: E402
+from psgdsim.scripts.watcher.results import InFlightResults  # noqa: E402
 
 
 def watched(function):
-    with Watch(None) as watch:
+    with OpRecorder(None) as watch:
         function()
     return watch.lanes.main
 
@@ -53,10 +53,10 @@ def test_a_lookup_moves_only_its_rows_and_a_view_nothing():
 
 
 def test_only_the_same_part_of_a_living_storage_is_a_use():
-    results, buffer = Results(), torch.zeros(10)
-    first, second = Started(Lane(), 0), Started(Lane(), 0)
+    results, buffer = InFlightResults(), torch.zeros(10)
+    first, second = StartedWork(EntryLane(), 0), StartedWork(EntryLane(), 0)
     results.add([buffer[:5]], first)
     results.add([buffer[5:]], second)
-    assert [results.touch([part]) for part in (buffer[6:8], buffer[6:8], buffer)] == [[second], [], [first]]
+    assert [results.pop_writers([part]) for part in (buffer[6:8], buffer[6:8], buffer)] == [[second], [], [first]]
     results.add([torch.zeros(10)], first)  # freed at once, so that the next one could get its address
-    assert not any(results.touch([torch.zeros(10)]) for _ in range(100))
+    assert not any(results.pop_writers([torch.zeros(10)]) for _ in range(100))

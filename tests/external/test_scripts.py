@@ -20,7 +20,7 @@ from psgdsim.base import torch_versions
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.yaml.writer import write
 from psgdsim.scripts import record as records
-from psgdsim.scripts.record import Call, flattened
+from psgdsim.scripts.record import Call, flatten_entries
 
 pytest.importorskip("torch")
 
@@ -41,7 +41,7 @@ def printed(run, rank):
 
 def calls_of(run, step=-1):
     own = records.read(run.folder).ranks[0]
-    return [entry for entry in flattened(own.patterns[own.steps[step].pattern]) if isinstance(entry, Call)]
+    return [entry for entry in flatten_entries(own.patterns[own.steps[step].pattern]) if isinstance(entry, Call)]
 
 
 @pytest.mark.parametrize(

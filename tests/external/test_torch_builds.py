@@ -81,17 +81,17 @@ def test_without_values_small_collectives_have_results(tmp_path):
 
 
 def test_a_dispatch_mode_outlives_its_place_on_pytorchs_stack():
-    from psgdsim.scripts.watcher.dispatch import Mode
+    from psgdsim.scripts.watcher.dispatch import WatcherMode
 
-    mode = Mode()
+    mode = WatcherMode()
     mode.install()
     mode.__exit__(None, None, None)
     reference = weakref.ref(mode)
     del mode
-    assert isinstance(reference(), Mode)
+    assert isinstance(reference(), WatcherMode)
 
 
 @pytest.mark.parametrize(("accelerator", "chosen"), [("mps", "cpu"), ("cuda", "cuda")])
 def test_a_module_takes_any_accelerator_but_mps_unasked(accelerator, chosen, monkeypatch):
     monkeypatch.setattr(devices, "accelerator", lambda: torch.device(accelerator))
-    assert devices.choose(None, torch.nn.Linear(1, 1)).type == chosen
+    assert devices.choose_device(None, torch.nn.Linear(1, 1)).type == chosen

@@ -30,7 +30,7 @@ SAME = [torch.utils.data.Subset(own.PAIRS, [rank] * 8) for rank in range(2)]
 @pytest.fixture
 def run(tiny, tmp_path, monkeypatch):
     """Run a module on some processes, which are forked at once; the result has the lines that the run said."""
-    monkeypatch.setattr(forks, "WARM_UP", 0)
+    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
     bare = {key: value for key, value in tiny.items() if key not in ("model", "data")}
     bare |= {"world_size": 2, "batch_size": 4, "max_steps": 4, "evaluate": {"every": None, "max_rows": 8}}
     numbers = itertools.count()
@@ -166,7 +166,7 @@ def test_a_loss_that_exists_only_in_training_is_evaluated_in_training_mode(run):
     ids=["gradients", "sgd", "nesterov", "momentum"],
 )
 def test_calls_without_jax_have_the_results_of_its_programs(strategy, optimizer, run, monkeypatch):
-    functions, direct_of = set(), building.direct_of
+    functions, direct_of = set(), building.make_direct_calls
 
     def watched(host):
         compute = host.compute
@@ -176,7 +176,7 @@ def test_calls_without_jax_have_the_results_of_its_programs(strategy, optimizer,
     changes = {"strategy": strategy, "optimizer": optimizer | {"learning_rate": 0.1}, "max_steps": 2, "batch_size": 10}
     results = []
     for replacement in (watched, lambda _host: None):
-        monkeypatch.setattr(building, "direct_of", replacement)
+        monkeypatch.setattr(building, "make_direct_calls", replacement)
         results.append(run(own.make, own.PAIRS, changes=changes, loss=own.entropy))
     assert functions & {"gradient", "gradient of samples", "steps"} == {
         "gradient of samples" if optimizer["kind"] == "adam" else "steps"
@@ -227,8 +227,8 @@ class Pooled(torch.utils.data.Subset):
 
 
 def test_a_fork_that_waits_for_threads_is_noticed_and_changes_no_bit(run, monkeypatch):
-    monkeypatch.setattr(fork, "LOOK_SECONDS", 0.05)
-    monkeypatch.setattr(forks, "TIMEOUT", 0.2)
+    monkeypatch.setattr(fork, "POLL_SECONDS", 0.05)
+    monkeypatch.setattr(forks, "HANG_TIMEOUT", 0.2)
     samples = Pooled(own.PAIRS, range(96))
     with ThreadPoolExecutor(1) as samples.threads:
         alone, several = (run(own.make, samples, num, loss=own.entropy) for num in (1, 2))

@@ -16,10 +16,10 @@ import pytest
 import psgdsim
 from psgdsim import data, models
 from psgdsim.errors import PsgdsimError, ScenarioError
-from psgdsim.models.base import Problem
-from psgdsim.models.host import PROCESSES_VARIABLE, Call
+from psgdsim.models.base import ModelContext
+from psgdsim.models.host import PROCESSES_VARIABLE, HostCall
 from psgdsim.models.pytorch import devices
-from psgdsim.models.pytorch.own_loss import WithOwnLoss
+from psgdsim.models.pytorch.own_loss import UserLossNetwork
 from psgdsim.sim.values import forks
 
 torch = pytest.importorskip("torch")
@@ -51,7 +51,7 @@ def children():
 @pytest.fixture
 def run(tiny, tmp_path, monkeypatch):
     """Run a loss on some processes, which are forked at once; none may be left."""
-    monkeypatch.setattr(forks, "WARM_UP", 0)
+    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
     bare = {key: value for key, value in tiny.items() if key not in ("model", "data")}
     bare |= {"batch_size": 4, "max_steps": 2, "evaluate": {"every": None, "max_rows": 8}}
     numbers = iter(range(100))
@@ -128,13 +128,13 @@ def test_no_more_forks_start_than_the_memory_allows(monkeypatch):
         call.outputs["pid"][...] = os.getpid()
 
     def num_forks(nbytes):
-        monkeypatch.setattr(forks, "own_memory", lambda: forks.resident_nbytes() + 2 * nbytes)
-        calls = [Call("pid", {}, {"pid": np.zeros((), int)}) for _ in range(16)]
-        with contextlib.closing(forks.Forks(compute, 4)) as pool:
+        monkeypatch.setattr(forks, "memory_budget", lambda: forks.resident_nbytes() + 2 * nbytes)
+        calls = [HostCall("pid", {}, {"pid": np.zeros((), int)}) for _ in range(16)]
+        with contextlib.closing(forks.ForkPool(compute, 4)) as pool:
             pool.run(calls)
         return len({int(call.outputs["pid"]) for call in calls} - {os.getpid()})
 
-    monkeypatch.setattr(forks, "WARM_UP", 0)
+    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
     assert (num_forks(2**26), num_forks(2**40)) == (1, 4)
 
 
@@ -205,8 +205,10 @@ def test_the_module_and_its_batch_go_to_the_best_device(monkeypatch):
         return net(batch["x"][0].rows).sum()
 
     monkeypatch.setattr(devices, "accelerator", lambda: torch.device("meta"))
-    problem = Problem(np.arange(2), np.arange(2), 0, reader=psgdsim.base.types.Reader(lambda ids: batch))
-    networks = [WithOwnLoss(nn.Linear(4, 2), problem, device, loss, {}) for device in (None, "cpu")]
+    problem = ModelContext(
+        np.arange(2), np.arange(2), 0, reader=psgdsim.base.types.TorchSampleReader(lambda ids: batch)
+    )
+    networks = [UserLossNetwork(nn.Linear(4, 2), problem, device, loss, {}) for device in (None, "cpu")]
     assert [each.module.weight.device.type for each in networks] == ["meta", "cpu"]
     assert (seen[0]["x"][0].rows.is_meta, seen[0]["packed"].data.is_meta) == (True, True)
     assert (type(seen[0]), seen[0]["x"][0].name, seen[0]["size"]) == (collections.OrderedDict, "text", 3)
@@ -216,7 +218,7 @@ def test_the_module_and_its_batch_go_to_the_best_device(monkeypatch):
 def test_a_module_that_is_on_an_accelerator_stays_there():
     second = torch.device("cuda", 1)
     module = SimpleNamespace(parameters=lambda: [SimpleNamespace(device=second)])
-    assert (devices.choose(None, module), devices.choose("cpu", module).type) == (second, "cpu")
+    assert (devices.choose_device(None, module), devices.choose_device("cpu", module).type) == (second, "cpu")
 
 
 def test_an_accelerator_is_seeded_and_deterministic_within_a_call(monkeypatch):
@@ -226,14 +228,14 @@ def test_an_accelerator_is_seeded_and_deterministic_within_a_call(monkeypatch):
     )
     monkeypatch.setattr(torch, "get_device_module", lambda _: backend)
     monkeypatch.setattr(cudnn, "benchmark", True)
-    with devices.computing(7, torch.device("cuda")):
+    with devices.torch_scope(7, torch.device("cuda")):
         assert (log, cudnn.deterministic, cudnn.benchmark) == ([7], True, False)
     assert (log, cudnn.deterministic, cudnn.benchmark) == ([7, "old"], False, True)
 
 
 def test_a_run_names_its_device_and_leaves_its_memory_to_pytorch(tiny, tmp_path, monkeypatch):
     monkeypatch.delenv("XLA_PYTHON_CLIENT_PREALLOCATE", raising=False)
-    monkeypatch.setattr(devices, "name_of", lambda _: "cuda (stand-in)")
+    monkeypatch.setattr(devices, "device_name", lambda _: "cuda (stand-in)")
     model, said = models.from_torch(make, loss=entropy), []
     assert os.environ["XLA_PYTHON_CLIENT_PREALLOCATE"] == "false"
     result = psgdsim.run(tiny, model=model, data=data.from_torch(Noisy()), out=tmp_path / "run", announce=said.append)
@@ -244,9 +246,9 @@ def test_a_run_names_its_device_and_leaves_its_memory_to_pytorch(tiny, tmp_path,
 
 
 def test_a_real_rank_whose_pytorch_has_the_gpu_needs_no_cuda_in_jax(monkeypatch):
-    from psgdsim.real.worker.main import _describe
+    from psgdsim.real.worker.main import _describe_device
 
     monkeypatch.setenv("PSGDSIM_DEVICE", "cuda:0")
-    assert _describe(SimpleNamespace(device="cuda (stand-in)"), is_alone=True).device == "cuda (stand-in)"
+    assert _describe_device(SimpleNamespace(device="cuda (stand-in)"), is_alone=True).device == "cuda (stand-in)"
     with pytest.raises(PsgdsimError, match="jax cannot use cuda:0"):
-        _describe(None, is_alone=True)
+        _describe_device(None, is_alone=True)

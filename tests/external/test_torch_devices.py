@@ -17,13 +17,13 @@ from psgdsim.base.log import messages_to
 from psgdsim.base.xla import plugins
 from psgdsim.cli.app import app
 from psgdsim.errors import ScenarioError
-from psgdsim.models.host import Host
+from psgdsim.models.host import HostExecutor
 from psgdsim.models.pytorch import bridge, building, devices
 from psgdsim.real.launchers import devices as launchers
 from psgdsim.runs.execute import prepare
-from psgdsim.runs.folder import Start
-from psgdsim.runs.gpu_processes import offer_gpus
-from psgdsim.scenario.reading.objects import WithObjects, given_objects
+from psgdsim.runs.folder import RunStart
+from psgdsim.runs.gpu_processes import enable_gpu_processes
+from psgdsim.scenario.reading.objects import SourceWithObjects, wrap_objects
 
 torch = pytest.importorskip("torch")
 nn = torch.nn
@@ -43,7 +43,7 @@ from psgdsim.models.pytorch import devices
 on_cuda = psgdsim.models.from_torch(lambda: torch.nn.Linear(20, 10), device="cuda")
 anywhere = psgdsim.models.from_torch(lambda: torch.nn.Linear(20, 10))
 if "PSGDSIM_RANK" in os.environ:
-    devices.name_of = lambda _: "cuda (stand-in)"
+    devices.device_name = lambda _: "cuda (stand-in)"
 """
 
 
@@ -61,8 +61,8 @@ def prepared(tiny, monkeypatch):
     monkeypatch.delenv("OMP_NUM_THREADS", raising=False)
 
     def build(model, mode="real"):
-        resolved = scenario.read(WithObjects(tiny, given_objects(model, data.from_torch(SAMPLES))))
-        with prepare(resolved, mode, Start("")) as run:
+        resolved = scenario.read(SourceWithObjects(tiny, wrap_objects(model, data.from_torch(SAMPLES))))
+        with prepare(resolved, mode, RunStart("")) as run:
             return run.experiment.task.model
 
     return build
@@ -168,7 +168,7 @@ def test_a_simulation_warns_if_only_pytorch_has_the_gpu(tiny, tmp_path, monkeypa
         return [line for line in said if "both ways" in line]
 
     assert warnings("cpu") == []
-    monkeypatch.setattr(devices, "name_of", lambda _: "cuda (stand-in)")
+    monkeypatch.setattr(devices, "device_name", lambda _: "cuda (stand-in)")
     [line] = warnings("split")
     assert line.startswith("model: PyTorch computes on cuda (stand-in), but jax on the CPU, so the optimizer runs")
     assert line.endswith(launchers.advice_for_jax())
@@ -176,14 +176,14 @@ def test_a_simulation_warns_if_only_pytorch_has_the_gpu(tiny, tmp_path, monkeypa
 
 
 def test_several_processes_for_gpus_need_jax_on_the_cpu(prepared, monkeypatch):
-    monkeypatch.setattr(devices, "name_of", lambda _: "cuda (stand-in)")
+    monkeypatch.setattr(devices, "device_name", lambda _: "cuda (stand-in)")
     model = prepared(models.from_torch(make), "sim")
     monkeypatch.setattr(plugins, "default_platform", lambda: "gpu")
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0,1")
     monkeypatch.setenv("PSGDSIM_TORCH_PROCESSES", "2")
     said = []
     with messages_to(said.append):
-        offer_gpus(SimpleNamespace(task=SimpleNamespace(model=model)))
+        enable_gpu_processes(SimpleNamespace(task=SimpleNamespace(model=model)))
     assert said == ["model: PSGDSIM_TORCH_PROCESSES works only with JAX_PLATFORMS=cpu; one GPU computes"]
 
 
@@ -214,7 +214,7 @@ def test_a_pytorch_on_the_cpu_works_beside_a_jax_on_a_gpu(tiny, tmp_path, monkey
     monkeypatch.setattr(building, "_reads_samples", lambda *_: False)  # so that gradients pass through jax, too
     expected = run("cpu")
     monkeypatch.setattr(plugins, "default_platform", lambda: "gpu")
-    monkeypatch.setattr(bridge, "_in_place", lambda *_: pytest.fail("PyTorch cannot read a GPU's buffers"))
+    monkeypatch.setattr(bridge, "_call_in_place", lambda *_: pytest.fail("PyTorch cannot read a GPU's buffers"))
     found = run("gpu")
     np.testing.assert_equal(found.params, expected.params)
     assert found.summary["final"] == expected.summary["final"]
@@ -226,8 +226,8 @@ def test_copies_keep_the_axes_of_ranks():
         call.outputs[".outputs"][...] = call.inputs["w"] * call.inputs[".seed"]
 
     def call(w, seed):
-        shapes = {".outputs": bridge.shape_of((2,))}
-        return bridge._through_copies(Host(compute), "loss", shapes, {"w": w, ".seed": seed})[".outputs"]
+        shapes = {".outputs": bridge.abstract_array((2,))}
+        return bridge._call_with_copies(HostExecutor(compute), "loss", shapes, {"w": w, ".seed": seed})[".outputs"]
 
     of_ranks = jax.vmap(jax.vmap(call, (None, 0)), (0, None))
     found = of_ranks(np.float32([[1, 2], [3, 4]]), np.int32([1, 10, 100]))

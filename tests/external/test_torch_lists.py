@@ -7,7 +7,7 @@ import pytest
 
 import psgdsim
 from psgdsim.data import from_torch
-from psgdsim.data.base import Demand
+from psgdsim.data.base import DataDemand
 from psgdsim.errors import ScenarioError
 
 SAMPLES = {
@@ -32,7 +32,7 @@ def lists(kind, sizes):
 @pytest.mark.parametrize("sizes", [(3, 4, 5), (2, 2, 2)])
 @pytest.mark.parametrize("kind", SAMPLES)
 def test_as_many_lists_as_workers_are_their_data_sets(kind, sizes):
-    data = from_torch(lists(kind, sizes), lists(kind, (1, 2, 1))).load_batches(0, demand=Demand(3, 3))
+    data = from_torch(lists(kind, sizes), lists(kind, (1, 2, 1))).load_batches(0, demand=DataDemand(3, 3))
     assert tuple(np.bincount(data.train_groups)) == sizes
     assert tuple(np.bincount(data.test_groups)) == (1, 2, 1)
     assert "train: its 3 lists are one data set per worker, not samples" in data.source.guesses
@@ -53,7 +53,7 @@ def test_as_many_lists_as_workers_are_their_data_sets(kind, sizes):
     ids=["tokens", "pairs", "masks", "views", "conversations", "tagged words", "twins"],
 )
 def test_samples_that_are_lists_stay_samples(samples, collate_fn, is_guessed):
-    data = from_torch(samples, test_share=0, collate_fn=collate_fn).load_batches(0, demand=Demand(3, 3))
+    data = from_torch(samples, test_share=0, collate_fn=collate_fn).load_batches(0, demand=DataDemand(3, 3))
     assert (len(data.train_inputs), data.train_groups) == (len(samples), None)
     assert any("lists are samples" in guess for guess in data.source.guesses) == is_guessed
 

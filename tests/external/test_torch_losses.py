@@ -117,11 +117,11 @@ def test_a_loss_gets_built_in_data_as_a_pair(run):
 def test_a_partition_by_class_reads_or_takes_the_labels(loss, targets, tiny):
     from psgdsim.scenario import read
     from psgdsim.scenario.experiment import build
-    from psgdsim.scenario.reading.objects import WithObjects, given_objects
+    from psgdsim.scenario.reading.objects import SourceWithObjects, wrap_objects
 
     scenario = tiny | {"world_size": 2, "batch_size": 2, "data": {"partition": {"kind": "by_group"}}}
     task = build(
-        read(WithObjects(scenario, given_objects(linear(loss), data.from_torch(PAIRS, PAIRS, targets=targets))))
+        read(SourceWithObjects(scenario, wrap_objects(linear(loss), data.from_torch(PAIRS, PAIRS, targets=targets))))
     ).task
     assert sorted(tuple({int(PAIRS[i][1]) for i in task.blocks(2).shard(rank)}) for rank in (0, 1)) == [(0,), (1,)]
 

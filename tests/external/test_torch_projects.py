@@ -15,12 +15,12 @@ from patience import PATIENT
 
 import psgdsim
 from psgdsim.base.global_rng import seeded
-from psgdsim.data.pytorch.samples import Samples
+from psgdsim.data.pytorch.samples import TorchSamples
 from psgdsim.models.host import PROCESSES_VARIABLE
-from psgdsim.models.pytorch.network import Network
+from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.reading.objects import WithObjects, given_objects
+from psgdsim.scenario.reading.objects import SourceWithObjects, wrap_objects
 
 torch = pytest.importorskip("torch")
 
@@ -50,7 +50,7 @@ class Project:
 
     def start(self):
         """Return the initial module, and the samples of each worker."""
-        task = build(read(WithObjects(self.scenario, given_objects(**self.objects)))).task
+        task = build(read(SourceWithObjects(self.scenario, wrap_objects(**self.objects)))).task
         shards = [set(task.blocks(2).shard(rank).tolist()) for rank in range(2)]
         return task.model.setup.prepared.module(task.init.function(0, None).params).train(), shards
 
@@ -86,7 +86,7 @@ class Project:
 @pytest.fixture
 def batches(monkeypatch):
     """The samples and the seed of each gradient that is computed from now on."""
-    found, grad, last = [], Network.gradient, []
+    found, grad, last = [], TorchNetwork.gradient, []
 
     def reading(read):
         def noted(samples, places):
@@ -96,9 +96,9 @@ def batches(monkeypatch):
         return noted
 
     monkeypatch.setenv(PROCESSES_VARIABLE, "1")
-    monkeypatch.setattr(Samples, "read", reading(Samples.read))
-    monkeypatch.setattr(Samples, "stacked", reading(Samples.stacked))
-    monkeypatch.setattr(Network, "gradient", lambda *given: found.append(last[:]) or grad(*given))
+    monkeypatch.setattr(TorchSamples, "read", reading(TorchSamples.read))
+    monkeypatch.setattr(TorchSamples, "read_tensor_batch", reading(TorchSamples.read_tensor_batch))
+    monkeypatch.setattr(TorchNetwork, "gradient", lambda *given: found.append(last[:]) or grad(*given))
     return found
 
 
@@ -175,7 +175,7 @@ def test_fedavg_is_the_projects_loop_with_averaged_models(name, batches, tmp_pat
 @pytest.mark.parametrize("name", ["gpt", "texts", "unet"])
 def test_real_mode_has_the_bits_of_forks_after_a_lost_worker_and_a_resume(name, monkeypatch, tmp_path):
     monkeypatch.setenv(PROCESSES_VARIABLE, "2")
-    monkeypatch.setattr("psgdsim.sim.values.forks.WARM_UP", 0)
+    monkeypatch.setattr("psgdsim.sim.values.forks.WARM_UP_SECONDS", 0)
     strategy, faults = {"kind": "all_reduce", "on_peer_loss": "drop"}, [{"kind": "crash", "rank": 1, "at_step": 2}]
     real = PATIENT["real"] | {"emulate": "user"}
     project = Project(name, strategy=strategy, faults=faults, checkpoint={"every": "1 step"}, max_steps=4, real=real)

@@ -14,7 +14,7 @@ from patience import PATIENT
 
 import psgdsim
 from psgdsim.data import from_torch
-from psgdsim.data.base import Demand
+from psgdsim.data.base import DataDemand
 from psgdsim.data.pytorch import cursors
 from psgdsim.errors import PsgdsimError
 from psgdsim.sim.values import forks
@@ -60,7 +60,7 @@ def assert_equal(result, module):
 
 def opened(data, world_size=1, batch_size=4):
     """Return `(rank, position) -> batch`."""
-    dataset = data.load(0, demand=Demand(world_size, world_size * batch_size, evaluated_rows=8))
+    dataset = data.load(0, demand=DataDemand(world_size, world_size * batch_size, evaluated_rows=8))
     return lambda rank, position: dataset.reader.read(dataset.train_inputs[dataset.order.batch(rank, position)])
 
 
@@ -190,7 +190,7 @@ def test_forks_and_a_resume_change_nothing(own, run, monkeypatch, strategy):
     monkeypatch.setenv("PSGDSIM_TORCH_PROCESSES", "1")
     whole = run(own.drawn, **keys, max_steps=12).summary
     monkeypatch.setenv("PSGDSIM_TORCH_PROCESSES", "3")
-    monkeypatch.setattr(forks, "WARM_UP", 0.002)
+    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0.002)
     resumed = psgdsim.resume(run(own.drawn, **keys).folder, overrides="max_steps=12").summary
     assert (resumed["params_sha256"], resumed["final"]) == (whole["params_sha256"], whole["final"])
 
@@ -218,13 +218,13 @@ def test_a_resumed_real_run_equals_the_simulation(own, run):
 @pytest.mark.parametrize(("num", "drop_last", "num_used"), [(29, False, 29), (26, False, 24), (29, True, 24)])
 def test_samples_are_dealt_without_overlap(own, num, drop_last, num_used):
     data, whole = from_torch(own.Sized(range(num)), drop_last=drop_last), own.Sized(range(num))
-    read, lengths = opened(data, 3), data.load(0, demand=Demand(3, 12)).order.lengths
+    read, lengths = opened(data, 3), data.load(0, demand=DataDemand(3, 12)).order.lengths
     for epoch in range(2):
         expected = list(whole)[:num_used]
         for rank, length in enumerate(lengths):
             batches = [read(rank, epoch * length.batches + i).tolist() for i in range(length.batches)]
             assert [*itertools.chain(*batches)] == expected[rank::3]
-            assert (length.samples, length.last) == (len(expected[rank::3]), len(batches[-1]))
+            assert (length.samples, length.last_batch_size) == (len(expected[rank::3]), len(batches[-1]))
 
 
 def test_global_generators_are_seeded_per_worker_and_restored(torch, own):
@@ -385,5 +385,5 @@ def test_faulty_streams_are_refused(own, make, message):
 
 
 def test_another_batch_size_of_a_generator_gets_a_warning(own):
-    [warning] = from_torch(own.endless).load(0, demand=Demand(1, 32, evaluated_rows=8)).source.warnings
+    [warning] = from_torch(own.endless).load(0, demand=DataDemand(1, 32, evaluated_rows=8)).source.warnings
     assert warning.startswith("the first batch seems to have 4 samples, but time and throughput count 32")

@@ -22,8 +22,8 @@ from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.models.host import PROCESSES_VARIABLE
 from psgdsim.models.pytorch import devices, own_optimizer, worker_state
 from psgdsim.models.pytorch.worker_state import packed, unpacked
-from psgdsim.planning.axis import Axis
-from psgdsim.planning.candidates import Candidates
+from psgdsim.planning.axis import PlanAxis
+from psgdsim.planning.candidates import PlanVariants
 from psgdsim.runs.dry_run import dry_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -44,7 +44,7 @@ def run(tiny, tmp_path, monkeypatch):
     """Run a model, or `START` with some arguments of `from_torch`; the result has the lines that the run said."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv(PROCESSES_VARIABLE, "1")
-    monkeypatch.setattr(forks, "WARM_UP", 0)
+    monkeypatch.setattr(forks, "WARM_UP_SECONDS", 0)
     bare = {key: value for key, value in tiny.items() if key not in ("model", "data")}
     bare |= {"world_size": 2, "batch_size": 4, "max_steps": 3, "strategy": FEDAVG, "evaluate": {"every": None}}
     bare |= {"compute": {"kind": "constant", "time": "1 s"}}
@@ -478,12 +478,12 @@ def test_optimizers_that_cannot_run_as_they_are_meant_are_refused(make, strategy
 
 def test_an_optimizer_continues_from_saved_state_dicts(run, monkeypatch):
     def state_dicts(steppers, _module):
-        optimizer, scheduler = steppers.pair()
+        optimizer, scheduler = steppers.single_pair()
         return SimpleNamespace(take=lambda: {"optimizer": optimizer.state_dict(), "scheduler": scheduler.state_dict()})
 
     keys = {"strategy": {"kind": "local_sgd", "period": 2}, "max_steps": 6}
     usual = run(own.with_optimizer, **keys)
-    monkeypatch.setattr(own_optimizer, "_Attributes", state_dicts)
+    monkeypatch.setattr(own_optimizer, "_OptimizerAttributes", state_dicts)
     monkeypatch.setattr(worker_state, "packed", lambda state: packed(state["attributes"]))
     assert run(own.with_optimizer, **keys).summary["params_sha256"] == usual.summary["params_sha256"]
 
@@ -543,7 +543,7 @@ def test_a_plan_has_the_methods_that_the_code_allows(brings, baseline, tiny):
     settings = tiny | {"plugins": ["drawn_own_code"], "model": {"kind": "own_code", "brings": brings}}
     settings |= {"strategy": {"kind": "diloco", "period": 2}}
     base = from_dict(settings)
-    found = Candidates(settings, {}, base, build(base, is_timed=False), Axis())
+    found = PlanVariants(settings, {}, base, build(base, is_timed=False), PlanAxis())
     methods = [each.method for each in found.variants]
     assert methods[0] == baseline
     assert "DiLoCo" in methods
@@ -618,7 +618,7 @@ def test_a_restart_from_a_checkpoint_restores_the_states(run):
 @pytest.mark.real
 def test_workers_are_spread_over_gpus_with_a_process_for_each(run, monkeypatch):
     alone = run(own.model)
-    monkeypatch.setattr(devices, "name_of", lambda _: "cuda (stand-in)")
+    monkeypatch.setattr(devices, "device_name", lambda _: "cuda (stand-in)")
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "3,5")
     monkeypatch.setenv(PROCESSES_VARIABLE, "2")
     spread = run(own.model)

@@ -21,17 +21,17 @@ import psgdsim
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.runs.export import export
 from psgdsim.runs.tracking import follow, trackers
-from psgdsim.runs.tracking.points import num_complete, points
-from psgdsim.runs.tracking.trackers import Point, Subject, check
+from psgdsim.runs.tracking.points import last_complete_step, points
+from psgdsim.runs.tracking.trackers import MetricPoint, TrackedRunInfo, check
 
 
 class Notes:
     """A tracker that keeps what it is told."""
 
-    def __init__(self, subject: Subject) -> None:
-        self.place, self.subject, self.logged, self.status = "here", subject, list[Point](), ""
+    def __init__(self, subject: TrackedRunInfo) -> None:
+        self.place, self.subject, self.logged, self.status = "here", subject, list[MetricPoint](), ""
 
-    def log(self, found: list[Point]) -> None:
+    def log(self, found: list[MetricPoint]) -> None:
         self.logged += found
 
     def finish(self, status: str) -> None:
@@ -42,7 +42,7 @@ class Notes:
 def notes(monkeypatch: pytest.MonkeyPatch) -> list[Notes]:
     started: list[Notes] = []
     monkeypatch.setattr(trackers, "TRACKERS", {"notes": "json"})
-    monkeypatch.setattr(follow, "start", lambda _, subject: started.append(Notes(subject)) or started[-1])
+    monkeypatch.setattr(follow, "start_tracker", lambda _, subject: started.append(Notes(subject)) or started[-1])
     return started
 
 
@@ -59,7 +59,7 @@ def test_steps_count_once_all_have_ended_them_but_for_ranks_long_silent(tmp_path
     steps = {"rank": [0, 1, 2, 0, 0, 1, 3], "step": [1, 1, 1, 2, 3, 2, 9], "time": [1.0, 1, 1, 2, 3, 2, 3]}
     run = psgdsim.RunResult(tmp_path, {"world_size": 3})
     run.__dict__["steps"] = {name: np.asarray(column) for name, column in steps.items()}
-    assert num_complete(run) == 2
+    assert last_complete_step(run) == 2
 
 
 def test_a_run_may_have_been_evaluated_before_any_step_is_known(tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ def test_a_run_may_have_been_evaluated_before_any_step_is_known(tmp_path: Path) 
     steps = folder / "steps.csv"
     steps.write_text(steps.read_text().splitlines(keepends=True)[0])
     run = psgdsim.load_run(folder)
-    assert num_complete(run) == 0
+    assert last_complete_step(run) == 0
     assert [(point["step"], point["bytes"]) for point in points(run)] == [(0, 0), (3, 0)]
 
 

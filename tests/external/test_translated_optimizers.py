@@ -12,7 +12,7 @@ import pytest
 from psgdsim.base import torch_versions
 from psgdsim.base.content import content_digest
 from psgdsim.core.optimizers import cosine, linear_decay
-from psgdsim.core.optimizers.pytorch import translated
+from psgdsim.core.optimizers.pytorch import translate_optimizer
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.load import from_dict
 
@@ -35,7 +35,9 @@ def tensors():
 def translate(make, schedule=None):
     params = tensors()
     optimizer = make(params)
-    return translated(optimizer, schedule and schedule(optimizer), {id(each): name for name, each in params.items()})
+    return translate_optimizer(
+        optimizer, schedule and schedule(optimizer), {id(each): name for name, each in params.items()}
+    )
 
 
 def whole(kind, **keys):

@@ -11,13 +11,13 @@ import numpy as np
 import pytest
 
 from psgdsim.cli.verify.checks import compare
-from psgdsim.cli.verify.servers import four_errors
+from psgdsim.cli.verify.servers import four_sigma
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies.gossip.ad_psgd import Active, Passive
+from psgdsim.strategies.gossip.ad_psgd import ActiveGossipWorker, PassiveGossipWorker
 from psgdsim.testing.schedules import tiny_scenario
 from psgdsim.testing.training import APART, run_scenario, vector_of
 
@@ -54,7 +54,7 @@ class Watch:
 
     def __init__(self, graph: Literal["ring", "complete"], num: int, dim: int, steps: int) -> None:
         self.averages: list[Average] = []
-        self._graph, self._gossipers = graph, dict[int, Active | Passive]()
+        self._graph, self._gossipers = graph, dict[int, ActiveGossipWorker | PassiveGossipWorker]()
         self._returning: dict[int, Any] = {}  # by active rank, the mean that is on its way there
         scenario = {
             **tiny_scenario({"kind": "ad_psgd", "graph": graph}, num),
@@ -98,7 +98,7 @@ class Watch:
         return np.stack([vector_of(places[rank]) for rank in sorted(places)])
 
 
-class _WatchedActive(Active):
+class _WatchedActive(ActiveGossipWorker):
     """An active rank that says when it has the mean."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...], watch: Watch) -> None:
@@ -110,7 +110,7 @@ class _WatchedActive(Active):
         self._watch.arrive(self._node.rank)
 
 
-class _WatchedPassive(Passive):
+class _WatchedPassive(PassiveGossipWorker):
     """A passive rank that says when it averages."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...], watch: Watch) -> None:
@@ -176,7 +176,7 @@ def test_an_average_of_two_takes_its_share_of_the_square_distance(num, row):
     averages = Watch("complete", num, DIM, 3).averages
     before, after = (square_distance(averages[i].places) for i in (0, 1))
     # What two ranks differ by is a sum of squares of so many independent normal numbers.
-    tolerance = four_errors(math.sqrt(2), DIM) / (num - 2)
+    tolerance = four_sigma(math.sqrt(2), DIM) / (num - 2)
     name = f"ad_psgd complete N={num}, square distance per average"
     row(compare(name, 1 - 1 / (num - 1), after / before, "1 - 1 / (N - 1)", tolerance))
 

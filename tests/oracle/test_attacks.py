@@ -126,7 +126,9 @@ def test_the_geometric_median_is_exact_wherever_the_faulty_updates_are(scale):
 
 def test_buckets_take_every_update_once_and_change():
     sizes = rules.bucketing(rules.Aggregation(lambda means: (means > 0) * np.array([[1], [2], [3]])))
-    combine = jax.jit(lambda seed: sizes.combine(jax.numpy.eye(5), rules.Context(None, jax.random.key(seed))).sum(0))
+    combine = jax.jit(
+        lambda seed: sizes.combine(jax.numpy.eye(5), rules.AggregationContext(None, jax.random.key(seed))).sum(0)
+    )
     buckets = [combine(seed).tolist() for seed in range(6)]
     assert all(sorted(each) == [1, 1, 2, 2, 3] for each in buckets)
     assert len({*map(tuple, buckets)}) > 3
@@ -140,7 +142,7 @@ def test_few_updates_are_sorted_correctly(num):
 
 
 def test_many_long_updates_lose_their_extremes_and_nan():
-    updates = np.random.default_rng(0).standard_normal((25, rules.BLOCK + 3), np.float32)
+    updates = np.random.default_rng(0).standard_normal((25, rules.SORT_BLOCK_SIZE + 3), np.float32)
     updates[3], updates[7] = np.nan, -np.inf
     expected = np.sort(updates, axis=0)[2:-2].mean(axis=0)
     np.testing.assert_allclose(jax.jit(rules.trimmed_mean(2).combine)(updates), expected, atol=1e-6)
@@ -158,7 +160,7 @@ def test_many_long_updates_lose_their_extremes_and_nan():
 )
 def test_no_value_gets_past_a_rule(rule):
     combine, honest = jax.jit(rule.combine), np.random.default_rng(0).normal(size=(8, 3)).astype(np.float32)
-    context = [rules.Context(np.zeros(3, np.float32), jax.random.key(0))] if rule.needs_context else []
+    context = [rules.AggregationContext(np.zeros(3, np.float32), jax.random.key(0))] if rule.needs_context else []
     for wrong in (np.nan, np.inf, -np.inf, 3e38, -1e3):
         assert np.abs(combine(np.vstack([np.full((2, 3), wrong, np.float32), honest]), *context)).max() < 2
 

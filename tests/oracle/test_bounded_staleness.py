@@ -9,7 +9,7 @@ import pytest
 
 from psgdsim.base import rng
 from psgdsim.cli.verify.checks import compare
-from psgdsim.cli.verify.servers import SEED, OrderStatistic, four_errors, run_server
+from psgdsim.cli.verify.servers import SEED, OrderStatistic, four_sigma, run_server
 
 TIMES_PER_CLOCK = {0: OrderStatistic(8, 8).mean, 1: 1.7923, 2: 1.5095, 4: 1.2960, 8: 1.1607, 16: 1.0839}
 """What a clock takes of 8 workers with times from Exp(1) [s], by the bound of their staleness.
@@ -103,7 +103,7 @@ def test_a_clock_takes_what_the_loop_finds_with_the_same_times(bound, row):
     n, num = 8, 2_400
     got = n * run_server(n, num, sync="ssp", staleness_bound=bound).time
     name = f"ssp Exp(1) N={n} s={bound} [s per clock]"
-    tolerance = four_errors(OrderStatistic(n, n).variation, num // n)
+    tolerance = four_sigma(OrderStatistic(n, n).variation, num // n)
     row(compare(name, TIMES_PER_CLOCK[bound], got, "Ho et al., NIPS 2013", tolerance))
     row(compare(f"{name}, these times", n * bounded_time(n, num, bound), got, "loop over clocks"))
 

@@ -12,7 +12,7 @@ import pytest
 from run_folders import retimed
 
 import psgdsim
-from psgdsim.base.xla.passes import passes
+from psgdsim.base.xla.passes import count_passes
 from psgdsim.core.codec_times import codec_seconds
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.node import Kernel
@@ -69,7 +69,7 @@ def coding_per_step(scenario: dict[str, Any], *overrides: str) -> float:
     ],
 )
 def test_bytes_per_value_are_those_counted_by_hand(function: Any, nbytes: int) -> None:
-    found = passes(jax.make_jaxpr(function)(VECTOR).jaxpr)
+    found = count_passes(jax.make_jaxpr(function)(VECTOR).jaxpr)
     assert sum(each.nbytes * num for each, num in found.items()) == pytest.approx(nbytes * N, rel=0.01)
 
 

@@ -17,7 +17,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.sim.values import Computed, one_by_one
-from psgdsim.strategies.coded.placement import ccdc, cdc, expected_load, uncoded_sends
+from psgdsim.strategies.coded.placement import ccdc_placement, cdc_placement, expected_load, uncoded_sends
 
 SETTINGS = [(k, r) for k in range(2, 7) for r in range(1, k)]
 
@@ -44,7 +44,7 @@ def simulate(*arguments, **changes):
 
 @pytest.mark.parametrize(("k", "r"), SETTINGS)
 def test_every_missing_value_is_wanted_by_one_and_known_to_all_others_of_its_group(k, r):
-    for placement in (ccdc(k, r), cdc(k, r)):
+    for placement in (ccdc_placement(k, r), cdc_placement(k, r)):
         for group in placement.groups:
             for needs in group.rounds:
                 for member, (block, _) in zip(group.members, needs, strict=True):
@@ -54,7 +54,7 @@ def test_every_missing_value_is_wanted_by_one_and_known_to_all_others_of_its_gro
 
 @pytest.mark.parametrize(("k", "r"), SETTINGS)
 def test_ccdc_delivers_every_missing_value_exactly_once(k, r):
-    placement = ccdc(k, r)
+    placement = ccdc_placement(k, r)
     missing = sorted(
         (block, rank) for block, b in enumerate(placement.blocks) for rank in range(k) if rank not in b.holders
     )
@@ -71,7 +71,7 @@ def test_ccdc_delivers_every_missing_value_exactly_once(k, r):
 
 @pytest.mark.parametrize(("k", "r"), SETTINGS)
 def test_uncoded_sends_make_every_job_whole_at_every_rank(k, r):
-    placement = ccdc(k, r)
+    placement = ccdc_placement(k, r)
     for rank in range(k):
         held = set(placement.held_by(rank))
         arrived = [
@@ -95,7 +95,7 @@ def test_every_code_trains_as_synchronous_sgd_does(code, k, r):
     # With all training rows in every step, each code's step is one of full-batch gradient descent.
     rows = build(from_dict(scenario(1, {"redundancy": 1}))).task.dataset.train_inputs.shape[0]
     whole = simulate(1, {"redundancy": 1}, global_batch_size=rows, max_steps=3)
-    jobs = ccdc(k, r).num_jobs if code != "cdc_all_gather" else 1
+    jobs = ccdc_placement(k, r).num_jobs if code != "cdc_all_gather" else 1
     coded = simulate(k, {"code": code, "redundancy": r, "seeds": [0] * jobs}, global_batch_size=rows, max_steps=3)
     assert coded.error is None
     assert len({report.digest for report in coded.reports}) == 1

@@ -30,7 +30,7 @@ from psgdsim.core.compute_times import (
 )
 from psgdsim.runs.results import load_run
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.building.calibration import TaskOnThisMachine
+from psgdsim.scenario.building.calibration import GradientProfiler
 from psgdsim.scenario.experiment import build
 
 Z = 4.417
@@ -260,13 +260,13 @@ def test_flops_of_a_linear_model_are_those_of_its_products(tiny):
     experiment = build(from_dict(tiny))
     inputs, outputs = math.prod(experiment.task.dataset.input_shape), experiment.task.dataset.num_outputs
     products = 2 * 2 * 32 * inputs * outputs
-    counted = TaskOnThisMachine(experiment.task, 32, None).flops()
+    counted = GradientProfiler(experiment.task, 32, None).flops()
     assert products <= counted < 1.1 * products
 
 
 def test_flops_become_a_constant_in_the_run_folder(tiny, tmp_path):
     experiment = build(from_dict(tiny))
-    counted = TaskOnThisMachine(experiment.task, 8, None).flops()
+    counted = GradientProfiler(experiment.task, 8, None).flops()
     tiny["compute"] = {"kind": "flops", "rate": "1 MFLOP/s"}
     tiny["topology"] = {"kind": "star", "bandwidth": None, "latency": "0 s"}
     result = psgdsim.run(tiny, out=tmp_path / "run")

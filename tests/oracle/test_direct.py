@@ -15,7 +15,7 @@ from psgdsim.core import wire
 from psgdsim.runs import dry_run
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
+from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast_warning
 from psgdsim.strategies import Postprocessor, postprocessed
 from psgdsim.testing.training import run_scenario
 
@@ -165,7 +165,9 @@ def test_ten_billion_parameters_cross_each_link_twice_in_eight_bits():
 def test_auto_says_that_direct_is_faster_where_downlinks_bind_a_broadcast(multicast):
     scenario = from_dict(LARGE, [f"topology.multicast={multicast}"])
     assert dry_run.is_needed(scenario)
-    assert "takes about 17.4 min per exchange; direct would take about 2.48 min" in slow_broadcast(build(scenario))
+    assert "takes about 17.4 min per exchange; direct would take about 2.48 min" in slow_broadcast_warning(
+        build(scenario)
+    )
 
 
 @pytest.mark.parametrize(
@@ -179,4 +181,4 @@ def test_auto_says_that_direct_is_faster_where_downlinks_bind_a_broadcast(multic
     ],
 )
 def test_nothing_is_said_if_broadcast_was_asked_for_or_costs_little(override):
-    assert slow_broadcast(build(from_dict(LARGE, [override]))) is None
+    assert slow_broadcast_warning(build(from_dict(LARGE, [override]))) is None

@@ -11,7 +11,7 @@ from churn import scenario, spec
 
 from psgdsim.base.lazy import flatten_util
 from psgdsim.codecs import count_sketch
-from psgdsim.codecs.sparsify import random_places
+from psgdsim.codecs.sparsify import random_indices
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.training import run_scenario
@@ -144,7 +144,7 @@ def largest(update, _step):
 @jax.jit
 def places(update, step):
     """Return the indices of a shared `random_k` in a run without faults."""
-    return random_places(jax.random.fold_in(jax.random.key(0), step - 1), len(update), 2)
+    return random_indices(jax.random.fold_in(jax.random.key(0), step - 1), len(update), 2)
 
 
 def drawn(update, step):

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from psgdsim.cli.app import app
 from psgdsim.report.fidelity import Measurement, Outcome, published, simulate
-from psgdsim.report.fidelity.measurement import one_step
+from psgdsim.report.fidelity.measurement import one_step_scenario
 
 
 def _all() -> dict[str, Measurement]:
@@ -50,7 +50,7 @@ def test_a_ring_takes_its_laps_or_its_bytes(strategy: dict[str, str], latency: f
         "network": {"tcp": {"chunks_in_flight": 2}},
     }
     topology = {"kind": "star", "bandwidth": "100 MB/s", "latency": f"{latency} s"}
-    (outcome,) = simulate([Measurement("", 1.0, "", one_step("laps", 4, 4_000_000, topology, settings))])
+    (outcome,) = simulate([Measurement("", 1.0, "", one_step_scenario("laps", 4, 4_000_000, topology, settings))])
     assert outcome.simulated == pytest.approx(expected, rel=1e-3)
 
 

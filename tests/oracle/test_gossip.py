@@ -11,7 +11,7 @@ import psgdsim
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
-from psgdsim.strategies.gossip.graphs import MixingGraph, directed
+from psgdsim.strategies.gossip.graphs import MixingGraph, directed_graphs
 from psgdsim.testing.training import APART, vector_of
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
@@ -127,7 +127,7 @@ def test_weights_with_those_under_way_add_up_to_the_number_of_ranks(strategy, ta
     weights = np.array([row["push_weight"] for row in rows]).reshape(num, steps).T
     sent = []
     for step, before in enumerate([np.ones(num), *weights[:-1]]):
-        cycle = directed(strategy.get("graph", "one_peer_exponential"), num, strategy.get("edges"))
+        cycle = directed_graphs(strategy.get("graph", "one_peer_exponential"), num, strategy.get("edges"))
         num_dsts = np.array([len(dsts) for dsts in cycle[step % len(cycle)]])
         sent.append((before * num_dsts / (1 + num_dsts)).sum())
     for step in range(steps):

@@ -79,7 +79,7 @@ def test_repetition_needs_one_of_each_group_and_no_more():
 
 def parts_of(code, gradients):
     """Return what each worker sends, `(worker, dim)`."""
-    return np.stack([sum(c * gradients[b] for b, c in code.row(worker).items()) for worker in range(code.num)])
+    return np.stack([sum(c * gradients[b] for b, c in code.row(worker).items()) for worker in range(code.num_workers)])
 
 
 def test_independent_stragglers_leave_the_mean_and_a_known_variance():
@@ -128,7 +128,7 @@ def test_random_blocks_are_decoded_as_nearly_as_can_be(num, copies):
         assert list(weights) == survivors
         inverse = np.linalg.pinv(rows[survivors].T)
         best = ((rows[survivors].T @ (inverse @ np.ones(num)) - 1) ** 2).sum()
-        assert code.error(weights) == pytest.approx(best, abs=1e-6)
+        assert code.decoding_error(weights) == pytest.approx(best, abs=1e-6)
         assert max(map(abs, weights.values())) < 1e3
         assert best < 1e-9 or copies < num
 
@@ -137,11 +137,11 @@ def test_exact_codes_have_no_error():
     for name in ("cyclic_repetition", "fractional_repetition"):
         code = make_code(name, 6, 2)
         assert code.is_exact
-        assert code.error(code.weights([0, 2, 3, 5])) < 1e-18
+        assert code.decoding_error(code.weights([0, 2, 3, 5])) < 1e-18
     code = make_code("stochastic", 6, 2)
     assert not code.is_exact
     # Offsets 0, 1, 3: by hand, the counts of the blocks are 6/4 * (1, 1/3, 2/3, 1, 1/3, 2/3) in some order.
-    assert code.error(dict.fromkeys(range(6), 1.5)) == pytest.approx(6 * 0.25)
+    assert code.decoding_error(dict.fromkeys(range(6), 1.5)) == pytest.approx(6 * 0.25)
 
 
 # --- training -------------------------------------------------------------------------------------------------

@@ -10,11 +10,11 @@ import pytest
 from drawn_jobs import STRATEGIES, by_group_clock, by_messages, job
 
 from psgdsim import collectives
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.arrays.prices import pairs
-from psgdsim.sim.arrays.prices.longest_path import LongestPath, kinds_of
+from psgdsim.sim.arrays.prices.longest_path import LongestPath, distinct_stay_times
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Strategy, Symmetric
 
@@ -46,7 +46,7 @@ def test_the_longest_path_is_the_recurrence(num, num_passes):
     for _ in range(num_phases):
         arrivals = begins + hops
         begins = np.maximum(arrivals, np.roll(arrivals, 1, axis=0))
-    paths = [LongestPath(hops, hops, num_phases, kind) for kind in kinds_of(hops)]
+    paths = [LongestPath(hops, hops, num_phases, kind) for kind in distinct_stay_times(hops)]
     assert np.max([path.arrivals(starts) for path in paths], axis=0) == pytest.approx(arrivals)
 
 
@@ -128,7 +128,9 @@ def test_local_steps_are_skipped_while_a_group_is_lost_or_waits_to_join(outage, 
         "max_steps": 70,
     }
     simulated = []
-    monkeypatch.setattr("psgdsim.sim.arrays.run.ArrayRun._report", lambda run: simulated.append(run.state()["steps"]))
+    monkeypatch.setattr(
+        "psgdsim.sim.arrays.run.GroupClockRun._report_progress", lambda run: simulated.append(run.state()["steps"])
+    )
     quick, plain = by_group_clock(scenario), by_messages(scenario, has_shortcuts=True)
     assert not {25, 55} & set(simulated)
     assert sent(quick) == sent(plain)
@@ -144,7 +146,7 @@ def test_local_steps_are_skipped_while_a_group_is_lost_or_waits_to_join(outage, 
     ],
 )
 def test_each_rank_draws_its_own_times_for_its_own_batch_and_speed(compute, monkeypatch):
-    monkeypatch.setattr("psgdsim.sim.arrays.draws.BLOCK", 3)
+    monkeypatch.setattr("psgdsim.sim.arrays.draws.DRAW_BLOCK_SIZE", 3)
     uneven = {"batch_size": None, "global_batch_size": 10, "hosts": {"kinds": [{"count": 1, "speed": 0.5}]}}
     scenario = scenario_of("ring", 4) | uneven | {"compute": compute, "codec": {"kind": "cast"}, "codec_rate": "1 GB/s"}
     assert numbers(by_group_clock(scenario)) == pytest.approx(numbers(by_messages(scenario)), rel=1e-6)
@@ -161,7 +163,7 @@ def test_a_sample_of_pairs_has_the_time_of_all(network, error, monkeypatch):
 def test_no_sample_stands_for_pairs_with_links_of_their_own(monkeypatch):
     monkeypatch.setattr(pairs, "MAX_PAIRS", 32)
     mesh = {"kind": "full_mesh", "bandwidth": "1 Gbit/s", "latency": "1 ms"}
-    with pytest.raises(Parted, match="topology"):
+    with pytest.raises(EngineNotApplicable, match="topology"):
         by_group_clock(scenario_of("direct") | {"topology": mesh})
 
 

@@ -7,13 +7,13 @@ import pytest
 from drawn_jobs import by_group_clock, by_messages, job
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.link_states import LinkStates
+from psgdsim.sim.arrays.link_states import LinkChangeHistory
 from psgdsim.sim.arrays.prices import disturbed
-from psgdsim.sim.clock import Clock
-from psgdsim.sim.disturbances.cluster import Cluster
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.disturbances.cluster import SimCluster
 from psgdsim.sim.run import run_sim
 
 STAR = {"kind": "star", "bandwidth": "10 Gbit/s", "latency": "5 us"}
@@ -129,7 +129,7 @@ def test_what_touches_no_collective_changes_nothing(strategy):
     ],
 )
 def test_links_that_stay_down_until_ranks_lose_each_other_need_every_program(changes, key):
-    with pytest.raises(Parted, match=rf"{key} \(links are down for longer"):
+    with pytest.raises(EngineNotApplicable, match=rf"{key} \(links are down for longer"):
         by_group_clock(scenario_of(**changes))
 
 
@@ -158,7 +158,7 @@ def test_a_crash_at_a_step_keeps_later_ranks_from_their_own():
 def test_a_ring_with_whole_messages_or_time_on_cpus_has_a_price_and_an_all_to_all_has_none(network, error):
     scenario = scenario_of(network=network)
     assert by_group_clock(scenario).time == pytest.approx(by_messages(scenario).time, rel=error)
-    with pytest.raises(Parted, match=r"network\.m"):
+    with pytest.raises(EngineNotApplicable, match=r"network\.m"):
         by_group_clock(scenario_of("direct", network=network))
     with pytest.raises(ScenarioError, match="expected neither model: fifo"):
         run_sim(build(from_dict(scenario_of("chunks", 40, network=network))))
@@ -174,14 +174,14 @@ def test_the_states_of_the_links_are_those_of_the_network():
         *DISTURBANCES["down"]["changes"],
     ]
     experiment = build(from_dict(scenario_of(changes=changes)))
-    env = Clock()
-    cluster = Cluster(experiment, env, [], lambda *_: None, lambda: None)
+    env = VirtualClock()
+    cluster = SimCluster(experiment, env, [], lambda *_: None, lambda: None)
     cluster.start()
-    states = LinkStates(experiment, cluster.bare, 4)
+    states = LinkChangeHistory(experiment, cluster.physical, 4)
     for time in np.linspace(0.0007, 2, 60):
         while env.peek() <= time:
             env.step()
-        state = states.at(time).state
+        state = states.interval_at(time).state
         assert (list(state.bandwidth), list(state.latency)) == (cluster.network.bandwidths, cluster.network.latencies)
 
 

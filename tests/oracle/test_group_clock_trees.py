@@ -8,12 +8,12 @@ import pytest
 from drawn_jobs import by_group_clock, by_messages, job
 
 from psgdsim import collectives
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import forecast
 from psgdsim.sim.arrays.prices import trees
-from psgdsim.sim.arrays.run import ArrayRun
+from psgdsim.sim.arrays.run import GroupClockRun
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Strategy, Symmetric
 
@@ -132,7 +132,7 @@ def test_the_ring_of_many_leaders_slows_the_reduction_of_a_late_one(monkeypatch)
 
 
 def test_recursive_doublings_that_overlap_need_single_messages():
-    with pytest.raises(Parted, match=r"strategy\.algorithm"):
+    with pytest.raises(EngineNotApplicable, match=r"strategy\.algorithm"):
         by_group_clock(scenario_of("doubling", 36, network="three sites"))
 
 
@@ -148,7 +148,7 @@ def test_columns_sum_parts_of_unequal_lengths():
 
     scenario = scenario_of("tree", 20) | {"model": {"kind": "sized", "parameters": 1003}, "max_steps": 1}
     experiment = build(from_dict(scenario))
-    quick = ArrayRun(replace(experiment, strategy=Strategy(Symmetric(worker))), on_estimate=lambda _: None).run()
+    quick = GroupClockRun(replace(experiment, strategy=Strategy(Symmetric(worker))), on_estimate=lambda _: None).run()
     plain = run_sim(replace(experiment, strategy=Strategy(worker)))
     assert (sent(quick), quick.time) == (sent(plain), pytest.approx(plain.time, rel=0.02))
 
@@ -170,7 +170,7 @@ def test_a_tree_of_thousands_takes_the_time_of_its_formula():
     ],
 )
 def test_the_forecast_counts_the_messages(name, number, monkeypatch):
-    monkeypatch.setattr(forecast, "SLOW", 0.0)
+    monkeypatch.setattr(forecast, "SLOW_RUN_SECONDS", 0.0)
     scenario = scenario_of(name, 64) | {"max_steps": 100, "trace": "full"}
-    line = forecast.forecast(build(from_dict(scenario)), "trace: full")
+    line = forecast.slow_run_notice(build(from_dict(scenario)), "trace: full")
     assert line.startswith(f"because of trace: full, this run simulates some {number} single messages")

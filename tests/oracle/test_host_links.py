@@ -5,9 +5,9 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.errors import ScenarioError
-from psgdsim.report.explain.limits import limit_of
+from psgdsim.report.explain.limits import main_bottleneck
 from psgdsim.scenario.cluster.hosts import load_hosts
-from psgdsim.scenario.cluster.placement import place
+from psgdsim.scenario.cluster.placement import place_ranks
 
 GRADIENT = 10**6
 """It takes a second on the usual link [byte]."""
@@ -56,7 +56,7 @@ def test_a_relay_counts_its_copies_and_is_named_if_it_binds(links, binds, trace,
     counts = [run.summary["bytes"][key] / GRADIENT for key in ("total", "relay_total", "link_total")]
     assert counts == pytest.approx([4, 12, 16], rel=1e-3)
     assert "with the copies of multicasts that the relay made" in " ".join(str(run).split())
-    limit = limit_of(run)
+    limit = main_bottleneck(run)
     assert (limit.what == "copies of the relay on host4") == binds
     assert ("topology.multicast=unicast" in limit.advice) == binds
 
@@ -112,7 +112,7 @@ def test_kinds_place_ranks_as_a_hosts_file_does(world_size, num_servers, tmp_pat
     found = scenario.from_dict(BASE | {"hosts": {"kinds": kinds}}, changes)
     layout = found.hosts.layout(found.num_ranks, num_servers)
     expected = [*"bbdeee"[: world_size + num_servers - 1], "c"]
-    assert [host.name for host in place(found, load_hosts(tmp_path / "hosts"))] == expected
+    assert [host.name for host in place_ranks(found, load_hosts(tmp_path / "hosts"))] == expected
     assert [chr(int(layout.kinds[host].speed)) for host in layout.homes] == expected
 
 

@@ -13,7 +13,7 @@ from psgdsim.data.blocks.assignment import assign
 from psgdsim.scenario import from_dict, load
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.strategies.coded.codes.constructions import without_stragglers
+from psgdsim.strategies.coded.codes.constructions import no_straggler_code
 from psgdsim.strategies.coded.codes.parts import as_code
 
 EXACT = ["cyclic_repetition", "fractional_repetition"]
@@ -22,11 +22,11 @@ EXACT = ["cyclic_repetition", "fractional_repetition"]
 def largest_error(code, straggler_sets):
     """Send packets as float32, and return the largest error of the decoded sum, relative to the sum's norm."""
     gradients = np.random.default_rng(0).standard_normal((code.num_blocks, code.pieces, 16))
-    rows = [code.row(worker).items() for worker in range(code.num)]
+    rows = [code.row(worker).items() for worker in range(code.num_workers)]
     packets = np.float32([sum(np.atleast_1d(weight) @ gradients[block] for block, weight in row) for row in rows])
     errors = []
     for stragglers in straggler_sets:
-        weights = code.weights([worker for worker in range(code.num) if worker not in stragglers])
+        weights = code.weights([worker for worker in range(code.num_workers) if worker not in stragglers])
         assert weights.keys().isdisjoint(stragglers)
         decoded = sum(np.outer(weight, packets[worker]) for worker, weight in weights.items())
         errors.append(np.linalg.norm(decoded - gradients.sum(axis=0)))
@@ -80,7 +80,7 @@ def test_too_many_stragglers_and_pieces_are_refused_with_a_number_that_works():
 @pytest.mark.parametrize("num", [1, 2, 7, 12, 23])
 def test_without_stragglers_no_weight_exceeds_one(num):
     for redundancy in range(1, num + 1):
-        code = without_stragglers(num, assign("cyclic", num, redundancy).holders)
+        code = no_straggler_code(num, assign("cyclic", num, redundancy).holders)
         assert set(np.unique(code.coefficients)) <= {-1, 0, 1}
         assert largest_error(code, [()]) < 2e-7
 

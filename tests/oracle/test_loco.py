@@ -9,7 +9,7 @@ import pytest
 from loco_runs import RATE, ROWS, STEPS, WORKERS, agreement, gradient, local_steps, matrices, start, trained
 from scipy.fft import dctn, idctn
 
-from psgdsim.strategies.local.no_loco import groups
+from psgdsim.strategies.local.no_loco import random_groups
 from psgdsim.strategies.local.sparta import draw_kernel
 
 ALL = list(range(WORKERS))
@@ -121,7 +121,7 @@ def test_no_loco(row):
     slow, momenta, seen = np.tile(start(), (WORKERS, 1)), np.zeros((WORKERS, 104)), set()
     for done in range(0, STEPS, 2):
         changes = [local_steps(slow[worker], worker, done, 2) for worker in ALL] - slow
-        for pair in groups(1, done + 2, WORKERS, 2):
+        for pair in random_groups(1, done + 2, WORKERS, 2):
             momenta[pair] = 0.5 * momenta[pair] + 0.7 * mean(changes, pair) - 0.7 * (slow[pair] - mean(slow, pair))
             seen.add(tuple(pair))
         slow += momenta

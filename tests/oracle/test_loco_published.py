@@ -13,7 +13,7 @@ from scenario_rows import rows
 from psgdsim.cli.verify.checks import compare
 from psgdsim.scenario import load
 from psgdsim.scenario.experiment import build
-from psgdsim.strategies.local.chunked_top_k import TopOfChunks
+from psgdsim.strategies.local.chunked_top_k import ChunkedTopK
 from psgdsim.testing.training import run_scenario
 
 OLMO = {(50304, 1024): 1, (3072, 1024): 16, (1024, 1024): 16, (8192, 1024): 16, (1024, 4096): 16}
@@ -34,11 +34,11 @@ def megabytes(top, model):
 @pytest.mark.parametrize(("k", "published"), [(32, 29.9), (16, 14.9), (8, 7.49), (4, 3.74), (2, 1.87), (1, 0.93)])
 def test_demo_sends_as_many_coefficients_as_in_its_paper(row, k, published):
     name = f"demo, OLMo-300M, k = {k}, at its authors' 12 bytes per coefficient [MB]"
-    row(compare(name, published, 12e-6 * num_sent(TopOfChunks(64, k), OLMO), "arXiv 2411.19870, table 1", 0.01))
+    row(compare(name, published, 12e-6 * num_sent(ChunkedTopK(64, k), OLMO), "arXiv 2411.19870, table 1", 0.01))
 
 
 def test_a_message_of_sparse_loco(row):
-    top, source = TopOfChunks(64, density=1 / 32, bits=2), "arXiv 2508.15706, table 1"
+    top, source = ChunkedTopK(64, density=1 / 32, bits=2), "arXiv 2508.15706, table 1"
     density = 100 * num_sent(top, LLAMA) / sum(num * math.prod(shape) for shape, num in LLAMA.items())
     row(compare("sparse_loco, 512M parameters: density [%]", 3.12, density, source, 0.002))
     row(

@@ -12,7 +12,7 @@ from coding import Ends, normals
 import psgdsim
 from psgdsim.codecs import count_sketch, error_feedback, fetch_sgd, leafwise, power_sgd
 from psgdsim.codecs.base import flat
-from psgdsim.codecs.low_rank import orthonormal
+from psgdsim.codecs.low_rank import orthonormalize
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 
@@ -74,7 +74,7 @@ def test_zeros_leave_nothing_that_a_later_matrix_could_not_use():
     ids=["full rank", "low rank", "zero", "tiny", "huge", "square"],
 )
 def test_columns_are_orthonormal_and_span_the_matrix(matrix):
-    columns = np.asarray(jax.jit(orthonormal)(matrix), np.float64)
+    columns = np.asarray(jax.jit(orthonormalize)(matrix), np.float64)
     np.testing.assert_allclose(columns.T @ columns, np.eye(6), atol=2e-6)
     np.testing.assert_allclose(columns @ (columns.T @ matrix), matrix, atol=2e-5 * np.max(np.abs(matrix)))
 

@@ -11,7 +11,7 @@ import pytest
 from fair_rates import maxmin
 from scipy.optimize import linprog
 
-from psgdsim.sim.network.max_min import few_levels
+from psgdsim.sim.network.max_min import fair_levels_scalar
 
 
 @dataclass
@@ -27,7 +27,7 @@ def few(capacities, routes, penalties, bounds):
         Load(tuple(route), tuple(each / penalty for each in route.values()), bound * penalty)
         for route, penalty, bound in zip(routes, penalties, bounds, strict=True)
     ]
-    return [level / penalty for level, penalty in zip(few_levels(loads, capacities), penalties, strict=True)]
+    return [level / penalty for level, penalty in zip(fair_levels_scalar(loads, capacities), penalties, strict=True)]
 
 
 def test_flows_on_one_link_get_equal_shares():

@@ -11,7 +11,7 @@ import pytest
 import psgdsim
 from psgdsim.core import evaluation
 from psgdsim.core.metrics import standard
-from psgdsim.core.metrics.workers import deal_test_samples, statistics
+from psgdsim.core.metrics.workers import partition_test_samples, worker_statistics
 from psgdsim.data.base import Dataset
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -79,7 +79,7 @@ def test_an_evaluation_in_batches_equals_one_by_hand(sklearn, tiny, monkeypatch,
     experiment = build(from_dict(tiny | {"evaluate": evaluate}))
     task, [params] = experiment.task, experiment.initial_models()
     data, model, row = task.dataset, task.model, task.evaluate(params)
-    train, test = (task.evaluator._ids(each) for each in (data.train_inputs, data.test_inputs))
+    train, test = (task.evaluator._evaluated_ids(each) for each in (data.train_inputs, data.test_inputs))
     inputs, targets = data.train_inputs[train], data.train_targets[train]
     gradient = jax.jit(jax.grad(lambda params: model.loss(model.apply(params, inputs), targets).mean()))(params)
     norm = np.linalg.norm(np.concatenate([np.ravel(leaf) for leaf in jax.tree.leaves(gradient)]))
@@ -105,9 +105,9 @@ def test_suboptimality_and_gradient_norm_of_a_quadratic(tiny, tmp_path):
 
 def test_the_worst_tenth_follows_the_goal():
     values = [None, *map(float, range(11))]
-    assert statistics("x", "max", values) == {"x_mean": 5.0, "x_worst_tenth": 0.5}
-    assert statistics("x", "min", values) == {"x_mean": 5.0, "x_worst_tenth": 9.5}
-    assert statistics("x", "min", [None]) == {"x_mean": None, "x_worst_tenth": None}
+    assert worker_statistics("x", "max", values) == {"x_mean": 5.0, "x_worst_tenth": 0.5}
+    assert worker_statistics("x", "min", values) == {"x_mean": 5.0, "x_worst_tenth": 9.5}
+    assert worker_statistics("x", "min", [None]) == {"x_mean": None, "x_worst_tenth": None}
 
 
 @pytest.mark.parametrize("kind", ["iid", "label_shards", "by_group", "dirichlet", "quantity_skew"])
@@ -125,10 +125,10 @@ def test_each_worker_has_the_same_share_of_a_class_in_training_and_test(tiny, ki
 
 def test_test_samples_follow_their_group_or_else_the_range_of_their_target():
     train, test, shards = np.arange(20.0), np.array([19.0, 0.0, 18.0]), [np.arange(10), np.arange(10, 20)]
-    dealt = deal_test_samples(Dataset(train, train, test, test, 1), shards, 0)
+    dealt = partition_test_samples(Dataset(train, train, test, test, 1), shards, 0)
     assert [ids.tolist() for ids in dealt] == [[1], [0, 2]]
     grouped = Dataset(train, train, test, test, 1, train_groups=np.arange(20) // 10, test_groups=np.array([0, 1, 0]))
-    assert [ids.tolist() for ids in deal_test_samples(grouped, shards, 0)] == [[0, 2], [1]]
+    assert [ids.tolist() for ids in partition_test_samples(grouped, shards, 0)] == [[0, 2], [1]]
 
 
 def test_gradient_descent_closes_the_gap_to_least_squares(tiny, tmp_path):

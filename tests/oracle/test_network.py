@@ -13,7 +13,7 @@ from queueing import mean_value_analysis
 from psgdsim.cli.verify.checks import compare
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import Link, Topology, star
 
 ALPHA, BYTES_PER_S = 50e-6, 1.25e9
@@ -34,14 +34,14 @@ def cable(bandwidth, latency, duplex="full"):
 def finish_times(topology, messages, model=None):
     """Run messages `(links, nbytes, start)` and return when each has arrived."""
     env = simpy.Environment()
-    network = Network(env, topology, model)
+    network = SimNetwork(env, topology, model)
     ends = [math.nan] * len(messages)
 
     def start(i, links, nbytes):
         def note(_):
             ends[i] = env.now
 
-        network.carry(links, nbytes).callbacks.append(note)
+        network.send_over_links(links, nbytes).callbacks.append(note)
 
     for i, (links, nbytes, at) in enumerate(messages):
         env.timeout(at).callbacks.append(lambda _, i=i, links=links, nbytes=nbytes: start(i, links, nbytes))
@@ -117,7 +117,7 @@ def test_a_host_that_sends_to_itself_needs_no_time():
 def throughput(workers, stations, *, model="fluid", cycles=20_000, draw="uniform"):
     """Cycles per second of workers that compute for 1 s on average, then cross links that need 0.1 s alone."""
     env = simpy.Environment()
-    network = Network(env, line(*[8e9] * stations), NetworkModel(model=model))
+    network = SimNetwork(env, line(*[8e9] * stations), NetworkModel(model=model))
     rng = random.Random(7)
     left = cycles
 
@@ -127,7 +127,7 @@ def throughput(workers, stations, *, model="fluid", cycles=20_000, draw="uniform
             left -= 1
             yield env.timeout(rng.uniform(0, 2) if draw == "uniform" else rng.expovariate(1))
             for station in range(stations):
-                yield network.carry((station,), 10**8)
+                yield network.send_over_links((station,), 10**8)
 
     for _ in range(workers):
         env.process(worker())
@@ -213,7 +213,7 @@ def test_no_window():
 
 def test_the_network_of_a_run_makes_the_same_corrections():
     env = simpy.Environment()
-    network = Network(env, star(bandwidth=1e6, latency=0.01).build(2), NetworkModel(tcp="lv08"))
+    network = SimNetwork(env, star(bandwidth=1e6, latency=0.01).build(2), NetworkModel(tcp="lv08"))
     ends = {}
     for src, dst in ((0, 1), (1, 0)):
         network.send(src, dst, 100_000).callbacks.append(lambda _, src=src: ends.setdefault(src, env.now))

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from by_hand import RATE, SCENARIO, STEPS, N, agree, gradient, run, shard, start, vector
 
-from psgdsim.core.privacy import Accountant, Budget
+from psgdsim.core.privacy import PrivacyAccountant, PrivacyBudget
 
 PRIVATE = {"kind": "fedavg", "client_fraction": 0.5, "local_epochs": 1, "full_batch": True}
 FLAT = {  # no update moves it, so each change is noise
@@ -101,7 +101,7 @@ def test_an_update_without_a_norm_counts_as_zeros():
 
 def test_evaluations_have_the_epsilon_of_their_round():
     outcome = run({**PRIVATE, "privacy": {"clip": 1, "noise": 2}}, evaluate={"every": "4 steps", "at_start": True})
-    accountant = Accountant(0.5, 2, 1e-6)
+    accountant = PrivacyAccountant(0.5, 2, 1e-6)
     assert [row["epsilon"] for row in outcome.evals] == [
         0,
         accountant.epsilon(4),
@@ -110,9 +110,9 @@ def test_evaluations_have_the_epsilon_of_their_round():
 
 
 def test_the_epsilon_of_a_hundredth_of_the_clients_in_a_thousand_rounds():
-    assert Accountant(0.01, 1.0, 1e-6).epsilon(1000) == pytest.approx(2.44, abs=0.005)
+    assert PrivacyAccountant(0.01, 1.0, 1e-6).epsilon(1000) == pytest.approx(2.44, abs=0.005)
 
 
 def test_the_noise_for_an_epsilon_is_the_least_that_keeps_to_it():
-    found = Budget(0.01, 1e-6, epsilon=8).accountant(1000)
-    assert found.epsilon(1000) <= 8 < Accountant(0.01, found.noise - 2e-4, 1e-6).epsilon(1000)
+    found = PrivacyBudget(0.01, 1e-6, epsilon=8).accountant(1000)
+    assert found.epsilon(1000) <= 8 < PrivacyAccountant(0.01, found.noise - 2e-4, 1e-6).epsilon(1000)

@@ -206,10 +206,10 @@ def test_says_what_is_wrong(run: Path, tmp_path: Path) -> None:
 def test_a_run_that_was_killed_before_it_went_on_is_as_it_was(run: Path, tmp_path: Path) -> None:
     shutil.copytree(run, tmp_path / "run")
     (tmp_path / "run" / "notes.txt").write_text("mine")
-    backup.set_aside(tmp_path / "run")
+    backup.back_up_results(tmp_path / "run")
     assert {path.name for path in (tmp_path / "run").iterdir()} == {"before", "checkpoints", "notes.txt"}
     assert psgdsim.resume(tmp_path / "run", overrides="max_steps=5").summary["steps"] == 5
-    assert not (tmp_path / "run" / backup.BEFORE).exists()
+    assert not (tmp_path / "run" / backup.BACKUP_FOLDER).exists()
     assert (tmp_path / "run" / "notes.txt").exists()
 
 

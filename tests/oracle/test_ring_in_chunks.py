@@ -9,15 +9,15 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.sim.network.paths import Paths
+from psgdsim.sim.network.paths import PathFactory
 from psgdsim.sim.network.ring_in_chunks import ChunkedRing
-from psgdsim.sim.network.ring_model import Ring, Ways
+from psgdsim.sim.network.ring_model import RingModel, RingRoutes
 
 
-def ways(paces: list[float], delays: list[float]) -> Ways:
+def ways(paces: list[float], delays: list[float]) -> RingRoutes:
     bandwidth = [1 / pace for pace in paces]
-    paths = Paths(bandwidth, delays)
-    return Ways([paths.path((link,)) for link in range(len(paces))], bandwidth)
+    paths = PathFactory(bandwidth, delays)
+    return RingRoutes([paths.path((link,)) for link in range(len(paces))], bandwidth)
 
 
 def one_by_one(starts: Any, nbits: Any, num: int, paces: Any, delays: Any) -> Any:
@@ -39,16 +39,18 @@ def test_a_ring_ends_when_its_chunks_do(num: int) -> None:
     rng = np.random.default_rng(num)
     starts, paces, delays = rng.uniform(0, 3, 5), rng.uniform(0.5, 2, 5).tolist(), rng.uniform(0, 4, 5).tolist()
     ring = ChunkedRing(ways(paces, delays), np.full(5, 10.0), 10.0 / num)
-    course = ring.course(starts)
+    course = ring.timing(starts)
     assert course.ends == pytest.approx(one_by_one(starts, [10.0] * 5, num, paces, delays))
-    assert course.traffic.until(1e9)[:, 0] == pytest.approx([80.0] * 5)
+    assert course.traffic.counters_until(1e9)[:, 0] == pytest.approx([80.0] * 5)
 
 
 @pytest.mark.parametrize(("latency", "step"), [(3.0, 10.0), (9.0, 11.0)])
 def test_latency_is_hidden_as_long_as_a_part_takes_longer(latency: float, step: float) -> None:
     star, starts, nbits = ways([1.0] * 4, [latency] * 4), np.zeros(4), np.full(4, 10.0)
-    assert ChunkedRing(star, nbits, 2.0).course(starts).ends == pytest.approx([5 * step + 10 + latency] * 4)
-    assert ChunkedRing(star, nbits, 99.0).course(starts).ends == pytest.approx(Ring(star, nbits).course(starts).ends)
+    assert ChunkedRing(star, nbits, 2.0).timing(starts).ends == pytest.approx([5 * step + 10 + latency] * 4)
+    assert ChunkedRing(star, nbits, 99.0).timing(starts).ends == pytest.approx(
+        RingModel(star, nbits).timing(starts).ends
+    )
 
 
 SCENARIO: dict[str, Any] = {

@@ -9,11 +9,11 @@ import pytest
 from coding import Ends, normals
 
 from psgdsim.codecs import random_k, selection, threshold, top_k
-from psgdsim.codecs.indices import Coding
+from psgdsim.codecs.indices import IndexCoding
 from psgdsim.codecs.sparse_packing import num_kept
 from psgdsim.core import wire
 
-CODINGS = [each for each in Coding.__args__ if each != "raw"]
+CODINGS = [each for each in IndexCoding.__args__ if each != "raw"]
 
 
 def naive_places(vector, count):
@@ -25,16 +25,16 @@ def naive_places(vector, count):
 @pytest.mark.parametrize("count", [1, 2, 31, 500, 999, 1000])
 def test_the_largest_are_found_and_ties_go_to_the_lowest_index(monkeypatch, is_long, count):
     if is_long:
-        monkeypatch.setattr(selection, "SORTED_SIZE", 0)
-        monkeypatch.setattr(selection, "SORTED_SHARE", 0)
+        monkeypatch.setattr(selection, "LAX_TOP_K_MAX_SIZE", 0)
+        monkeypatch.setattr(selection, "LAX_TOP_K_MAX_SHARE", 0)
     for vector in (normals(1000), np.random.default_rng(1).integers(-3, 4, 1000).astype(np.float32)):
-        places = jax.jit(selection.largest, static_argnums=1)(vector, count)
+        places = jax.jit(selection.top_k_indices, static_argnums=1)(vector, count)
         assert places.tolist() == naive_places(vector, count)
 
 
 def test_the_largest_of_a_number_that_is_known_late():
     vector = np.random.default_rng(1).integers(-9, 10, 100).astype(np.float32)
-    find = jax.jit(selection.largest_of, static_argnums=2)
+    find = jax.jit(selection.dynamic_top_k_indices, static_argnums=2)
     for count in (1, 7, 30):
         assert find(vector, jnp.int32(count), 30).tolist() == naive_places(vector, count) + [100] * (30 - count)
 
@@ -42,7 +42,7 @@ def test_the_largest_of_a_number_that_is_known_late():
 @pytest.mark.parametrize("size", [1000, 70_000])
 def test_random_places_are_different_and_each_as_likely(size):
     count = size // 10
-    draw = jax.jit(jax.vmap(lambda key: selection.random_places(key, size, count)))
+    draw = jax.jit(jax.vmap(lambda key: selection.random_indices(key, size, count)))
     hits = np.zeros(size)
     for seed in range(20):
         for places in np.asarray(draw(jax.random.split(jax.random.key(seed), 20))):

@@ -13,7 +13,7 @@ from psgdsim.cli.verify.checks import at_most
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.strategies.local.streaming_diloco import deal
+from psgdsim.strategies.local.streaming_diloco import balance_bins
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 
@@ -53,7 +53,7 @@ def plain_loop(period: int, fragments: int, delay: int, mixing: float) -> Any:  
     states = [first] * num
     shared = [np.asarray(leaf) for leaf in jax.tree.leaves(first.params)]
     structure, momentum = jax.tree.structure(first.params), [np.zeros_like(leaf) for leaf in shared]
-    parts = deal([leaf.nbytes for leaf in shared], fragments)
+    parts = balance_bins([leaf.nbytes for leaf in shared], fragments)
     rows = np.array([len(blocks.ids(1, rank)) for rank in range(num)])
     under_way: dict[int, tuple[int, list[Any]]] = {}  # by fragment: when it began, and the mean changes
 

@@ -7,7 +7,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.report.fidelity.job import unknowns
 from psgdsim.report.run_setup import network_name
-from psgdsim.scenario.experiment import network
+from psgdsim.scenario.experiment import placed_topology
 
 EVEN = {"kind": "star", "bandwidth": "80 Mbit/s", "latency": "1 ms", "multicast": "relay"}
 SLOW = EVEN | {"uplink": "8 Mbit/s"}
@@ -26,7 +26,7 @@ SERVER = {"kind": "parameter_server"}
 )
 def test_only_hosts_with_workers_send_slowly(tiny, hosts, rates):
     resolved = scenario.read(tiny | {"topology": SLOW, "hosts": hosts, "strategy": SERVER | {"servers": 2}})
-    links = network(resolved).build(resolved.num_ranks).links
+    links = placed_topology(resolved).build(resolved.num_ranks).links
     assert [link.bandwidth / 1e6 for link in links if link.name.endswith(".up")] == rates
     assert {link.bandwidth for link in links if link.name.endswith(".down")} == {80e6}
 

@@ -8,7 +8,7 @@ from psgdsim.cli.verify.checks import compare
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.values.shapes import ShapeBackend
 
 MTBF, WRITE, RESTART, SECONDS = 1000, 20, 40, 100_000
 YOUNG = "Young, CACM 17(9), 1974: sqrt(2 M delta)"
@@ -32,7 +32,7 @@ def _efficiency(interval: int) -> float:
         "trace": "off",
         "max_time": f"{SECONDS} s",
     }
-    outcome = Simulation(build(from_dict(scenario)), values=Shapes()).run(keeps_series=False)
+    outcome = Simulation(build(from_dict(scenario)), values=ShapeBackend()).run(keeps_series=False)
     return outcome.rows[-1]["step"] / outcome.time
 
 

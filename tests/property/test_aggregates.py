@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network import network
-from psgdsim.sim.network.batches import Aggregate
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.batches import AggregateFlow
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import Link, Topology
 
 
@@ -69,7 +69,7 @@ class Sender:
 
     def __init__(self, topology, sent, model, *, is_whole):
         self.env = simpy.Environment()
-        self.network = Network(self.env, topology, model)
+        self.network = SimNetwork(self.env, topology, model)
         self.ends = [[math.nan] * len(each) for _, each in sent]
         self.usages = []
         self._deliveries = {}
@@ -152,7 +152,7 @@ def test_batches_do_what_their_messages_do(model, seed, num, num_hosts, fewest):
     one_by_one, whole = (Sender(topology, sent, MODELS[model], is_whole=is_whole) for is_whole in (False, True))
     for sender in (one_by_one, whole):
         sender.apply(changes)
-    with mock.patch.object(network, "FEWEST", fewest):
+    with mock.patch.object(network, "MIN_AGGREGATE_SIZE", fewest):
         assert whole.run() == pytest.approx(one_by_one.run(), rel=1e-9, nan_ok=True)
     for got, expected in zip(whole.usages, one_by_one.usages, strict=True):
         assert np.array(got) == pytest.approx(np.array(expected), rel=1e-9, abs=1e-3)
@@ -161,14 +161,14 @@ def test_batches_do_what_their_messages_do(model, seed, num, num_hosts, fewest):
 def test_aggregates_form_and_fall_apart_in_what_is_tested_here(monkeypatch):
     nums = Counter()
     for name in ("members", "__init__"):
-        method = getattr(Aggregate, name)
+        method = getattr(AggregateFlow, name)
 
         def note(self, *arguments, method=method, name=name):
             nums[name] += 1
             return method(self, *arguments)
 
-        monkeypatch.setattr(Aggregate, name, note)
-    monkeypatch.setattr(network, "FEWEST", 1)
+        monkeypatch.setattr(AggregateFlow, name, note)
+    monkeypatch.setattr(network, "MIN_AGGREGATE_SIZE", 1)
     for seed in range(40):
         topology = tree(2 + seed % 8, seed)
         Sender(topology, batches(topology, 4, seed), NetworkModel(), is_whole=True).run()

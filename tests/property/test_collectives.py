@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from psgdsim.core import collectives
-from psgdsim.core.collectives.base import offsets
+from psgdsim.core.collectives.base import chunk_offsets
 from psgdsim.core.collectives.pipelined import two_trees
 from psgdsim.sim.values import Computed
 from psgdsim.testing.programs import run_program, sized, time_program
@@ -73,7 +73,7 @@ def test_hierarchical_all_reduce_gives_everyone_the_sum(group_size, ranks, size)
 @given(ranks=GROUPS, size=SIZES)
 @settings(max_examples=15)
 def test_reduce_scatter_leaves_each_its_part(collective, ranks, size):
-    results, ends = run(collective, ranks, size), offsets(size, len(ranks))
+    results, ends = run(collective, ranks, size), chunk_offsets(size, len(ranks))
     for place, rank in enumerate(ranks):
         part = total(ranks, size)[ends[place] : ends[place + 1]]
         np.testing.assert_array_equal(np.asarray(results[rank].array), part)

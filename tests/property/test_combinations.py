@@ -29,20 +29,20 @@ from survival import may_fail
 
 import psgdsim
 from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.system import budget
 from psgdsim.cli import main
 from psgdsim.report.explain import what_if
 from psgdsim.runs.results import personal
-from psgdsim.runs.retiming import is_time_free
+from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.runs.sweeps import baseline
-from psgdsim.runs.sweeps.plan import job_with
+from psgdsim.runs.sweeps.plan import job_from_settings
 from psgdsim.scenario import dump, from_dict
 from psgdsim.scenario.catalogue import FAMILY_OF_KEY
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.reading.objects import WithObjects
-from psgdsim.scenario.vocabulary import other_kinds, other_names
+from psgdsim.scenario.reading.objects import SourceWithObjects
+from psgdsim.scenario.vocabulary import key_aliases, kind_aliases
 from psgdsim.scripts.record import Wait
 from psgdsim.sim import run as engines
 from psgdsim.sim import ways
@@ -131,10 +131,10 @@ def _check_group_clock(case: Case) -> None:
     scenario = kept | SIZED | {"execution": "batched", "trace": "steps"}
     estimates = []
     try:
-        if ways.GROUP_CLOCK.obstacle(build(from_dict(scenario))):
+        if ways.GROUP_CLOCK.blocking_key(build(from_dict(scenario))):
             return
         quick = by_group_clock(scenario, estimates.append)
-    except (ScenarioError, Parted):
+    except (ScenarioError, EngineNotApplicable):
         return
     assert isinstance(quick.error, RankFailed | None), quick.error
     if not (estimates or scenario.get("faults") or scenario.get("changes")):
@@ -156,9 +156,9 @@ def _check_other_names(case: Case) -> None:
         family = FAMILIES[FAMILY_OF_KEY.get(key, key)]
         if (part := family.get(typed[key].get("kind", ""))) is not None:
             parameters = {name: value for name, value in typed[key].items() if name != "kind"}
-            kind = generator.choice([part.name.upper(), *other_kinds(part)])
-            typed[key] = {"kind": kind} | renamed(parameters, other_names(family, part))
-    assert dump(from_dict(renamed(typed, other_names()))) == dump(from_dict(case.scenario))
+            kind = generator.choice([part.name.upper(), *kind_aliases(part)])
+            typed[key] = {"kind": kind} | renamed(parameters, key_aliases(family, part))
+    assert dump(from_dict(renamed(typed, key_aliases()))) == dump(from_dict(case.scenario))
 
 
 def _check_script(case: Case) -> None:
@@ -190,7 +190,7 @@ def _check_resume(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
         return
     with monkeypatch.context() as patch:
         store_early(patch, block_rows=1, interval=1)
-        with budget.within(budget.MachineShare(0, 65)):  # begun in a large sweep, and resumed alone
+        with budget.restrict_to_share(budget.MachineShare(0, 65)):  # begun in a large sweep, and resumed alone
             stopped = case.run("resumed", interrupt, checkpoint=case.saving)
         resumed = stopped if stopped.error is None else psgdsim.resume(stopped.folder)
     _assert_same(resumed, case.plain)
@@ -211,7 +211,7 @@ def _check_retiming(case: Case) -> None:
     """If the strategy declares that time does not matter, another clock gives the same values, with or without them."""
     if "checkpoint" in case.scenario:
         return  # checkpoints need the values, so no sweep retimes such a run
-    if is_time_free(from_dict(case.scenario)) and case.plain.summary["params_sha256"] is not None:
+    if is_timing_independent(from_dict(case.scenario)) and case.plain.summary["params_sha256"] is not None:
         changes = {"compute": {"kind": "shifted_exponential", "shift": "1 us", "mean": "40 ms"}, "execution": "exact"}
         full = case.run("slower", **changes)
         if full.error is None:
@@ -301,9 +301,9 @@ def _check_python(case: Case) -> None:
     assert psgdsim.run(run.scenario, out=run).summary == run.summary
     assert re.search(f">{run.summary['bytes']['total']:,}[ <]", run._repr_html_())
     assert run.plot().has_data()
-    source = WithObjects(case.scenario, {})
-    [alone] = baseline._plan(
-        lambda setting: job_with(source, setting, "sim"), [job_with(source, {}, "sim")], 2
+    source = SourceWithObjects(case.scenario, {})
+    [alone] = baseline._plan_baselines(
+        lambda setting: job_from_settings(source, setting, "sim"), [job_from_settings(source, {}, "sim")], 2
     ).values()
     one = psgdsim.run(alone.resolved, out=case.folder / "alone")
     batch_size = case.scenario.get("batch_size") or case.scenario["global_batch_size"]
@@ -401,6 +401,6 @@ def test_a_key_has_an_effect_or_a_warning(strategy, key):
 
 
 def test_the_search_finds_a_key_that_is_ignored_without_a_warning(monkeypatch):
-    monkeypatch.setattr("psgdsim.scenario.warnings.rules.idle_keys", lambda _: ())
+    monkeypatch.setattr("psgdsim.scenario.warnings.rules.idle_key_warnings", lambda _: ())
     monkeypatch.setattr("ignored_keys.SITUATIONS", [{}])
     assert ignored_keys({"strategy": {"kind": "pa"}}, ["server_rate", "strategy.period"]) == ["server_rate"]

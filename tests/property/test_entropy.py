@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from psgdsim.base.errors import CodecError
 from psgdsim.codecs import entropy
-from psgdsim.codecs.bits import CHUNK, BitReader, BitWriter
+from psgdsim.codecs.bits import CHUNK_SIZE, BitReader, BitWriter
 from psgdsim.codecs.indices import pack_indices, unpack_indices
 from psgdsim.codecs.sparse_packing import sparse_unpack
 
@@ -49,7 +49,7 @@ def test_elias_codes_round_trip_at_the_length_of_the_codes_one_by_one(values, ah
 
 
 @pytest.mark.parametrize("largest", [40, entropy.TABLE_SIZE + 1, 2**48 - 1])
-@pytest.mark.parametrize("count", [CHUNK - 1, CHUNK, 2 * CHUNK + 3])
+@pytest.mark.parametrize("count", [CHUNK_SIZE - 1, CHUNK_SIZE, 2 * CHUNK_SIZE + 3])
 def test_many_numbers_are_coded_as_few_are(largest, count):
     """The bits of one number are spread over the planes of all; so compare with all numbers' groups, one by one."""
     values = np.geomspace(1, largest, count).astype(np.int64)

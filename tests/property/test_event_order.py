@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from simpy.events import EventPriority
 
-from psgdsim.sim.clock import Clock
+from psgdsim.sim.clock import VirtualClock
 
 DELAYS = st.sampled_from([0.0, 0.0, 0.5, 1.0, 1.0, 1e-30])
 CONSEQUENCES = st.lists(st.tuples(st.sampled_from([0, 1, 1, 1, 2]), DELAYS), max_size=3)
@@ -34,18 +34,18 @@ def order(env: simpy.Environment, plan: list[list[tuple[int, float]]]) -> list[t
 
 @given(st.lists(CONSEQUENCES, min_size=1, max_size=60))
 def test_events_happen_in_the_order_of_simpy(plan):
-    assert order(Clock(), plan) == order(simpy.Environment(), plan)
+    assert order(VirtualClock(), plan) == order(simpy.Environment(), plan)
 
 
 def test_an_event_that_fails_unheard_raises():
-    env = Clock()
+    env = VirtualClock()
     env.event().fail(ValueError("nobody waits for this"))
     with pytest.raises(ValueError, match="nobody waits for this"):
         env.run()
 
 
 def test_the_next_event_is_known_and_at_the_end_there_is_none():
-    env = Clock()
+    env = VirtualClock()
     env.timeout(2.0)
     assert (env.peek(), env.now) == (2.0, 0.0)
     env.step()

@@ -16,7 +16,7 @@ from psgdsim.cli import main
 from psgdsim.scenario import loads
 from psgdsim.scenario.yaml.writer import write
 from psgdsim.strategies import RESET, Recovery, all_reduce, elastic, register_strategy, sgp
-from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
+from psgdsim.strategies.common.elastic.worker import ElasticOptions, ElasticWorker
 from psgdsim.testing import check_strategy, search_faults
 from psgdsim.testing.faults import churn_scenario
 
@@ -35,9 +35,9 @@ def test_a_built_in_strategy_survives_every_script(kind):
 class ClaimsEarly(ElasticWorker):
     """A new member counts as healthy before the copy has arrived."""
 
-    async def copy(self, donor, receiver):
+    async def transfer_state(self, donor, receiver):
         self.step = self._view.step
-        await super().copy(donor, receiver)
+        await super().transfer_state(donor, receiver)
 
 
 class RestartsSchedule(ElasticWorker):
@@ -52,7 +52,7 @@ class RestartsSchedule(ElasticWorker):
 def _plant(name, flawed):
     def planted() -> psgdsim.strategies.Strategy:
         """Average gradients, with a flaw in the recovery."""
-        plan = Plan(all_reduce(), lambda *_: False, lambda state: (state[0], RESET))
+        plan = ElasticOptions(all_reduce(), lambda *_: False, lambda state: (state[0], RESET))
 
         async def worker(node, task):
             await flawed(node, task, plan).run()

@@ -5,7 +5,7 @@ import pytest
 
 from psgdsim.core import run_checkpoints
 from psgdsim.testing import check_strategy
-from psgdsim.testing.hand_over import _run, flaw_of_hand_over
+from psgdsim.testing.hand_over import _simulate_from, find_resume_problem
 from psgdsim.testing.schedules import RandomSchedules
 
 REMEMBERING = {"codec": {"kind": "error_feedback", "codec": {"kind": "random_k", "ratio": 0.5}}}
@@ -40,16 +40,16 @@ def test_a_flaw_is_found_out(flaw, message):
 )
 def test_it_goes_on_whatever_is_under_way(strategy, changes):
     experiment = RandomSchedules.of(strategy, 2, max_steps=7, **changes).experiment
-    assert all(node.states for node in _run(experiment, 1, {}, [1]).values())
-    assert flaw_of_hand_over(experiment, range(1, 7)) is None
+    assert all(node.states for node in _simulate_from(experiment, 1, {}, [1]).values())
+    assert find_resume_problem(experiment, range(1, 7)) is None
 
 
 def test_the_workers_of_easgd_begin_at_the_centre():
     still = {"kind": "sgd", "learning_rate": 1e-30}
     experiment = RandomSchedules.of({"kind": "easgd", "period": 1}, 2, optimizer=still).experiment
-    params, version = run_checkpoints.loads("", _run(experiment, 1, {}, [2])[2].states[2])
+    params, version = run_checkpoints.loads("", _simulate_from(experiment, 1, {}, [2])[2].states[2])
     far = {name: leaf + 100 for name, leaf in params.items()}
-    resumed = _run(experiment, 3, {2: run_checkpoints.dumps((far, version))}, [4])
+    resumed = _simulate_from(experiment, 3, {2: run_checkpoints.dumps((far, version))}, [4])
     centre, version = run_checkpoints.loads("", resumed[2].states[4])
     assert version == 8
     assert all((centre[name] == far[name]).all() for name in far)

@@ -21,11 +21,11 @@ from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
 from psgdsim.sim.network import flows as flows_module
 from psgdsim.sim.network import fluid
-from psgdsim.sim.network.batches import Aggregate
+from psgdsim.sim.network.batches import AggregateFlow
 from psgdsim.sim.network.fluid import FluidLinks
-from psgdsim.sim.network.link_stats import Series
-from psgdsim.sim.network.network import Network
-from psgdsim.sim.network.paths import Paths
+from psgdsim.sim.network.link_stats import LinkSeries
+from psgdsim.sim.network.network import SimNetwork
+from psgdsim.sim.network.paths import PathFactory
 from psgdsim.topologies import Link, Topology, star
 
 ROOT = Path(__file__).parents[2]
@@ -66,7 +66,7 @@ def naive(topology, flows, tcp):
     from psgdsim.core.network_model import tcp_model
 
     capacity = [link.bandwidth for link in topology.links]
-    paths = Paths(capacity, [link.latency for link in topology.links], tcp_model(tcp))
+    paths = PathFactory(capacity, [link.latency for link in topology.links], tcp_model(tcp))
     index = topology.hosts.index
     way = [paths.between(topology, index(src), index(dst)) for src, dst, *_ in flows]
     enters = [start + path.delay for (*_, start), path in zip(flows, way, strict=True)]
@@ -94,7 +94,7 @@ def naive(topology, flows, tcp):
 
 
 @pytest.mark.parametrize("tcp", ["none", TCP], ids=["plain", "tcp"])
-@pytest.mark.parametrize("few", [fluid.FEW, 3, 1, 10**9])
+@pytest.mark.parametrize("few", [fluid.FEW_FLOWS, 3, 1, 10**9])
 @settings(max_examples=60)
 @given(
     seed=st.integers(0, 10**6), num=st.integers(1, 90), num_hosts=st.integers(2, 9), spread=st.sampled_from([0, 0.2, 2])
@@ -102,14 +102,14 @@ def naive(topology, flows, tcp):
 def test_engine_agrees_with_a_naive_loop(tcp, few, seed, num, num_hosts, spread):
     topology = hosts(num_hosts, seed)
     flows = traffic(topology, num, seed, spread)
-    with mock.patch.object(fluid, "FEW", few):
+    with mock.patch.object(fluid, "FEW_FLOWS", few):
         got = simulate_flows(topology, flows, tcp)
     assert got == pytest.approx(naive(topology, flows, tcp), rel=1e-9, abs=1e-12)
 
 
 def test_queues_form_and_end_in_what_is_tested_here(monkeypatch):
     nums = Counter()
-    for name in ("_try_queue", "_dissolve"):
+    for name in ("_try_queue", "_dissolve_queue"):
         method = getattr(FluidLinks, name)
 
         def note(self, *arguments, method=method):
@@ -118,7 +118,7 @@ def test_queues_form_and_end_in_what_is_tested_here(monkeypatch):
             nums[len(self._queues) - before] += 1
 
         monkeypatch.setattr(FluidLinks, name, note)
-    monkeypatch.setattr(fluid, "FEW", 3)
+    monkeypatch.setattr(fluid, "FEW_FLOWS", 3)
     for seed in range(30):
         topology = hosts(6, seed)
         simulate_flows(topology, traffic(topology, 60, seed, 0.2))
@@ -165,8 +165,8 @@ def test_links_that_change_and_messages_that_are_given_up(seed, num, few):
         (rnd.uniform(0.3, 0.6), "link", rnd.randrange(10), rnd.choice([0.0, 4e6, 8e6, 2e7])) for _ in range(12)
     ] + [(rnd.uniform(0.3, 0.6), "cancel", rnd.randrange(num)) for _ in range(6)]
     env = simpy.Environment()
-    with mock.patch.object(fluid, "FEW", few):
-        network = Network(env, topology)
+    with mock.patch.object(fluid, "FEW_FLOWS", few):
+        network = SimNetwork(env, topology)
         ends, sent = [math.nan] * num, {}
 
         def send(i, src, dst, nbytes):
@@ -191,8 +191,8 @@ def test_links_that_change_and_messages_that_are_given_up(seed, num, few):
 def run_network(topology, flows, model):
     """Send messages through a run's network; return the arrivals, the network and what it carried over time."""
     env = simpy.Environment()
-    network = Network(env, topology, model)
-    series = Series(network.counters, 64)
+    network = SimNetwork(env, topology, model)
+    series = LinkSeries(network.counters, 64)
     ends = [math.nan] * len(flows)
     index = topology.hosts.index
 
@@ -242,9 +242,9 @@ def test_every_link_carries_the_bytes_sent_over_it(seed, num, model):
 class Watched(FluidLinks):
     """An engine that checks itself after every sharing."""
 
-    def share(self, now):
-        super().share(now)
-        loads = [0.0] * len(self._on)
+    def update_rates(self, now):
+        super().update_rates(now)
+        loads = [0.0] * len(self._flows_on)
         for flow in self.flows:
             for link, coefficient in zip(flow.path.links, flow.path.coefficients, strict=True):
                 loads[link] += coefficient * self.rate(flow)
@@ -256,7 +256,7 @@ class Watched(FluidLinks):
             others = {link: [rates[each] for each in self.flows if link in each.path.links] for link in flow.path.links}
             fastest = {link for link, there in others.items() if link in full and rate >= max(there) * (1 - 1e-9)}
             routes = [flow.path.links]
-            if isinstance(flow, Aggregate):
+            if isinstance(flow, AggregateFlow):
                 routes = [path.links for path in flow.paths]
             assert all(fastest & set(route) for route in routes), "a flow has no link that stops it"
 
@@ -265,7 +265,7 @@ class Watched(FluidLinks):
 @given(seed=st.integers(0, 10**6), num=st.integers(1, 90), few=st.sampled_from([3, 16]))
 def test_every_flow_is_stopped_by_a_full_link_on_which_none_is_faster(seed, num, few):
     topology = hosts(5, seed)
-    with mock.patch.object(fluid, "FEW", few), mock.patch.object(flows_module, "FluidLinks", Watched):
+    with mock.patch.object(fluid, "FEW_FLOWS", few), mock.patch.object(flows_module, "FluidLinks", Watched):
         assert len(simulate_flows(topology, traffic(topology, num, seed, 0.3))) == num
 
 

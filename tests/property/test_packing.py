@@ -110,6 +110,6 @@ def test_a_number_depends_on_its_place_and_the_key_alone():
 
 def test_rounding_at_random_goes_to_neighbours_only_and_has_the_right_mean():
     values = np.repeat(np.asarray([0.0, 0.25, 1.5, 6.99, -0.25, 7.0], np.float32), 10_000)
-    rounded = np.asarray(noise.round_at_random(values, jax.random.key(0))).reshape(6, -1)
+    rounded = np.asarray(noise.stochastic_round(values, jax.random.key(0))).reshape(6, -1)
     assert [sorted(set(row.tolist())) for row in rounded] == [[0], [0, 1], [1, 2], [6, 7], [-1, 0], [7]]
     np.testing.assert_allclose(rounded.mean(axis=1), values[::10_000], atol=0.02)

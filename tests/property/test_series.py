@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from psgdsim.core.network_model import NetworkModel
-from psgdsim.sim.network.link_stats import Series
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.link_stats import LinkSeries
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import star
 
 END = 3.0
@@ -24,7 +24,7 @@ def traffic(seed, num, model):
     """Return a clock and a network on which messages come, are given up, and links change, until `END`."""
     rnd = random.Random(seed)
     env = simpy.Environment()
-    network = Network(env, star(bandwidth=8e3, latency=rnd.choice([0.0, 0.1])).build(4), model)
+    network = SimNetwork(env, star(bandwidth=8e3, latency=rnd.choice([0.0, 0.1])).build(4), model)
 
     def at(time, action):
         env.timeout(time).callbacks.append(lambda _: action())
@@ -53,7 +53,7 @@ def traffic(seed, num, model):
 )
 def test_a_bin_holds_what_was_carried_between_its_edges(seed, num, model, num_bins):
     env, network = traffic(seed, num, model)
-    series = Series(network.counters, num_bins)
+    series = LinkSeries(network.counters, num_bins)
     while (time := env.peek()) <= END:
         if time > series.edge:
             series.advance(time)

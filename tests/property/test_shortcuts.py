@@ -23,7 +23,7 @@ from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim.collectives import meetings
 from psgdsim.sim.network import ring_model as ring
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values import numbers
+from psgdsim.sim.values import to_numpy
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies import Link, Topology
 from psgdsim.topologies.base import TopologyPart
@@ -79,14 +79,14 @@ def run(program, num, topology, network="fluid", trace="steps", execution="exact
         topology=TopologyPart(lambda _: topology, "unicast"),
     )
     simulation = Simulation(experiment)
-    simulation.cluster.link_stats.book, book = (
+    simulation.cluster.link_stats.book_traffic, book = (
         lambda traffic: (courses.append(traffic), book(traffic)),
-        simulation.cluster.link_stats.book,
+        simulation.cluster.link_stats.book_traffic,
     )
     outcome = simulation.run()
     if outcome.error is not None:
         raise outcome.error
-    return [numbers(results[rank]) for rank in range(num)], outcome, len(courses)
+    return [to_numpy(results[rank]) for rank in range(num)], outcome, len(courses)
 
 
 def sums(num, length, seed, dtype="float32", num_sums=2, max_rows=20, operation=collectives.ring_all_reduce):

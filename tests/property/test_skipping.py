@@ -17,7 +17,7 @@ from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.values.shapes import ShapeBackend
 
 BASE = {
     "name": "skipping",
@@ -90,7 +90,7 @@ def _numbers(outcome: Outcome, first_row: int) -> Any:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("PSGDSIM_SKIPPING_RUNS", "8"))))
 def test_the_results_are_those_of_simulating_every_event(seed):
-    experiment, shapes = build(from_dict(_draw(seed))), Shapes()
+    experiment, shapes = build(from_dict(_draw(seed))), ShapeBackend()
     full, steps, off = (
         Simulation(
             replace(experiment, scenario=experiment.scenario.model_copy(update={"trace": level})), values=shapes
@@ -102,7 +102,7 @@ def test_the_results_are_those_of_simulating_every_event(seed):
 
 
 def _num_events(**changes: Any) -> int:
-    simulation = Simulation(build(from_dict(BASE | {"trace": "off"} | changes)), values=Shapes())
+    simulation = Simulation(build(from_dict(BASE | {"trace": "off"} | changes)), values=ShapeBackend())
     assert simulation.run(keeps_series=False).error is None
     return next(simulation.env._eid)
 

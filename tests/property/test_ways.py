@@ -83,7 +83,7 @@ USED = {
 }
 """For each way that can be switched off, a strategy that must use it."""
 
-_applies = ways.Way.applies
+_applies = ways.FastPath.applies
 
 
 def grid(*disturbances: str, without: tuple[str, ...] = ()) -> Any:
@@ -97,18 +97,18 @@ def grid(*disturbances: str, without: tuple[str, ...] = ()) -> Any:
 @pytest.fixture(autouse=True)
 def _any_way_pays_off(monkeypatch, tmp_path):
     monkeypatch.setattr(engines, "pays_off", lambda *_: True)
-    monkeypatch.setattr(side_by_side, "LEAST_VALUES", 0)
-    monkeypatch.setattr(side_by_side, "own_cores", lambda: 2)
+    monkeypatch.setattr(side_by_side, "MIN_PARALLEL_VALUES", 0)
+    monkeypatch.setattr(side_by_side, "core_budget", lambda: 2)
     monkeypatch.chdir(tmp_path)
     Path("outages.csv").write_text(OUTAGES, encoding="utf-8")
 
 
-def simulated(scenario: dict[str, Any], *, only: set[ways.Way] | None = None, run: Any = engines.run_sim) -> Any:
+def simulated(scenario: dict[str, Any], *, only: set[ways.FastPath] | None = None, run: Any = engines.run_sim) -> Any:
     """Return the summary of a run, with its outcome; of the ways that can be switched off, it may use `only` these."""
     off = set() if only is None else USED.keys() - only
     experiment = build(from_dict(scenario))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ways.Way, "applies", lambda way, given: way not in off and _applies(way, given))
+        patch.setattr(ways.FastPath, "applies", lambda way, given: way not in off and _applies(way, given))
         outcome = run(experiment)
     summary = summarize(experiment, "sim", outcome, 0.0)
     assert summary["status"] == "completed", summary["error"]

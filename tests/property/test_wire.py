@@ -116,7 +116,7 @@ def test_every_flipped_bit_is_refused(payload, data):
 @settings(max_examples=300)
 @given(st.binary(max_size=80), st.binary(max_size=40))
 def test_noise_under_a_true_checksum_is_a_payload_or_refused(spec, body):
-    header = wire.Header(wire.MESSAGE, 1, 0, 0, len(spec), len(body), 0, "")
+    header = wire.FrameHeader(wire.MESSAGE, 1, 0, 0, len(spec), len(body), 0, "")
     frame = header.pack(header.compute_checksum(spec, body)) + spec + body
     try:
         _, payload = wire.unpack_frame(frame)

@@ -19,7 +19,7 @@ import numpy as np
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.base.system import signals
-from psgdsim.core.metrics.measures import Measures
+from psgdsim.core.metrics.measures import MetricSet
 from psgdsim.core.node import Kernel
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.core.trace import RankLog
@@ -76,7 +76,7 @@ async def disagrees(node, task):
 
 async def dies(node, task):
     async def act():
-        signals.die_of(signals.KILL)
+        signals.exit_by_signal(signals.KILL)
 
     await _at_step_3(node, task, act)
 
@@ -175,7 +175,7 @@ def build(text):
             backward=SimpleNamespace(leaf_nbytes=[PAYLOAD.nbytes]),
             schedule=schedule,
             evaluator=evaluator,
-            measures=Measures(),
+            measures=MetricSet(),
             steps=lambda: itertools.count(1),
             first_step=1,
         ),

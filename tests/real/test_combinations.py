@@ -19,7 +19,7 @@ from patience import HEARTBEAT_TIMEOUT
 
 import psgdsim
 from psgdsim.core import run_checkpoints
-from psgdsim.runs.retiming import is_time_free
+from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.scenario import from_dict
 
 pytestmark = pytest.mark.real
@@ -32,7 +32,9 @@ def has_a_twin(scenario: dict[str, Any]) -> bool:
     if NOT_FOR_TWINS & scenario.keys() or not is_accepted(scenario):
         return False
     resolved = from_dict(scenario)
-    return resolved.model.build().has_values and resolved.strategy.build().is_lock_step and is_time_free(resolved)
+    return (
+        resolved.model.build().has_values and resolved.strategy.build().is_lock_step and is_timing_independent(resolved)
+    )
 
 
 def is_for_an_engine(scenario: dict[str, Any]) -> bool:

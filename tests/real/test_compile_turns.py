@@ -15,8 +15,8 @@ from psgdsim.real.worker import compile_turns
 
 COMPILER = """
 import os, pathlib, sys
-from psgdsim.real.worker.compile_turns import Turns
-Turns(pathlib.Path(sys.argv[1]), os.open(sys.argv[1] + "/lock", os.O_RDWR | os.O_CREAT)).take("program")
+from psgdsim.real.worker.compile_turns import CompileLocks
+CompileLocks(pathlib.Path(sys.argv[1]), os.open(sys.argv[1] + "/lock", os.O_RDWR | os.O_CREAT)).acquire("program")
 print(flush=True)
 input()
 """
@@ -48,10 +48,10 @@ def pauses_of(keys, folder, monkeypatch, meanwhile=lambda: None):
     clock = SimpleNamespace(perf_counter=lambda: half * len(pauses), sleep=lambda _: pauses.append(meanwhile()))
     monkeypatch.setattr(compile_turns, "time", clock)
     with (folder / "lock").open("r+") as file:
-        turns, counts = compile_turns.Turns(folder, file.fileno()), []
+        turns, counts = compile_turns.CompileLocks(folder, file.fileno()), []
         for key in keys:
             before = len(pauses)
-            turns.take(key)
+            turns.acquire(key)
             counts.append(len(pauses) - before)
     return counts
 

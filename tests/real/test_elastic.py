@@ -40,7 +40,7 @@ def test_a_run_resumes_across_changes_of_membership(tmp_path):
 )
 def test_a_silent_worker_is_replaced_and_a_slow_copy_starves_no_heartbeat(fault, emulate, tmp_path):
     """The copy takes 6 s, longer than the timeout; on the kernel's links, heartbeats queue behind it."""
-    if emulate == "kernel" and (missing := namespaces.missing()):
+    if emulate == "kernel" and (missing := namespaces.missing_requirement()):
         pytest.skip(f"needs {missing}")
     given = scenario(
         spec("local_sgd", on_peer_loss="wait", period=2),

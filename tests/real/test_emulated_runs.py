@@ -58,7 +58,7 @@ def test_a_rank_dies_and_comes_back_as_scripted(tiny, tmp_path):
 
 
 def test_the_kernels_links_have_their_rate_and_their_latency(tiny, tmp_path):
-    if missing := namespaces.missing():
+    if missing := namespaces.missing_requirement():
         pytest.skip(f"needs {missing}")
     tiny["topology"] = {"kind": "star", "bandwidth": "8 Mbit/s", "latency": "50 ms"}
     run = psgdsim.run(tiny | SMALL, mode="real", out=tmp_path / "run", overrides="real.emulate=kernel")

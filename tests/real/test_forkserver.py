@@ -163,7 +163,7 @@ def test_a_template_that_is_kept_serves_one_run_after_the_other(programs, monkey
 
     first, second = [], []
     with kept_template():
-        origin = f"[0] {forks._kept.process.pid}"
+        origin = f"[0] {forks._shared_server.process.pid}"
         assert [run(command)[1] for _ in range(2)] == [[origin]] * 2
         asyncio.run(two_at_once())
         assert first == [origin] != second
@@ -182,7 +182,7 @@ def test_a_run_that_ends_before_its_processes_do_leaves_none(programs):
         return process
 
     with kept_template():
-        origin = forks._kept.process
+        origin = forks._shared_server.process
         assert asyncio.run(main()) is origin
         assert origin.returncode == -signal.SIGKILL
 
@@ -200,8 +200,8 @@ def test_a_system_that_has_no_process_left_says_so(monkeypatch):
 
 
 def test_only_programs_of_this_interpreter_are_forked():
-    assert launch._is_to_be_forked([sys.executable, "-m", "psgdsim", "worker"])
-    assert launch._is_to_be_forked([sys.executable, "file.py"])
-    assert not launch._is_to_be_forked([sys.executable, "-u", "file.py"])
-    assert not launch._is_to_be_forked([sys.executable])
-    assert not launch._is_to_be_forked(["ssh", "host"])
+    assert launch._can_fork([sys.executable, "-m", "psgdsim", "worker"])
+    assert launch._can_fork([sys.executable, "file.py"])
+    assert not launch._can_fork([sys.executable, "-u", "file.py"])
+    assert not launch._can_fork([sys.executable])
+    assert not launch._can_fork(["ssh", "host"])

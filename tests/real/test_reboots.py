@@ -83,8 +83,8 @@ def machines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machines:
     (tmp_path / "ssh").chmod(0o755)
     (tmp_path / "hosts.yaml").write_text(HOSTS)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr(reboots, "PAUSES", [0.05])
-    monkeypatch.setattr(rendezvous, "LAST_CALL", 0.0)
+    monkeypatch.setattr(reboots, "RETRY_INTERVALS", [0.05])
+    monkeypatch.setattr(rendezvous, "LAST_CALL_TIMEOUT", 0.0)
     return Machines(tmp_path)
 
 

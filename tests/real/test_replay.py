@@ -66,7 +66,7 @@ def test_a_divergence_names_update_rank_and_array(copy):
     entries = list(record_format.read(path))
     _, *updates = [entry for entry in entries if entry.call == "compute" and len(entry.answer) == 4]
     updates[6].answer[1] ^= 1
-    path.write_bytes(record_format.chunk(entries))
+    path.write_bytes(record_format.encode_chunk(entries))
     with pytest.raises(Divergence, match=r"at rank 2, step 4: update 7 of kernel 'apply', array params/.*weight: exp"):
         psgdsim.replay(copy)
 
@@ -76,7 +76,7 @@ def test_without_hashes_it_names_the_message(copy):
         entries = list(record_format.read(path))
         for entry in entries:
             entry.answer = None if entry.call == "compute" else entry.answer
-        path.write_bytes(record_format.chunk(entries))
+        path.write_bytes(record_format.encode_chunk(entries))
     change(copy, "optimizer.learning_rate=0.2")
     with pytest.raises(Divergence, match="message 'pull' from rank 2 has another checksum"):
         psgdsim.replay(copy)
@@ -85,7 +85,9 @@ def test_without_hashes_it_names_the_message(copy):
 def test_another_program_is_found_out(copy):
     change(copy, "strategy={kind: lag}")
     path = record_format.files(copy)[2, 1]
-    path.write_bytes(record_format.chunk([next(record_format.read(path))]))  # or the server might be first to differ
+    path.write_bytes(
+        record_format.encode_chunk([next(record_format.read(path))])
+    )  # or the server might be first to differ
     with pytest.raises(Divergence, match="step 1: the program takes another way: expected send; got compute 'init'"):
         psgdsim.replay(copy)
 
@@ -96,7 +98,11 @@ def test_another_program_is_found_out(copy):
         (0, lambda data: data[:20] + bytes([data[20] ^ 1]) + data[21:], "rank-0.1.bin: damaged after byte 0"),
         (0, lambda data: data[: len(data) // 2], r"expected step 20; the record ends after step \d+: it lacks how"),
         (2, lambda _: b"", "nothing of rank 2, which leads the run"),
-        (2, lambda _: record_format.chunk([record_format.Entry("begin", 0, 0.0, [99, 1])]), "expected format 1"),
+        (
+            2,
+            lambda _: record_format.encode_chunk([record_format.RecordEntry("begin", 0, 0.0, [99, 1])]),
+            "expected format 1",
+        ),
     ],
 )
 def test_a_damaged_record_is_refused(copy, rank, damage, message):

@@ -66,7 +66,7 @@ class Cluster:
 
 @pytest.fixture
 def cluster(bin_folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr(rendezvous, "LAST_CALL", 60.0)
+    monkeypatch.setattr(rendezvous, "LAST_CALL_TIMEOUT", 60.0)
     welcome = messages.Welcome
     monkeypatch.setattr(messages, "Welcome", lambda **entries: welcome(**entries | {"folder": None}))  # no shared disk
     made = Cluster(bin_folder / "psgdsim", tmp_path / "run")
@@ -92,7 +92,7 @@ def test_workers_leave_after_notices_until_none_is_left_and_two_new_ones_lose_no
         assert psgdsim.load_run(cluster.folder).summary["stage"].startswith("paused")
         cluster.start(2)
         yield "waiting for 2 more"
-        monkeypatch.setattr(rendezvous, "LAST_CALL", 0.0)
+        monkeypatch.setattr(rendezvous, "LAST_CALL_TIMEOUT", 0.0)
         yield "^training"
         yield 3
         for worker in cluster.workers[4:]:

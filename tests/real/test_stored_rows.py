@@ -78,7 +78,7 @@ def test_a_kill_of_the_coordinator_leaves_a_row_for_each_update_and_evaluation(t
             time.sleep(0.1)
         finally:
             process.kill()
-    state, _ = last_steps.gather(folder, last_checkpoint(folder))
+    state, _ = last_steps.merge_into_checkpoint(folder, last_checkpoint(folder))
     run = psgdsim.resume(folder, overrides={"max_steps": state.step + 5})
     steps = list(range(1, state.step + 6))
     assert run.evals["step"][run.evals["step"] > 0].tolist() == steps

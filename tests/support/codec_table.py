@@ -16,7 +16,7 @@ import numpy as np
 
 from psgdsim import codecs
 from psgdsim.base import trees
-from psgdsim.cli.verify.checks import Check, at_most, compare
+from psgdsim.cli.verify.checks import VerifyResult, at_most, compare
 from psgdsim.cli.verify.codecs import decode_many
 from psgdsim.codecs import Codec, cast, error_feedback, identity, top_k
 from psgdsim.codecs.shapes import check_functions
@@ -327,7 +327,7 @@ SIZES = (1, 2, 3, 20, 1001)
 """Lengths of vectors whose messages are measured."""
 
 
-def check_row(row: CodecRow) -> Iterator[Check]:
+def check_row(row: CodecRow) -> Iterator[VerifyResult]:
     """Check what one row of the table promises.
 
     Args:
@@ -363,7 +363,7 @@ def examples(size: int = DIM) -> dict[str, np.ndarray]:
     return {name: vector.astype(np.float32) for name, vector in vectors.items()}
 
 
-def check_bits(row: CodecRow, codec: Codec) -> Check:
+def check_bits(row: CodecRow, codec: Codec) -> VerifyResult:
     """Compare the sizes of messages with the stated ones, for the lengths in `SIZES`."""
     got = []
     for size in SIZES:
@@ -372,25 +372,25 @@ def check_bits(row: CodecRow, codec: Codec) -> Check:
         got.append(8 * wire.tensor_nbytes(payload))
     sizes = ", ".join(map(str, SIZES))
     expected = " ".join(str(row.bits(size)) for size in SIZES)
-    return Check(f"{row.label}: bits of {sizes} values", expected, " ".join(map(str, got)), "its docstring")
+    return VerifyResult(f"{row.label}: bits of {sizes} values", expected, " ".join(map(str, got)), "its docstring")
 
 
-def check_odd_arrays(row: CodecRow, codec: Codec) -> Check:
+def check_odd_arrays(row: CodecRow, codec: Codec) -> VerifyResult:
     """Check that arrays without values, and single numbers, cross the wire and come back in their shapes."""
     nothing, number, few = (np.full(shape, 0.5, np.float32) for shape in ((0, 4), (), (2, 3)))
     check_functions(codec, [nothing])
     update = {"nothing": nothing, "number": number, "few": few}
     state = jax.jit(codec.init)(update)
-    payload: Any = trees.numbers(jax.jit(codec.encode)(update, state, jax.random.key(0))[0])
+    payload: Any = trees.to_host(jax.jit(codec.encode)(update, state, jax.random.key(0))[0])
     _, received = wire.unpack_frame(wire.pack(payload if codec.pack is None else codec.pack(payload, update)))
     unpacked = received if codec.unpack is None else codec.unpack(received, update)
     decoded = jax.jit(codec.decode)(unpacked, state, update)[0]
     got = trees.shapes(decoded) if _is_finite(decoded) else "not finite"
     name = f"{row.label}: an array without values, a single number, and a matrix"
-    return Check(name, str(trees.shapes(update)), str(got), "as they were")
+    return VerifyResult(name, str(trees.shapes(update)), str(got), "as they were")
 
 
-def check_alone(row: CodecRow, codec: Codec) -> Check:
+def check_alone(row: CodecRow, codec: Codec) -> VerifyResult:
     """Compare what a rank codes by itself with what it codes among others, as simulations of many ranks do it."""
     vector = examples()["normal"].reshape(row.shape(DIM))
     among_others = np.asarray(decode_many(codec, vector, 8))[0]
@@ -404,7 +404,7 @@ def _is_finite(tree: Any) -> bool:
     return all(np.isfinite(leaf).all() for leaf in jax.tree.leaves(tree))
 
 
-def check_packed_bits(row: CodecRow, codec: Codec, bound: Callable[[np.ndarray], int]) -> Check:
+def check_packed_bits(row: CodecRow, codec: Codec, bound: Callable[[np.ndarray], int]) -> VerifyResult:
     """Compare the sizes of packed messages with what they take at most, for a short Gaussian vector and a long one.
 
     Args:
@@ -416,12 +416,12 @@ def check_packed_bits(row: CodecRow, codec: Codec, bound: Callable[[np.ndarray],
     for size in SIZES[-2:]:
         vector = examples(size)["normal"]
         payload, _ = codec.encode(vector, codec.init(vector), jax.random.key(0))
-        packed: Any = codec.pack and codec.pack(trees.numbers(payload), vector)
+        packed: Any = codec.pack and codec.pack(trees.to_host(payload), vector)
         worst = max(worst, 8 * wire.tensor_nbytes(packed) - bound(vector))
     return at_most(f"{row.label}: packed bits, less the bound", 0, worst, "its docstring")
 
 
-def check_unbiased(row: CodecRow, codec: Codec, omega: float) -> Iterator[Check]:
+def check_unbiased(row: CodecRow, codec: Codec, omega: float) -> Iterator[VerifyResult]:
     """Compare the mean and the variance over many keys with an unbiased codec's.
 
     Args:
@@ -452,7 +452,7 @@ def z_score(errors: np.ndarray, vector: np.ndarray) -> float:
     return float(np.max(np.abs(errors.mean(axis=0)) / (deviation + rounding + once)))
 
 
-def check_contraction(row: CodecRow, codec: Codec, delta: float) -> Check:
+def check_contraction(row: CodecRow, codec: Codec, delta: float) -> VerifyResult:
     """Compare the error of a codec with the bound of a contraction, for all examples."""
     worst = 0.0
     for vector in examples().values():
@@ -462,7 +462,7 @@ def check_contraction(row: CodecRow, codec: Codec, delta: float) -> Check:
     return at_most(f"{row.label}: error / ||x||^2", 1 - delta + 1e-6, worst, "C(delta), less 5 standard errors")
 
 
-def check_symmetries(row: CodecRow, codec: Codec) -> Iterator[Check]:
+def check_symmetries(row: CodecRow, codec: Codec) -> Iterator[VerifyResult]:
     """Check that the codec is odd and scales with its update, where its row says so."""
     normal = examples()["normal"]
     with_zeros = np.where(np.arange(DIM) % 3 == 0, np.float32(0), normal)
@@ -472,7 +472,7 @@ def check_symmetries(row: CodecRow, codec: Codec) -> Iterator[Check]:
         yield check._replace(name=f"{check.name}, some of x are 0")
 
 
-def _symmetries(row: CodecRow, codec: Codec, vector: np.ndarray, factors: dict[float, bool]) -> Iterator[Check]:
+def _symmetries(row: CodecRow, codec: Codec, vector: np.ndarray, factors: dict[float, bool]) -> Iterator[VerifyResult]:
     """Check that a vector times each factor that is promised decodes to what it decodes to times the factor."""
     update = vector.reshape(row.shape(vector.size))
     decoded = np.asarray(decode_many(codec, update, 8))

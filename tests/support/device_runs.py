@@ -18,9 +18,9 @@ from psgdsim.core.trace import Outcome, RankLog
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.sim.values import numbers
-from psgdsim.sim.values.chains import Pending
-from psgdsim.sim.values.vectorized import VectorizedValues
+from psgdsim.sim.values import to_numpy
+from psgdsim.sim.values.chains import ChainedValue
+from psgdsim.sim.values.vectorized import VectorizedBackend
 
 TOP_K = {"kind": "error_feedback", "codec": {"kind": "top_k", "ratio": 0.25}}
 RUNS: dict[str, dict[str, Any]] = {
@@ -77,7 +77,7 @@ def one_by_one(name: str) -> dict[str, Any]:
     with mock.patch.object(RankLog, "record", lambda log, row: (found.update({log.rank: row}), record(log, row))):
         outcome = outcome_of(name, "exact")
     losses = [row["loss"] for _, row in sorted(found.items()) if "loss" in row]
-    arrays = [loss._array if isinstance(loss, Pending) else loss.array for loss in losses]
+    arrays = [loss._array if isinstance(loss, ChainedValue) else loss.array for loss in losses]
     return {
         "results": [trees.digest(outcome.models), outcome.time],
         "devices": [each.device.id for each in arrays],
@@ -87,14 +87,14 @@ def one_by_one(name: str) -> dict[str, Any]:
 
 def places() -> dict[str, Any]:
     """Compute what all ranks have, and its sum; return where they are, and what they are."""
-    values = VectorizedValues(NUM)
+    values = VectorizedBackend(NUM)
     rows = values.call(GRADIENT, (np.float32(1), PerRank(np.arange(NUM, dtype=np.float32))))
     total = values.call(SUM, ([1.0] * NUM, Each(rows, NUM)))
     return {
         "rows per device": {str(shard.device.id): shard.data.shape[0] for shard in rows.array.addressable_shards},
         "devices of the total": len(total.array.devices()),
         "numbers": rows.numbers.tolist(),
-        "sum": float(numbers(total)),
+        "sum": float(to_numpy(total)),
     }
 
 

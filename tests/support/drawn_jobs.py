@@ -15,9 +15,9 @@ from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.arrays.exactness import OnEstimate
-from psgdsim.sim.arrays.run import ArrayRun
+from psgdsim.sim.arrays.run import GroupClockRun
 from psgdsim.sim.simulation import Simulation
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.values.shapes import ShapeBackend
 
 CHUNKS = {"channels": 2, "chunk": "256 KiB"}
 STRATEGIES: dict[str, dict[str, Any]] = {
@@ -168,12 +168,12 @@ def job(seed: int, num: int, **chosen: str) -> tuple[dict[str, str], dict[str, A
 def by_messages(scenario: dict[str, Any], *, has_shortcuts: bool = False) -> Outcome:
     """Return the outcome of every rank's program, with every message."""
     experiment = build(from_dict(scenario))
-    return Simulation(experiment, values=Shapes(), has_shortcuts=has_shortcuts, may_skip=False).run()
+    return Simulation(experiment, values=ShapeBackend(), has_shortcuts=has_shortcuts, may_skip=False).run()
 
 
 def by_group_clock(scenario: dict[str, Any], on_estimate: OnEstimate = lambda _: None) -> Outcome:
     """Return the outcome on the group clock, with estimates for any number of ranks."""
-    return ArrayRun(build(from_dict(scenario)), on_estimate=on_estimate).run()
+    return GroupClockRun(build(from_dict(scenario)), on_estimate=on_estimate).run()
 
 
 def print_errors(num_ranks: int, num_jobs: int) -> None:

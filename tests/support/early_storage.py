@@ -10,7 +10,7 @@ from psgdsim.sim.recovery import row_archive
 
 def store_early(monkeypatch: pytest.MonkeyPatch, block_rows: int = 3, interval: int = 5) -> None:
     monkeypatch.setattr(row_series, "BLOCK_ROWS", block_rows)
-    monkeypatch.setattr(row_archive, "NUM_KEPT", 2)
-    monkeypatch.setattr(losses, "MAX_HELD", 5 * interval)
+    monkeypatch.setattr(row_archive, "NUM_RECENT_ROWS", 2)
+    monkeypatch.setattr(losses, "MAX_INLINE_UPDATES", 5 * interval)
     for module in (row_archive, arrivals_first):
         monkeypatch.setattr(module, "INTERVAL", interval)

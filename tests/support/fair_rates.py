@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
 
-from psgdsim.sim.network.max_min import Floats, levels
+from psgdsim.sim.network.max_min import Floats, fair_levels
 
 
 def maxmin(
@@ -38,5 +38,5 @@ def maxmin(
     flow = np.repeat(np.arange(num_flows), [len(load) for load in loads])
     link = np.array([link for load in loads for link in load], np.int64)
     coefficient = np.array([each for load in loads for each in load.values()], float)
-    level = levels(np.asarray(capacities, float), flow, link, coefficient / penalty[flow], bound * penalty)
+    level = fair_levels(np.asarray(capacities, float), flow, link, coefficient / penalty[flow], bound * penalty)
     return level / penalty

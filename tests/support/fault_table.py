@@ -39,7 +39,12 @@ ELASTIC: Final = {
 }
 STAGES: Final = ("joining", "warm-up", "training", "evaluation", "reporting")
 FAULTS: Final = ("kill", "freeze", "cut")
-BEGINS: Final = {"Welcome": "warm-up", "Start": "training", "Evaluate": "evaluation", "Collect": "reporting"}
+BEGINS: Final = {
+    "Welcome": "warm-up",
+    "StartTraining": "training",
+    "EvalRequest": "evaluation",
+    "CollectResults": "reporting",
+}
 """The message of the coordinator with which a stage begins."""
 
 HEARTBEAT_TIMEOUT: Final = 4.0
@@ -127,7 +132,7 @@ class Stop:
         from psgdsim.real.coordinator.supervisor import Supervisor
         from psgdsim.real.launchers.launch import Child, Launcher
 
-        start, send_all, check = Launcher.start, Membership.send_all, Supervisor.check
+        start, send_all, check = Launcher.start, Membership.send_all, Supervisor.handle_event
 
         async def start_and_stop(launcher: Launcher, number: int, *rest: Any) -> Child:
             child = await start(launcher, number, *rest)
@@ -142,7 +147,7 @@ class Stop:
 
         async def check_and_stop(supervisor: Supervisor, event: Any) -> None:
             await check(supervisor, event)
-            if type(getattr(event, "message", None)).__name__ == "Evaluated":
+            if type(getattr(event, "message", None)).__name__ == "EvalResult":
                 self._reach("evaluation")
 
         replaced = {

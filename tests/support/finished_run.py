@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base.io.csv_files import plain_text
+from psgdsim.base.io.csv_files import rows_to_csv
 from psgdsim.core.columns import STEP_COLUMNS
 from psgdsim.runs.results.summary import EVAL_COLUMNS
 
@@ -39,8 +39,8 @@ def write_run(folder: Path, **summary: Any) -> Path:
     links = "name,nbytes,utilisation,queue_mean,queue_max\nhost0.up,300,0.5,0,1\n"
     texts = {
         "scenario.yaml": SCENARIO,
-        "steps.csv": plain_text(STEP_COLUMNS, STEPS),
-        "evals.csv": plain_text(EVAL_COLUMNS, EVALS),
+        "steps.csv": rows_to_csv(STEP_COLUMNS, STEPS),
+        "evals.csv": rows_to_csv(EVAL_COLUMNS, EVALS),
         "links.csv": links,
         "link_series.csv": "start,end,name,nbytes,utilisation\n0.0,3.1,host0.up,300,0.5\n",
         "summary.json": json.dumps({**SUMMARY, **summary}),

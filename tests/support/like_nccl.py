@@ -7,14 +7,14 @@ import threading
 import numpy as np
 
 from psgdsim import collectives
-from psgdsim.real.engine.backends import Backend
-from psgdsim.real.engine.groups import Group
+from psgdsim.real.engine.backends import ProcessGroupBackend
+from psgdsim.real.engine.groups import ThreadedProcessGroup
 from psgdsim.strategies import Strategy, register_strategy
 
 GPU = threading.Lock()
 
 
-def call_alone(group, call, original=Group._call):
+def call_alone(group, call, original=ThreadedProcessGroup._call):
     assert GPU.acquire(blocking=False), "two groups use the GPU at once"
     try:
         return original(group, call)
@@ -23,9 +23,9 @@ def call_alone(group, call, original=Group._call):
 
 
 if "PSGDSIM_RANK" in os.environ:
-    Backend.needs_common_order = True
-    Backend.exclusive_device = lambda _: f"GPU {int(os.environ['PSGDSIM_RANK']) % 3}"
-    Group._call = call_alone
+    ProcessGroupBackend.needs_common_order = True
+    ProcessGroupBackend.exclusive_device = lambda _: f"GPU {int(os.environ['PSGDSIM_RANK']) % 3}"
+    ThreadedProcessGroup._call = call_alone
 
 
 @register_strategy("overlapping_groups")

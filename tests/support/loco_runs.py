@@ -8,7 +8,7 @@ from typing import Any
 import jax
 import numpy as np
 
-from psgdsim.cli.verify.checks import Check, at_most
+from psgdsim.cli.verify.checks import VerifyResult, at_most
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.training import run_scenario
@@ -75,7 +75,7 @@ def local_steps(params: np.ndarray, worker: int, done: int, num: int) -> np.ndar
     return params
 
 
-def agreement(name: str, one: np.ndarray, other: np.ndarray, source: str) -> Check:
+def agreement(name: str, one: np.ndarray, other: np.ndarray, source: str) -> VerifyResult:
     """Compare two models, but for the rounding of float32."""
     assert np.abs(one - start()).max() > 0.01
     return at_most(

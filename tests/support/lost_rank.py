@@ -15,7 +15,7 @@ async def _wait_and_die(node):
     node.spawn(_wait(node))
     for _ in range(node.world_size - 1):  # what a rank has not read when it is told of a loss is lost, too
         await node.recv(tag="heard")
-    signals.die_of(signals.KILL)
+    signals.exit_by_signal(signals.KILL)
 
 
 if "PSGDSIM_RANK" in os.environ:  # the coordinator imports plugins too, and is the process of later tests

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from psgdsim.base.xla import host_arrays
-from psgdsim.base.xla.blocks import BLOCKS
+from psgdsim.base.xla.blocks import BUFFER_POOL
 from psgdsim.real import last_steps
 from psgdsim.real.control import parcels
 from psgdsim.real.worker import checkpoints
 
-if BLOCKS.is_on:  # only in a rank; the process of the tests keeps its limits
+if BUFFER_POOL.is_enabled:  # only in a rank; the process of the tests keeps its limits
     host_arrays.MIN_NBYTES = 16
     parcels.ENCLOSED_NBYTES = 0
     last_steps.LARGE_NBYTES = 0

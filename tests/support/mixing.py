@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import numpy as np
 
-from psgdsim.strategies.gossip.graphs import Mixing
+from psgdsim.strategies.gossip.graphs import MixingWeights
 
 
-def second_eigenvalue(rows: Mixing) -> float:
+def second_eigenvalue(rows: MixingWeights) -> float:
     """Return the second largest absolute eigenvalue of symmetric weights; 1 minus that is the spectral gap.
 
     In each round of mixing, the distance of all ranks from their mean shrinks by this factor at least.

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 
 from pydantic import Field
 
-from psgdsim.base.errors import PeerLost, RecvTimeout, nearest
+from psgdsim.base.errors import PeerLost, RecvTimeout, name_hint
 from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
@@ -542,7 +542,7 @@ def loss_law(law: str) -> Strategy:
         law: a name in `LOSS_LAWS`.
     """
     if law not in LOSS_LAWS:
-        raise ValueError(f"law: no law is called {law!r}; {nearest(law, LOSS_LAWS)}")
+        raise ValueError(f"law: no law is called {law!r}; {name_hint(law, LOSS_LAWS)}")
 
     async def worker(node: Node, task: Task) -> None:
         state = await node.compute(task.init, 0, None)
@@ -575,7 +575,7 @@ def node_law(law: str = "all", num_servers: Annotated[int, Field(ge=0, le=8)] = 
         num_servers: how many servers there are besides the workers.
     """
     if law not in LAWS and law != "all":
-        raise ValueError(f"law: no law is called {law!r}; {nearest(law, [*LAWS, 'all'])}")
+        raise ValueError(f"law: no law is called {law!r}; {name_hint(law, [*LAWS, 'all'])}")
     names = list(LAWS) if law == "all" else [law]
 
     async def worker(node: Node, task: Task) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from psgdsim.scenario.parts import reloading
-from psgdsim.scenario.parts.families import BY_NAME, registered_parts
+from psgdsim.scenario.parts.families import FAMILY_BY_NAME, registered_parts
 
 CODEC = """
 from psgdsim.codecs import Codec, leafwise, register_codec, stateless
@@ -57,7 +57,7 @@ def workspace(folder: Path) -> Iterator[None]:
         del sys.modules[name]
     for part in set(registered_parts()) - before:
         if part.name.startswith("own_"):
-            BY_NAME[part.family].forget(part.name)
+            FAMILY_BY_NAME[part.family].unregister(part.name)
 
 
 def write(**modules: str) -> None:

@@ -7,8 +7,8 @@ from typing import Any
 
 from psgdsim.real.coordinator.group import ProcessGroup
 from psgdsim.real.coordinator.members import Member
-from psgdsim.real.coordinator.membership import Layout
-from psgdsim.real.net.handshake import Role
+from psgdsim.real.coordinator.membership import ProcessLayout
+from psgdsim.real.net.handshake import ConnectionRole
 
 SETTINGS = SimpleNamespace(
     processes="manual",
@@ -36,12 +36,12 @@ class QuietChannel:
 
 
 def member(rank: int, **options: Any) -> Member:
-    return Member(Role.WORKER, rank, QuietChannel(), ("127.0.0.1", 1), f"10.0.0.{rank} (m{rank})", **options)  # type: ignore[arg-type]
+    return Member(ConnectionRole.WORKER, rank, QuietChannel(), ("127.0.0.1", 1), f"10.0.0.{rank} (m{rank})", **options)  # type: ignore[arg-type]
 
 
 def group(num_workers: int, num_servers: int = 0, *, num_joined: int | None = None) -> ProcessGroup:
     """Return a group that all ranks, or the first `num_joined`, have joined."""
-    made = ProcessGroup(Layout(num_workers, SETTINGS, num_servers), token="", on_heartbeat=print)
+    made = ProcessGroup(ProcessLayout(num_workers, SETTINGS, num_servers), token="", on_heartbeat=print)
     for rank in range(num_workers + num_servers if num_joined is None else num_joined):
         made.membership.workers[rank] = member(rank, is_server=rank >= num_workers)
     return made

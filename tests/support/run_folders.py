@@ -7,8 +7,8 @@ from typing import Any
 
 from psgdsim import RunResult, scenario
 from psgdsim.runs.execute import execute, prepare
-from psgdsim.runs.folder import Start
-from psgdsim.runs.head_start import HeadStart, TaskCache
+from psgdsim.runs.folder import RunStart
+from psgdsim.runs.head_start import ReusedRun, TaskCache
 
 OWN_KEYS = ("wall_s", "compile_s", "values_from", "ways")
 
@@ -16,7 +16,7 @@ OWN_KEYS = ("wall_s", "compile_s", "values_from", "ways")
 def retimed(settings: dict[str, Any], source: Path, out: Path, cache: TaskCache | None = None) -> RunResult:
     """Run a scenario as a sweep does when the run in `source` differs from it only in its clock."""
     resolved, written = scenario.read_as_written(settings)
-    start = Start(written, head_start=HeadStart(source), cache=cache)
+    start = RunStart(written, reused_run=ReusedRun(source), cache=cache)
     with prepare(resolved, "sim", start) as prepared:
         return execute(prepared, out, start)
 

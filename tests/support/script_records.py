@@ -9,7 +9,18 @@ from typing import Any
 import psgdsim
 from psgdsim.scenario.script import TIME_KEYS_OF_SCRIPT
 from psgdsim.scripts import record as records
-from psgdsim.scripts.record import Call, Compute, Entry, Group, Line, Logged, RankRecord, Record, Step, flattened
+from psgdsim.scripts.record import (
+    Call,
+    Compute,
+    Entry,
+    LoggedMetrics,
+    RankRecord,
+    RecordedGroup,
+    RecordedStep,
+    ScriptRecord,
+    SourceLine,
+    flatten_entries,
+)
 
 SCRIPTS = Path(__file__).with_name("scripts")
 
@@ -22,7 +33,10 @@ ON_A_STAR: dict[str, Any] = {
     "compute": {"kind": "flops", "rate": "1 GFLOP/s"},
 }
 
-LINES = [Line("all_reduce", "train.py:10", "loss.backward()"), Line("all_gather", "train.py:20", "gather()")]
+LINES = [
+    SourceLine("all_reduce", "train.py:10", "loss.backward()"),
+    SourceLine("all_gather", "train.py:20", "gather()"),
+]
 
 
 def work(seconds: float) -> Compute:
@@ -40,30 +54,34 @@ def rank_record(
     groups: Sequence[Sequence[int]],
     *,
     setup: Sequence[Entry] = (),
-    logged: Sequence[Logged] = (),
+    logged: Sequence[LoggedMetrics] = (),
 ) -> RankRecord:
     """Return a rank's record. Its loss in step n is (rank + 1) / n, and each computation is measured as 0.5 s."""
     patterns = list(dict.fromkeys(map(tuple, steps)))
     made = []
     for number, entries in enumerate(steps, 1):
-        seconds = [0.5 for entry in flattened(entries) if isinstance(entry, Compute)]
-        made.append(Step(patterns.index(tuple(entries)), float(number), seconds, [(rank + 1) / number], samples=8))
-    named = [Group(str(i), tuple(ranks)) for i, ranks in enumerate(groups)]
+        seconds = [0.5 for entry in flatten_entries(entries) if isinstance(entry, Compute)]
+        made.append(
+            RecordedStep(patterns.index(tuple(entries)), float(number), seconds, [(rank + 1) / number], samples=8)
+        )
+    named = [RecordedGroup(str(i), tuple(ranks)) for i, ranks in enumerate(groups)]
     return RankRecord(rank, named, LINES, patterns, list(setup), made, list(logged), device="cpu")
 
 
-def record_of(*ranks: RankRecord) -> Record:
-    return Record(world_size=len(ranks), has_values=True, torch="2", ranks=list(ranks), copies=[*range(len(ranks))])
+def record_of(*ranks: RankRecord) -> ScriptRecord:
+    return ScriptRecord(
+        world_size=len(ranks), has_values=True, torch="2", ranks=list(ranks), copies=[*range(len(ranks))]
+    )
 
 
-def alike(world_size: int, entries: Sequence[Entry], *, steps: int = 1, **others: Any) -> Record:
+def alike(world_size: int, entries: Sequence[Entry], *, steps: int = 1, **others: Any) -> ScriptRecord:
     """Return the record of ranks that all do the same in each step, in one group."""
     return record_of(
         *(rank_record(rank, [entries] * steps, [range(world_size)], **others) for rank in range(world_size))
     )
 
 
-def scenario_of(record: Record, folder: Path, **changes: Any) -> dict[str, Any]:
+def scenario_of(record: ScriptRecord, folder: Path, **changes: Any) -> dict[str, Any]:
     """Write a record beside a folder, and return a scenario that times it; `backend` and `chunk` are its script's."""
     source = folder.with_name(f"{folder.name}-record")
     source.mkdir(exist_ok=True)
@@ -72,5 +90,5 @@ def scenario_of(record: Record, folder: Path, **changes: Any) -> dict[str, Any]:
     return ON_A_STAR | {"world_size": record.world_size, "script": script} | changes
 
 
-def run_record(record: Record, folder: Path, **changes: Any) -> psgdsim.RunResult:
+def run_record(record: ScriptRecord, folder: Path, **changes: Any) -> psgdsim.RunResult:
     return psgdsim.run(scenario_of(record, folder, **changes), out=folder, quiet=True)

@@ -24,7 +24,7 @@ def crashing_once(mark: str) -> Strategy:
         def end_or_die(step, moment=None):
             if node.rank == 1 and step == 5 and not Path(mark).exists():
                 Path(mark).touch()
-                signals.die_of(signals.KILL)
+                signals.exit_by_signal(signals.KILL)
             end_step(step, moment)
 
         node.end_step = end_or_die

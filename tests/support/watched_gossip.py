@@ -6,7 +6,7 @@ import dataclasses
 
 from psgdsim.core.node import Kernel
 from psgdsim.strategies import ad_psgd, register_strategy
-from psgdsim.strategies.gossip.ad_psgd import Active, Passive
+from psgdsim.strategies.gossip.ad_psgd import ActiveGossipWorker, PassiveGossipWorker
 
 FIRST = Kernel("first", lambda params: params["weight"][0])
 
@@ -21,7 +21,7 @@ def watched_ad_psgd():
     async def worker(node, task):
         others = [rank for rank in range(node.world_size) if rank != node.rank]
 
-        class Meeting(Active if node.rank % 2 == 0 else Passive):
+        class Meeting(ActiveGossipWorker if node.rank % 2 == 0 else PassiveGossipWorker):
             async def _apply(self, gradient):
                 await super()._apply(gradient)
                 await node.send_each(others, None, tag="applied")

@@ -12,10 +12,10 @@ from typing import Final
 
 from psgdsim.base.system import files
 
-_DRAFT: Final = re.compile(r"\.(.+)\.[0-9a-f]{12}")
+_TEMP_NAME: Final = re.compile(r"\.(.+)\.[0-9a-f]{12}")
 
 
-def write_whole(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_lasting: bool = True) -> None:
+def write_atomically(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_durable: bool = True) -> None:
     """Write a file atomically: it appears complete or not at all, even after a crash.
 
     The content goes to a temporary file in the same folder, which is synced and then replaces the old file.
@@ -23,28 +23,28 @@ def write_whole(path: Path, write: Callable[[io.BufferedIOBase], object], *, is_
     Args:
         path: the file, replaced if it exists.
         write: writes the content to a binary file.
-        is_lasting: whether to sync to disk; otherwise the file survives a crash of this process, but not a power loss.
+        is_durable: whether to sync to disk; otherwise the file survives a crash of this process, but not a power loss.
     """
-    name = draft_of(path)  # the umask sets the permissions
+    temp_path = temp_path_for(path)  # the umask sets the permissions
     try:
-        with name.open("xb") as file:
+        with temp_path.open("xb") as file:
             write(file)
             file.flush()
-            if is_lasting:
+            if is_durable:
                 os.fsync(file.fileno())
-        files.replace(name, path)
+        files.replace(temp_path, path)
     except BaseException:
-        name.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
         raise
-    if is_lasting:
+    if is_durable:
         files.sync_folder(path.parent)
 
 
-def draft_of(path: Path) -> Path:
-    """Return a new name for a temporary file beside a path; `drafts` finds such files after a crash."""
+def temp_path_for(path: Path) -> Path:
+    """Return a new name for a temporary file beside a path; `leftover_temp_files` finds such files after a crash."""
     return path.with_name(f".{path.name}.{secrets.token_hex(6)}")
 
 
-def drafts(folder: Path) -> dict[Path, str]:
-    """Return the temporary files of unfinished `write_whole` calls in a folder, each with the name of its target."""
-    return {path: match[1] for path in folder.glob(".*") if (match := _DRAFT.fullmatch(path.name))}
+def leftover_temp_files(folder: Path) -> dict[Path, str]:
+    """Return the temporary files of unfinished `write_atomically` calls in a folder, each with the name of its target."""
+    return {path: match[1] for path in folder.glob(".*") if (match := _TEMP_NAME.fullmatch(path.name))}

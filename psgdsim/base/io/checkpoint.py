@@ -19,9 +19,17 @@ import msgspec
 
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.io.files import read_bounded
-from psgdsim.base.io.stored import CODES, DTYPES, Place, Stored, dtype_of, is_key, stored
+from psgdsim.base.io.stored import (
+    DTYPE_CODES,
+    DTYPES,
+    FileLocation,
+    StoredArray,
+    dtype_from_code,
+    is_key,
+    to_stored_array,
+)
 from psgdsim.base.lazy import jax, np
 
 PyTree = Any
@@ -49,7 +57,7 @@ class Checkpoint(NamedTuple):
     metadata: dict[str, str]
 
 
-class _About(msgspec.Struct, forbid_unknown_fields=True):
+class _HeaderInfo(msgspec.Struct, forbid_unknown_fields=True):
     """Header data besides names, dtypes and shapes; `keys` maps each random key to its PRNG implementation."""
 
     format: int
@@ -57,14 +65,14 @@ class _About(msgspec.Struct, forbid_unknown_fields=True):
     metadata: dict[str, str]
 
 
-class _Sealed(msgspec.Struct, forbid_unknown_fields=True):
-    """`_About` with a sha256 that also covers the tensors."""
+class _HashedHeader(msgspec.Struct, forbid_unknown_fields=True):
+    """`_HeaderInfo` with a sha256 that also covers the tensors."""
 
-    about: _About
+    about: _HeaderInfo
     sha256: str
 
 
-class _Entry(msgspec.Struct):
+class _TensorEntry(msgspec.Struct):
     """A tensor in the header of a safetensors file."""
 
     dtype: str
@@ -90,52 +98,54 @@ def save(path: str | os.PathLike[str], tree: PyTree, metadata: Mapping[str, str]
         >>> load(file, {"step": 0, "error": [0.0, None]})
         Checkpoint(tree={'error': [1.5, None], 'step': 3}, metadata={'scenario': 'ring'})
     """
-    leaves = _leaves(path, tree)
-    about = _about(path, leaves, metadata)
+    leaves = _stored_leaves(path, tree)
+    info = _header_info(path, leaves, metadata)
     try:
-        write_whole(Path(path), lambda file: _write(file, leaves, about))
+        write_atomically(Path(path), lambda file: _write_safetensors(file, leaves, info))
     except OSError as error:
         raise CheckpointError(f"{path}: cannot be written: {error.strerror or error}") from None
 
 
 def dumps(name: str | os.PathLike[str], tree: PyTree, metadata: Mapping[str, str] | None = None) -> bytes:
     """Serialize a tree to the bytes of a checkpoint file (see `save`); `name` identifies it in errors."""
-    leaves = _leaves(name, tree)
+    leaves = _stored_leaves(name, tree)
     file = io.BytesIO()
-    _write(file, leaves, _about(name, leaves, metadata))
+    _write_safetensors(file, leaves, _header_info(name, leaves, metadata))
     return file.getvalue()
 
 
-def _about(name: str | os.PathLike[str], leaves: Mapping[str, Stored], metadata: Mapping[str, str] | None) -> _About:
+def _header_info(
+    name: str | os.PathLike[str], leaves: Mapping[str, StoredArray], metadata: Mapping[str, str] | None
+) -> _HeaderInfo:
     entries = dict(metadata or {})
     if not all(isinstance(text, str) for pair in entries.items() for text in pair):
         raise CheckpointError(f"{name}: metadata: expected text by name; got {entries!r:.60}")
     kinds = {name: leaf.key_kind for name, leaf in sorted(leaves.items()) if leaf.key_kind is not None}
-    return _About(FORMAT, kinds, entries)
+    return _HeaderInfo(FORMAT, kinds, entries)
 
 
-def _write(file: io.BufferedIOBase, leaves: Mapping[str, Stored], about: _About) -> None:
+def _write_safetensors(file: io.BufferedIOBase, leaves: Mapping[str, StoredArray], about: _HeaderInfo) -> None:
     """Write a file piece by piece; safetensors' own writer needs all tensors in memory, and copies them."""
     entries = {}
     end = 0
     for name in sorted(leaves, key=lambda name: (-leaves[name].dtype.itemsize, name)):  # so that each is aligned
         leaf = leaves[name]
-        entries[name] = _Entry(CODES[leaf.dtype.name], leaf.shape, (end, end + leaf.nbytes))
+        entries[name] = _TensorEntry(DTYPE_CODES[leaf.dtype.name], leaf.shape, (end, end + leaf.nbytes))
         end += leaf.nbytes
-    start = len(_header(entries, _Sealed(about, hashlib.sha256().hexdigest())))
+    start = len(_encode_header(entries, _HashedHeader(about, hashlib.sha256().hexdigest())))
 
     def copy(name: str, offset: int, piece: memoryview) -> None:
         file.seek(start + entries[name].data_offsets[0] + offset)
         file.write(piece)
 
-    sealed = _Sealed(about, _sha256(leaves, about, copy))
+    hashed = _HashedHeader(about, _sha256(leaves, about, copy))
     file.seek(0)
-    file.write(_header(entries, sealed))
+    file.write(_encode_header(entries, hashed))
 
 
-def _header(entries: Mapping[str, _Entry], sealed: _Sealed) -> bytes:
+def _encode_header(entries: Mapping[str, _TensorEntry], hashed: _HashedHeader) -> bytes:
     """Return the bytes that precede the tensors: the header's length, and the padded header."""
-    text = msgspec.json.encode({_METADATA: {"psgdsim": msgspec.json.encode(sealed).decode()}, **entries})
+    text = msgspec.json.encode({_METADATA: {"psgdsim": msgspec.json.encode(hashed).decode()}, **entries})
     text += b" " * (-len(text) % _LENGTH_NBYTES)
     return len(text).to_bytes(_LENGTH_NBYTES, "little") + text
 
@@ -157,15 +167,15 @@ def load(path: str | os.PathLike[str], like: PyTree) -> Checkpoint:
         CheckpointError: the file cannot be read, is damaged, or holds another tree; the message says which tensor,
             what was found and what was expected.
     """
-    expected = _leaves(path, like)
+    expected = _stored_leaves(path, like)
     try:
         data = read_bounded(path, MAX_HEADER + sum(leaf.nbytes for leaf in expected.values()))
     except ValueError as error:
         raise CheckpointError(str(error)) from None
-    found, about = _read(path, data)
-    _check_same(path, found, expected)
-    leaves = [_restored(found[name].numbers(), leaf) for name, leaf in trees.named_leaves(like)]
-    return Checkpoint(jax.tree.unflatten(jax.tree.structure(like), leaves), about.metadata)
+    tensors, info = _parse_bytes(path, data)
+    _check_tensor_types(path, tensors, expected)
+    leaves = [_restore_leaf(tensors[name].to_numpy(), leaf) for name, leaf in trees.named_leaves(like)]
+    return Checkpoint(jax.tree.unflatten(jax.tree.structure(like), leaves), info.metadata)
 
 
 def read(path: str | os.PathLike[str]) -> Checkpoint:
@@ -180,15 +190,15 @@ def read(path: str | os.PathLike[str]) -> Checkpoint:
     Raises:
         CheckpointError: the file cannot be read, or is damaged.
     """
-    leaves, metadata = skim(path)
+    leaves, metadata = read_lazily(path)
     try:
         return Checkpoint({name: leaf.value() for name, leaf in leaves.items()}, metadata)
     except OSError as error:
-        raise _unreadable(path, error) from None
+        raise _unreadable_error(path, error) from None
 
 
-def skim(path: str | os.PathLike[str]) -> Checkpoint:
-    """Like `read`, but leave the tensors in the file: each is a `Stored`."""
+def read_lazily(path: str | os.PathLike[str]) -> Checkpoint:
+    """Like `read`, but leave the tensors in the file: each is a `StoredArray`."""
     from safetensors import SafetensorError, safe_open
 
     try:
@@ -198,106 +208,114 @@ def skim(path: str | os.PathLike[str]) -> Checkpoint:
                 with safe_open(path, "numpy"):  # it checks the header against the size
                     header = file.read(int.from_bytes(file.read(_LENGTH_NBYTES), "little"))
             except SafetensorError as error:
-                raise _damaged(path, error, nbytes) from None
-        leaves, about = _checked(path, header, nbytes, lambda start, _end: Place(Path(path).absolute(), start))
+                raise _damaged_error(path, error, nbytes) from None
+        leaves, info = _verify_tensors(
+            path, header, nbytes, lambda start, _end: FileLocation(Path(path).absolute(), start)
+        )
     except OSError as error:
-        raise _unreadable(path, error) from None
-    return Checkpoint(leaves, about.metadata)
+        raise _unreadable_error(path, error) from None
+    return Checkpoint(leaves, info.metadata)
 
 
 def loads(name: str | os.PathLike[str], data: bytes) -> Checkpoint:
     """Like `read`, but take the contents of the file as bytes."""
-    leaves, about = _read(name, data)
-    return Checkpoint({key: leaf.value() for key, leaf in leaves.items()}, about.metadata)
+    leaves, info = _parse_bytes(name, data)
+    return Checkpoint({key: leaf.value() for key, leaf in leaves.items()}, info.metadata)
 
 
-def _leaves(path: str | os.PathLike[str], tree: PyTree) -> dict[str, Stored]:
+def _stored_leaves(path: str | os.PathLike[str], tree: PyTree) -> dict[str, StoredArray]:
     """Return all leaves by name, in their saved form."""
-    leaves: dict[str, Stored] = {}
+    leaves: dict[str, StoredArray] = {}
     for name, leaf in trees.named_leaves(tree):
         if name in leaves or name == _METADATA:
             raise CheckpointError(f"{path}: {name}: expected another name; this one is taken")
-        leaves[name] = stored(f"{path}: {name}", leaf)
+        leaves[name] = to_stored_array(f"{path}: {name}", leaf)
     return leaves
 
 
 def _sha256(
-    leaves: Mapping[str, Stored], about: _About, on_piece: Callable[[str, int, memoryview], None] = lambda *_: None
+    leaves: Mapping[str, StoredArray],
+    about: _HeaderInfo,
+    on_piece: Callable[[str, int, memoryview], None] = lambda *_: None,
 ) -> str:
     """Return `trees.digest` of `about` and the tensors; `on_piece` gets each tensor's name, offsets and pieces."""
     text = msgspec.json.encode(about, order="deterministic")
-    sha = hashlib.sha256(trees.heading("about", np.dtype(np.uint8), (len(text),)) + text)
+    sha = hashlib.sha256(trees.digest_header("about", np.dtype(np.uint8), (len(text),)) + text)
     for name, leaf in sorted(leaves.items()):
-        sha.update(trees.heading(f"tensors/{name}", leaf.dtype, leaf.shape))
+        sha.update(trees.digest_header(f"tensors/{name}", leaf.dtype, leaf.shape))
         offset = 0
-        for piece in leaf.pieces():
+        for piece in leaf.iter_pieces():
             sha.update(piece)
             on_piece(name, offset, piece)
             offset += len(piece)
     return sha.hexdigest()
 
 
-def _read(path: str | os.PathLike[str], data: bytes) -> tuple[dict[str, Stored], _About]:
+def _parse_bytes(path: str | os.PathLike[str], data: bytes) -> tuple[dict[str, StoredArray], _HeaderInfo]:
     """Return the tensors among the bytes of a file, each in its own memory, and the header data."""
     from safetensors import SafetensorError, deserialize
 
     try:
         deserialize(data)  # type: ignore[no-untyped-call]
     except SafetensorError as error:
-        raise _damaged(path, error, len(data)) from None
+        raise _damaged_error(path, error, len(data)) from None
     header = data[_LENGTH_NBYTES : _LENGTH_NBYTES + int.from_bytes(data[:_LENGTH_NBYTES], "little")]
-    return _checked(path, header, len(data), lambda start, end: np.frombuffer(data, np.uint8)[start:end].copy())
+    return _verify_tensors(path, header, len(data), lambda start, end: np.frombuffer(data, np.uint8)[start:end].copy())
 
 
-def _checked(
+def _verify_tensors(
     path: str | os.PathLike[str], header: bytes, nbytes: int, source: Callable[[int, int], Any]
-) -> tuple[dict[str, Stored], _About]:
+) -> tuple[dict[str, StoredArray], _HeaderInfo]:
     """Verify the sha256 of a valid safetensors file and return its tensors; `source` takes a byte range."""
     try:
         texts = msgspec.json.decode(header, type=dict[str, msgspec.Raw])
         metadata = msgspec.json.decode(texts.pop(_METADATA, b"{}"), type=dict[str, str])
-        sealed = msgspec.json.decode(metadata.get("psgdsim", ""), type=_Sealed)
-        entries = {name: msgspec.json.decode(text, type=_Entry) for name, text in texts.items()}
+        hashed = msgspec.json.decode(metadata.get("psgdsim", ""), type=_HashedHeader)
+        entries = {name: msgspec.json.decode(text, type=_TensorEntry) for name, text in texts.items()}
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
-        raise _damaged(path, error, nbytes) from None
-    about = sealed.about
-    if about.format != FORMAT:
-        raise CheckpointError(f"{path}: expected format {FORMAT}; got {about.format}")
+        raise _damaged_error(path, error, nbytes) from None
+    info = hashed.about
+    if info.format != FORMAT:
+        raise CheckpointError(f"{path}: expected format {FORMAT}; got {info.format}")
     leaves = {}
     for name, entry in entries.items():
         if entry.dtype not in DTYPES:
             raise CheckpointError(f"{path}: {name}: expected one of {', '.join(sorted(DTYPES))}; got {entry.dtype}")
         start, end = (_LENGTH_NBYTES + len(header) + offset for offset in entry.data_offsets)
-        leaves[name] = Stored(dtype_of(entry.dtype), entry.shape, source(start, end), about.keys.get(name), name)
-    found = _sha256(leaves, about)
-    if found != sealed.sha256:
-        raise CheckpointError(f"{path}: damaged: expected the sha256 {sealed.sha256!r:.70}; got {found}")
-    return leaves, about
+        leaves[name] = StoredArray(
+            dtype_from_code(entry.dtype), entry.shape, source(start, end), info.keys.get(name), name
+        )
+    sha256 = _sha256(leaves, info)
+    if sha256 != hashed.sha256:
+        raise CheckpointError(f"{path}: damaged: expected the sha256 {hashed.sha256!r:.70}; got {sha256}")
+    return leaves, info
 
 
-def _damaged(path: str | os.PathLike[str], error: Exception, nbytes: int) -> CheckpointError:
+def _damaged_error(path: str | os.PathLike[str], error: Exception, nbytes: int) -> CheckpointError:
     return CheckpointError(f"{path}: damaged, or no checkpoint: {error} ({nbytes} bytes)")
 
 
-def _unreadable(path: str | os.PathLike[str], error: OSError) -> CheckpointError:
+def _unreadable_error(path: str | os.PathLike[str], error: OSError) -> CheckpointError:
     return CheckpointError(f"{path}: cannot be read: {error.strerror or error}")
 
 
-def _check_same(path: str | os.PathLike[str], leaves: Mapping[str, Stored], expected: Mapping[str, Stored]) -> None:
+def _check_tensor_types(
+    path: str | os.PathLike[str], leaves: Mapping[str, StoredArray], expected: Mapping[str, StoredArray]
+) -> None:
     """Check the tensors of a file against the expected ones, name by name."""
-    found = {name: _described(leaf) for name, leaf in leaves.items()}
-    wanted = {name: _described(leaf) for name, leaf in expected.items()}
-    for name in sorted(found | wanted):
-        if found.get(name) != wanted.get(name):
-            pair = f"expected {wanted.get(name, 'no such tensor')}; got {found.get(name, 'no such tensor')}"
+    actual = {name: _describe_tensor(leaf) for name, leaf in leaves.items()}
+    wanted = {name: _describe_tensor(leaf) for name, leaf in expected.items()}
+    for name in sorted(actual | wanted):
+        if actual.get(name) != wanted.get(name):
+            pair = f"expected {wanted.get(name, 'no such tensor')}; got {actual.get(name, 'no such tensor')}"
             raise CheckpointError(f"{path}: {name}: {pair}")
 
 
-def _described(leaf: Stored) -> str:
+def _describe_tensor(leaf: StoredArray) -> str:
     return f"{leaf.dtype}{list(leaf.shape)}" + ("" if leaf.key_kind is None else f", a random key of {leaf.key_kind}")
 
 
-def _restored(array: np.ndarray[Any, Any], like: Any) -> Any:
+def _restore_leaf(array: np.ndarray[Any, Any], like: Any) -> Any:
     """Convert a tensor to the type of the template leaf `like`."""
     if isinstance(like, jax.Array):
         numbers = jax.numpy.asarray(array)

@@ -13,10 +13,10 @@ from typing import Any, Final
 
 import msgspec
 
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
 
-CHUNK: Final = 256
+CHUNK_ROWS: Final = 256
 """Rows that are read or written at once."""
 
 LARGE_NBYTES: Final = 2**20
@@ -26,7 +26,7 @@ _NUMBER: Final = r"[+-](?:(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?|inf)"
 _FORMULA: Final = re.compile(rf"(?!{_NUMBER}\Z)'*[=+@\t\r-]")
 """Texts that a spreadsheet would evaluate as formulas, and texts that already look escaped."""
 
-_SOME_FORMULA: Final = re.compile(rf"[,\n](?!{_NUMBER}[,\n])\"?'*[=+@\t\r-]")
+_FORMULA_IN_CSV: Final = re.compile(rf"[,\n](?!{_NUMBER}[,\n])\"?'*[=+@\t\r-]")
 _QUOTED: Final = re.compile(r"'[^']*'")
 """A YAML-quoted text, which also occurs in files without escaping; it is written and read as it is."""
 
@@ -44,7 +44,7 @@ def read_table(path: Path, *, is_growing: bool = False) -> dict[str, np.ndarray]
     Raises:
         ValueError: the file is empty, or a row has more or fewer cells than the header.
     """
-    if path.stat().st_size > LARGE_NBYTES and (table := _read_numbers(path, is_growing=is_growing)):
+    if path.stat().st_size > LARGE_NBYTES and (table := _read_numeric_table(path, is_growing=is_growing)):
         return table
     with path.open(newline="", encoding="utf-8") as file:
         table = read_lines(line for line in file if line.endswith("\n") or not is_growing)
@@ -53,7 +53,7 @@ def read_table(path: Path, *, is_growing: bool = False) -> dict[str, np.ndarray]
     return table
 
 
-def _read_numbers(path: Path, *, is_growing: bool) -> dict[str, np.ndarray] | None:
+def _read_numeric_table(path: Path, *, is_growing: bool) -> dict[str, np.ndarray] | None:
     """Return the columns of a table that has only numbers and empty cells; None for any other file."""
     pieces = []
     with path.open(newline="", encoding="utf-8") as file:
@@ -64,7 +64,7 @@ def _read_numbers(path: Path, *, is_growing: bool) -> dict[str, np.ndarray] | No
             if is_cut:
                 del lines[-1]
             if lines:
-                pieces.append(_numbers_of(header, lines))
+                pieces.append(_parse_numeric_lines(header, lines))
             if is_cut or len(pieces[-1]) != len(names):
                 break
     if not pieces or len(pieces[-1]) != len(names):
@@ -72,7 +72,7 @@ def _read_numbers(path: Path, *, is_growing: bool) -> dict[str, np.ndarray] | No
     return dict(zip(names, map(np.concatenate, zip(*pieces, strict=True)), strict=True))
 
 
-def _numbers_of(header: str, lines: Sequence[str]) -> list[np.ndarray]:
+def _parse_numeric_lines(header: str, lines: Sequence[str]) -> list[np.ndarray]:
     """Parse lines into columns, or `[]` unless all are numeric. A JSON parser is several times as fast."""
     width = header.count(",") + 1
     text = "".join(lines).removesuffix("\n").replace("\n", ",")
@@ -84,7 +84,7 @@ def _numbers_of(header: str, lines: Sequence[str]) -> list[np.ndarray]:
     except msgspec.MsgspecError:  # JSON has no NaN, for example
         columns = list(read_lines([header, *lines]).values())
     else:
-        numbers = (np.array(cells[place::width]) for place in range(width))
+        numbers = (np.array(cells[index::width]) for index in range(width))
         columns = [column.astype(float) if column.dtype == object else column for column in numbers]  # None to NaN
     return columns if all(column.dtype.kind in "if" for column in columns) else []
 
@@ -95,13 +95,13 @@ def read_lines(lines: Iterable[str]) -> dict[str, np.ndarray]:
     header = next(reader, [])
     columns: list[list[str]] = [[] for _ in header]
     # Millions of live row lists would keep the garbage collector busy; it does not track the cells.
-    while rows := list(itertools.islice(reader, CHUNK)):
+    while rows := list(itertools.islice(reader, CHUNK_ROWS)):
         for column, cells in zip(columns, zip(*rows, strict=True), strict=True):
             column.extend(cells)
-    return {unguarded(name): _column(column) for name, column in zip(header, columns, strict=True)}
+    return {unescape_formula(name): _parse_column(column) for name, column in zip(header, columns, strict=True)}
 
 
-def _column(cells: Sequence[str]) -> np.ndarray:
+def _parse_column(cells: Sequence[str]) -> np.ndarray:
     try:
         return np.asarray([int(cell) for cell in cells])
     except ValueError:
@@ -109,13 +109,13 @@ def _column(cells: Sequence[str]) -> np.ndarray:
     try:
         return np.asarray([float(cell) if cell else math.nan for cell in cells])
     except ValueError:
-        return np.asarray([unguarded(cell) for cell in cells])
+        return np.asarray([unescape_formula(cell) for cell in cells])
 
 
-def table_text(columns: Sequence[str], rows: Sequence[dict[str, Any]]) -> str:
+def dicts_to_csv(columns: Sequence[str], rows: Sequence[dict[str, Any]]) -> str:
     """Return rows as CSV: the given columns first, then any others; missing cells are empty."""
     names = list(dict.fromkeys([*columns, *(name for row in rows for name in row)]))
-    return plain_text(names, ([row.get(name) for name in names] for row in rows))
+    return rows_to_csv(names, ([row.get(name) for name in names] for row in rows))
 
 
 def write_table(path: Path, columns: Sequence[str], rows: Iterable[dict[str, Any]]) -> None:
@@ -123,42 +123,42 @@ def write_table(path: Path, columns: Sequence[str], rows: Iterable[dict[str, Any
     cells = (list(map(row.get, columns)) for row in rows)
 
     def write(file: io.BufferedIOBase) -> None:
-        file.write(plain_text(columns, []).encode("utf-8"))
-        while chunk := list(itertools.islice(cells, CHUNK)):
-            file.write(plain_text((), chunk).partition("\n")[2].encode("utf-8"))
+        file.write(rows_to_csv(columns, []).encode("utf-8"))
+        while chunk := list(itertools.islice(cells, CHUNK_ROWS)):
+            file.write(rows_to_csv((), chunk).partition("\n")[2].encode("utf-8"))
 
-    write_whole(path, write)
+    write_atomically(path, write)
 
 
-def plain_text(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> str:
+def rows_to_csv(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> str:
     """Return rows that have all columns, in their order, as CSV; empty where a cell is None.
 
     A text that a spreadsheet would take for a formula gets an apostrophe in front, which `read_table` removes.
     """
     table = [columns, *rows]
-    text = _csv(table)
-    if _SOME_FORMULA.search(f"\n{text}"):  # one search is much faster than a look at each cell
-        return _csv([_guarded(cell) if isinstance(cell, str) else cell for cell in row] for row in table)
+    text = _format_csv(table)
+    if _FORMULA_IN_CSV.search(f"\n{text}"):  # one search is much faster than a look at each cell
+        return _format_csv([_escape_formula(cell) if isinstance(cell, str) else cell for cell in row] for row in table)
     return text
 
 
-def _csv(rows: Iterable[Iterable[Any]]) -> str:
+def _format_csv(rows: Iterable[Iterable[Any]]) -> str:
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows(rows)
     return text.getvalue()
 
 
-def _guarded(text: str) -> str:
+def _escape_formula(text: str) -> str:
     if not _FORMULA.match(text) or _QUOTED.fullmatch(text):
         return text
     return f"''{text}" if _QUOTED.fullmatch(f"'{text}") else f"'{text}"
 
 
-def unguarded(cell: str) -> str:
-    """Return the text that `plain_text` was given for a cell.
+def unescape_formula(cell: str) -> str:
+    """Return the text that `rows_to_csv` was given for a cell.
 
     Example:
-        >>> unguarded("'=1+1"), unguarded("'tis")
+        >>> unescape_formula("'=1+1"), unescape_formula("'tis")
         ('=1+1', "'tis")
     """
     if not cell.startswith("'") or not _FORMULA.match(cell, 1) or _QUOTED.fullmatch(cell):

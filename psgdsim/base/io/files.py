@@ -8,19 +8,19 @@ import re
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.system.files import why_unreadable
+from psgdsim.base.system.files import read_error_reason
 
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_PACKED: Final = re.compile(
+_COMPRESSION_MAGIC: Final = re.compile(
     rb"(?P<gzip>\x1f\x8b)|(?P<bz2>BZh[1-9]1AY)|(?P<lzma>\xfd7zXZ)|(?P<zip>PK\x03\x04)|(?P<zstd>\x28\xb5\x2f\xfd)"
 )
 """The magic bytes of compressed files."""
 
-_BEGIN: Final = 64
+_SNIFF_NBYTES: Final = 64
 
 
 def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
@@ -33,7 +33,7 @@ def read_bounded(path: str | os.PathLike[str], limit: int) -> bytes:
         with Path(path).open("rb") as file:
             data = file.read(limit + 1)
     except (OSError, ValueError) as error:
-        raise ValueError(f"{path}: cannot be read: {why_unreadable(path, error)}") from None
+        raise ValueError(f"{path}: cannot be read: {read_error_reason(path, error)}") from None
     if len(data) > limit:
         raise ValueError(f"{path}: expected at most {limit} bytes; there are more")
     return data
@@ -64,29 +64,29 @@ def decode(data: bytes) -> str:
     except UnicodeDecodeError as error:
         before = data[: error.start].decode(encoding, errors="replace")
         line, column = before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1
-        raise ValueError(f"{line}:{column}: {undecodable(data[error.start], data)}") from None
+        raise ValueError(f"{line}:{column}: {decode_error_message(data[error.start], data)}") from None
 
 
-def undecodable(byte: int, begin: bytes) -> str:
+def decode_error_message(byte: int, head: bytes) -> str:
     """Return the message for an undecodable byte, given the file's first bytes."""
-    advice = "it is compressed: unpack it, or save it as text" if compression_of(begin) else "save the file as UTF-8"
+    advice = "it is compressed: unpack it, or save it as text" if compression_of(head) else "save the file as UTF-8"
     return f"expected text in UTF-8; got the byte 0x{byte:02x}: {advice}"
 
 
-def compression_of(begin: bytes) -> str | None:
+def compression_of(head: bytes) -> str | None:
     """Return a file's compression, if any, given its first bytes."""
-    return found.lastgroup if (found := _PACKED.match(begin)) else None
+    return match.lastgroup if (match := _COMPRESSION_MAGIC.match(head)) else None
 
 
-def encoding_of(begin: bytes) -> str:
+def encoding_of(head: bytes) -> str:
     """Return a text's encoding, given its first bytes; see `decode`."""
-    return next((name for mark, name in _MARKS if begin.startswith(mark)), None) or _unmarked(begin)
+    return next((name for mark, name in _BYTE_ORDER_MARKS if head.startswith(mark)), None) or _guess_encoding(head)
 
 
-def _unmarked(data: bytes) -> str:
+def _guess_encoding(data: bytes) -> str:
     """Return the encoding of a text without a byte order mark: where every other byte is 0, it is UTF-16."""
-    begin = data[:_BEGIN]
-    for name, zeros, others in (("utf-16-le", begin[1::2], begin[::2]), ("utf-16-be", begin[::2], begin[1::2])):
+    head = data[:_SNIFF_NBYTES]
+    for name, zeros, others in (("utf-16-le", head[1::2], head[::2]), ("utf-16-be", head[::2], head[1::2])):
         if zeros and not any(zeros) and all(others):
             return name
     return "utf-8"

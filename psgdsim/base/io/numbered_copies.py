@@ -9,7 +9,7 @@ from pathlib import Path
 
 def write_or_copy(path: Path, write: Callable[[Path], None]) -> Path:
     """Write a file, or else a copy with the next number; return the path that readers will use."""
-    older = _copies_of(path)
+    older = _find_copies(path)
     try:
         write(path)
         for number in sorted(older):  # readers prefer these, so none may stay
@@ -17,19 +17,19 @@ def write_or_copy(path: Path, write: Callable[[Path], None]) -> Path:
     except PermissionError:
         copy = path.with_stem(f"{path.stem}.new{max(older, default=0) + 1}")
         write(copy)
-        for each in older.values():
+        for file in older.values():
             with suppress(OSError):  # it is open too
-                each.unlink()
+                file.unlink()
         return copy
     return path
 
 
 def newest_version(path: Path) -> Path:
     """Return a file's copy with the highest number, or the file itself if it has none."""
-    versions = {0: path} | _copies_of(path)
+    versions = {0: path} | _find_copies(path)
     return versions[max(versions)]
 
 
-def _copies_of(path: Path) -> dict[int, Path]:
-    found = {each.stem.rpartition(".new")[2]: each for each in path.parent.glob(f"{path.stem}.new*{path.suffix}")}
-    return {int(number): each for number, each in found.items() if number.isdecimal()}
+def _find_copies(path: Path) -> dict[int, Path]:
+    by_suffix = {file.stem.rpartition(".new")[2]: file for file in path.parent.glob(f"{path.stem}.new*{path.suffix}")}
+    return {int(number): file for number, file in by_suffix.items() if number.isdecimal()}

@@ -18,10 +18,10 @@ from typing import Any, BinaryIO, Final, Literal, NamedTuple
 import msgspec
 
 from psgdsim.base.errors import CheckpointError
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 
 Row = dict[str, Any]
-Mode = Literal["rb", "r+b", "ab"]
+OpenMode = Literal["rb", "r+b", "ab"]
 
 _HEADER: Final = struct.Struct("<QIQqqI")
 """The link to the earlier rows, the block's lowest and highest step, and the size of its compressed rows."""
@@ -69,8 +69,8 @@ class RowFile:
 
     def rows(self, block: RowBlock) -> list[Row]:
         """Return the rows of a block, or raise `CheckpointError`."""
-        with self._reading() as file:
-            data = _checked(file, block.offset, block.checksum)
+        with self._open_for_reading() as file:
+            data = _read_verified_block(file, block.offset, block.checksum)
         rows: list[Row] = msgspec.msgpack.decode(zlib.decompress(data[_HEADER.size :]))
         return rows
 
@@ -79,20 +79,20 @@ class RowFile:
         blocks: list[RowBlock] = []
         if not link.num_rows:
             return blocks
-        with self._reading() as file:
+        with self._open_for_reading() as file:
             while link.num_rows:
-                header = _HEADER.unpack_from(_checked(file, link.offset, link.checksum))
+                header = _HEADER.unpack_from(_read_verified_block(file, link.offset, link.checksum))
                 offset, checksum, start, min_step, max_step, _ = header
                 if start < link.num_rows:
                     blocks.append(RowBlock(link.offset, link.checksum, start, min_step, max_step))
                 link = RowLink(offset, checksum, min(start, link.num_rows))
         return blocks[::-1]
 
-    def _open(self, mode: Mode) -> BinaryIO:
+    def _open(self, mode: OpenMode) -> BinaryIO:
         return self.path.open(mode, buffering=0)
 
     @contextlib.contextmanager
-    def _reading(self) -> Iterator[BinaryIO]:
+    def _open_for_reading(self) -> Iterator[BinaryIO]:
         try:
             with self._open("rb") as file:
                 yield file
@@ -103,26 +103,26 @@ class RowFile:
 class HeldRowFile(RowFile):
     """The file of an active run. It is held open, and written again if a user deletes it along with old checkpoints."""
 
-    _held: BinaryIO | None = None
+    _open_handle: BinaryIO | None = None
 
-    def _open(self, mode: Mode) -> BinaryIO:
-        if (held := self._held) is not None and not self.path.exists():
+    def _open(self, mode: OpenMode) -> BinaryIO:
+        if (held := self._open_handle) is not None and not self.path.exists():
             self.path.parent.mkdir(exist_ok=True)
             held.seek(0)
-            write_whole(self.path, lambda file: shutil.copyfileobj(held, file), is_lasting=False)
+            write_atomically(self.path, lambda file: shutil.copyfileobj(held, file), is_durable=False)
             self.close()
         file = super()._open(mode)
-        self._held = self._held or super()._open("rb")
+        self._open_handle = self._open_handle or super()._open("rb")
         return file
 
     def close(self) -> None:
         """Stop holding the file."""
-        if self._held is not None:
-            self._held.close()
-            self._held = None
+        if self._open_handle is not None:
+            self._open_handle.close()
+            self._open_handle = None
 
 
-def _checked(file: BinaryIO, offset: int, checksum: int) -> bytes:
+def _read_verified_block(file: BinaryIO, offset: int, checksum: int) -> bytes:
     """Return the bytes of a block; raise `CheckpointError` if its CRC-32 differs."""
     size = file.seek(0, os.SEEK_END)
     file.seek(offset)

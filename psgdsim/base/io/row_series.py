@@ -16,37 +16,37 @@ from psgdsim.base.io.row_file import Row, RowBlock, RowFile, RowLink
 BLOCK_ROWS: Final = 256
 """The most rows in a block."""
 
-STORED: Final = "stored"
+LINK_KEY: Final = "stored"
 """The key of the `RowLink` in a saved series. Later rows are under `rows`; without a link, all rows are."""
 
-_ENTRY: Final = struct.Struct("<QIQqq")
+_INDEX_ENTRY: Final = struct.Struct("<QIQqq")
 
 
 class LazyRows(Sequence[Row]):
     """Rows that are read when they are needed, so a change to one of them does not last."""
 
     @abstractmethod
-    def between(self, start: int, stop: int) -> Iterator[Row]:
+    def iter_range(self, start: int, stop: int) -> Iterator[Row]:
         """Yield the rows from index `start` to before `stop`."""
 
     @abstractmethod
-    def highest(self) -> Iterable[Row]:
+    def max_step_rows(self) -> Iterable[Row]:
         """Return a few rows that include the one with the highest step of each `RowSeries`."""
 
     def __iter__(self) -> Iterator[Row]:
-        return self.between(0, len(self))
+        return self.iter_range(0, len(self))
 
     def __reversed__(self) -> Iterator[Row]:
         for stop in range(len(self), 0, -BLOCK_ROWS):
             yield from reversed(self[max(0, stop - BLOCK_ROWS) : stop])
 
     def __getitem__(self, index: Any) -> Any:
-        places = range(len(self))[index]
-        if isinstance(places, int):
-            return next(self.between(places, places + 1))
-        if places.step == 1:
-            return list(self.between(places.start, places.stop))
-        return [self[place] for place in places]
+        positions = range(len(self))[index]
+        if isinstance(positions, int):
+            return next(self.iter_range(positions, positions + 1))
+        if positions.step == 1:
+            return list(self.iter_range(positions.start, positions.stop))
+        return [self[position] for position in positions]
 
 
 class RowSeries(LazyRows):
@@ -56,22 +56,22 @@ class RowSeries(LazyRows):
         self.file = file
         self._index = bytearray()  # packed, because a run that is saved after each step has a block for each
         self._num_stored = 0
-        self._recent: list[Row] = []
+        self._unwritten: list[Row] = []
 
     @classmethod
-    def restored(cls, file: RowFile | None, saved: Mapping[str, Any]) -> RowSeries:
+    def from_state(cls, file: RowFile | None, saved: Mapping[str, Any]) -> RowSeries:
         """Rebuild a series from `to_state`; raise `CheckpointError` if the file lacks any of its rows."""
         series = cls(file)
-        if STORED in saved:
+        if LINK_KEY in saved:
             assert file is not None
-            link = RowLink(*saved[STORED])
-            series._index = bytearray().join(_ENTRY.pack(*block) for block in file.blocks(link))
+            link = RowLink(*saved[LINK_KEY])
+            series._index = bytearray().join(_INDEX_ENTRY.pack(*block) for block in file.blocks(link))
             series._num_stored = link.num_rows
-        series._recent = list(saved["rows"])
+        series._unwritten = list(saved["rows"])
         return series
 
     @classmethod
-    def of(cls, file: RowFile | None, rows: Sequence[Row]) -> RowSeries:
+    def from_rows(cls, file: RowFile | None, rows: Sequence[Row]) -> RowSeries:
         """Return a new series of the given rows; rows that the file already has are not written again."""
         if isinstance(rows, RowSeries) and rows.file is not None and file is not None and rows.file.path == file.path:
             series = rows.copy()
@@ -82,16 +82,16 @@ class RowSeries(LazyRows):
             series.extend(rows[start : start + BLOCK_ROWS])
         return series
 
-    def copy(self, further: Iterable[Row] = ()) -> RowSeries:
+    def copy(self, extra_rows: Iterable[Row] = ()) -> RowSeries:
         """Return a copy of the series with `extra_rows` appended, without reading or writing the file."""
         series = RowSeries(self.file)
         series._index = self._index[:]
         series._num_stored = self._num_stored
-        series._recent = [*self._recent, *further]
+        series._unwritten = [*self._unwritten, *extra_rows]
         return series
 
     def __len__(self) -> int:
-        return self._num_stored + len(self._recent)
+        return self._num_stored + len(self._unwritten)
 
     # --- writing ----------------------------------------------------------------------------------------------
 
@@ -105,56 +105,56 @@ class RowSeries(LazyRows):
 
     def extend(self, rows: Iterable[Row]) -> None:
         """Add rows of plain data, each with a `step`."""
-        self._recent += rows
+        self._unwritten += rows
         self.flush(BLOCK_ROWS)
 
     def flush(self, min_rows: int = 1) -> None:
         """Write blocks while at least `min_rows` rows are in memory."""
         with contextlib.suppress(OSError):  # checkpoints and results report a full disk
-            while self.file is not None and len(self._recent) >= min_rows:
-                rows = self._recent[:BLOCK_ROWS]
-                self._index += _ENTRY.pack(*self.file.append(self.link, rows))
+            while self.file is not None and len(self._unwritten) >= min_rows:
+                rows = self._unwritten[:BLOCK_ROWS]
+                self._index += _INDEX_ENTRY.pack(*self.file.append(self.link, rows))
                 self._num_stored += len(rows)
-                del self._recent[:BLOCK_ROWS]
+                del self._unwritten[:BLOCK_ROWS]
 
     def truncate(self, num: int) -> None:
         """Keep only the first `num` rows; the file and all links to it stay as they are."""
-        del self._recent[max(0, num - self._num_stored) :]
+        del self._unwritten[max(0, num - self._num_stored) :]
         if num < self._num_stored:
-            del self._index[(self._number_of(num - 1) + 1) * _ENTRY.size :]
+            del self._index[(self._block_number(num - 1) + 1) * _INDEX_ENTRY.size :]
             self._num_stored = num
 
-    def saved(self) -> dict[str, Any]:
+    def to_state(self) -> dict[str, Any]:
         """Return the series as plain data: its link, and the rows that are not in the file."""
-        return saved_rows(self.link, self._recent[:])
+        return series_state(self.link, self._unwritten[:])
 
-    def saved_until(self, num: int) -> dict[str, Any]:
-        """Like `saved` for the first `num` rows, but always with the last of them under `rows`."""
+    def state_until(self, num: int) -> dict[str, Any]:
+        """Like `to_state` for the first `num` rows, but always with the last of them under `rows`."""
         num_linked = max(0, min(self._num_stored, num - 1))
-        return saved_rows(self.link._replace(num_rows=num_linked), self[num_linked:num])
+        return series_state(self.link._replace(num_rows=num_linked), self[num_linked:num])
 
     # --- reading ----------------------------------------------------------------------------------------------
 
-    def between(self, start: int, stop: int) -> Iterator[Row]:
+    def iter_range(self, start: int, stop: int) -> Iterator[Row]:
         """Yield the rows from index `start` to before `stop`."""
-        return itertools.chain.from_iterable(self._pieces(start, stop, 1))
+        return itertools.chain.from_iterable(self._iter_chunks(start, stop, 1))
 
-    def thinned(self, start: int, stop: int, every: int) -> Iterator[Row]:
-        """Yield those rows of `between` whose step is a multiple of `every`; blocks without any are not read."""
-        return (row for rows in self._pieces(start, stop, every) for row in rows if row["step"] % every == 0)
+    def iter_every(self, start: int, stop: int, every: int) -> Iterator[Row]:
+        """Yield those rows of `iter_range` whose step is a multiple of `every`; blocks without any are not read."""
+        return (row for rows in self._iter_chunks(start, stop, every) for row in rows if row["step"] % every == 0)
 
-    def highest(self) -> Iterable[Row]:
+    def max_step_rows(self) -> Iterable[Row]:
         """Return a few rows that include the one with the highest step."""
         blocks = map(self._block, range(self._num_blocks))
         top = max(blocks, key=lambda block: block.max_step, default=None)
         if top is None:
-            return self._recent
+            return self._unwritten
         rows = self[top.start : top.start + BLOCK_ROWS]
         is_whole = any(row["step"] >= top.max_step for row in rows)  # a branch may have left the block before that row
-        return [*rows, *self._recent] if is_whole else self
+        return [*rows, *self._unwritten] if is_whole else self
 
-    def _pieces(self, start: int, stop: int, every: int) -> Iterator[list[Row]]:
-        number = self._number_of(start)
+    def _iter_chunks(self, start: int, stop: int, every: int) -> Iterator[list[Row]]:
+        number = self._block_number(start)
         while start < min(stop, self._num_stored):
             assert self.file is not None
             block = self._block(number)
@@ -164,26 +164,26 @@ class RowSeries(LazyRows):
                 yield self.file.rows(block)[start - block.start : min(end, stop) - block.start]
             start = end
         if start < stop:
-            yield self._recent[start - self._num_stored : stop - self._num_stored]
+            yield self._unwritten[start - self._num_stored : stop - self._num_stored]
 
     @property
     def _num_blocks(self) -> int:
-        return len(self._index) // _ENTRY.size
+        return len(self._index) // _INDEX_ENTRY.size
 
     def _block(self, number: int) -> RowBlock:
-        return RowBlock._make(_ENTRY.unpack_from(self._index, number * _ENTRY.size))
+        return RowBlock._make(_INDEX_ENTRY.unpack_from(self._index, number * _INDEX_ENTRY.size))
 
-    def _number_of(self, place: int) -> int:
+    def _block_number(self, position: int) -> int:
         """Return the number of the last block that begins at or before a row's index; -1 if there is none."""
-        return bisect_right(range(self._num_blocks), place, key=lambda number: self._block(number).start) - 1
+        return bisect_right(range(self._num_blocks), position, key=lambda number: self._block(number).start) - 1
 
 
-def saved_rows(link: RowLink, rows: list[Row]) -> dict[str, Any]:
+def series_state(link: RowLink, rows: list[Row]) -> dict[str, Any]:
     """Return the state of a series: the linked rows, followed by `rows`; see `RowSeries.from_state`."""
-    return {STORED: tuple(link), "rows": rows} if link.num_rows else {"rows": rows}
+    return {LINK_KEY: tuple(link), "rows": rows} if link.num_rows else {"rows": rows}
 
 
-class _Chain(LazyRows):
+class _ChainedRows(LazyRows):
     def __init__(self, parts: Sequence[Sequence[Row]]) -> None:
         self._parts = parts
         self._starts = [0, *itertools.accumulate(map(len, parts))]
@@ -191,28 +191,28 @@ class _Chain(LazyRows):
     def __len__(self) -> int:
         return self._starts[-1]
 
-    def between(self, start: int, stop: int) -> Iterator[Row]:
+    def iter_range(self, start: int, stop: int) -> Iterator[Row]:
         numbers = range(bisect_right(self._starts, start) - 1, bisect_right(self._starts, stop - 1))
         return itertools.chain.from_iterable(
-            _between(self._parts[number], max(0, start - self._starts[number]), stop - self._starts[number])
+            _iter_range(self._parts[number], max(0, start - self._starts[number]), stop - self._starts[number])
             for number in numbers
         )
 
-    def highest(self) -> Iterable[Row]:
+    def max_step_rows(self) -> Iterable[Row]:
         return itertools.chain.from_iterable(
-            part.highest() if isinstance(part, LazyRows) else part for part in self._parts
+            part.max_step_rows() if isinstance(part, LazyRows) else part for part in self._parts
         )
 
 
-def _between(rows: Sequence[Row], start: int, stop: int) -> Iterable[Row]:
-    return rows.between(start, min(stop, len(rows))) if isinstance(rows, LazyRows) else rows[start:stop]
+def _iter_range(rows: Sequence[Row], start: int, stop: int) -> Iterable[Row]:
+    return rows.iter_range(start, min(stop, len(rows))) if isinstance(rows, LazyRows) else rows[start:stop]
 
 
-def chained(parts: Iterable[Sequence[Row]]) -> Sequence[Row]:
+def chain_rows(parts: Iterable[Sequence[Row]]) -> Sequence[Row]:
     """Concatenate sequences of rows that no longer grow; lazily if a lazy one exceeds a block."""
     parts = list(parts)
     if any(isinstance(part, LazyRows) and len(part) > BLOCK_ROWS for part in parts):
-        return _Chain(parts)
+        return _ChainedRows(parts)
     return list(itertools.chain.from_iterable(parts))
 
 
@@ -227,13 +227,13 @@ def sorted_table(rows: Sequence[Row], key: Callable[[Row], Any]) -> tuple[list[s
     starts = []
     first_keys: dict[tuple[str, ...], Any] = {}
     previous = None
-    for place, row in enumerate(rows):
+    for position, row in enumerate(rows):
         current = key(row)
         if previous is None or current < previous:
-            starts.append(place)
+            starts.append(position)
         if current < first_keys.setdefault(names := tuple(row), current):
             first_keys[names] = current
         previous = current
     columns = itertools.chain.from_iterable(sorted(first_keys, key=first_keys.__getitem__))
-    stretches = itertools.starmap(rows.between, itertools.pairwise([*starts, len(rows)]))
+    stretches = itertools.starmap(rows.iter_range, itertools.pairwise([*starts, len(rows)]))
     return list(dict.fromkeys(columns)), heapq.merge(*stretches, key=key)

@@ -16,7 +16,7 @@ from psgdsim.base.xla import host_arrays
 
 PIECE_NBYTES: Final = 2**19
 
-_SIZES: Final = {"int": (8, 16, 32, 64), "uint": (8, 16, 32, 64), "float": (16, 32, 64)}
+_BIT_WIDTHS: Final = {"int": (8, 16, 32, 64), "uint": (8, 16, 32, 64), "float": (16, 32, 64)}
 
 DTYPES: Final = {
     "BOOL": "bool",
@@ -24,15 +24,15 @@ DTYPES: Final = {
     "F8_E4M3": "float8_e4m3fn",
     "F8_E5M2": "float8_e5m2",
     "C64": "complex64",
-    **{f"{kind[0].upper()}{size}": f"{kind}{size}" for kind, sizes in _SIZES.items() for size in sizes},
+    **{f"{kind[0].upper()}{size}": f"{kind}{size}" for kind, sizes in _BIT_WIDTHS.items() for size in sizes},
 }
 """The supported dtypes, by their safetensors names."""
 
-CODES: Final = {name: code for code, name in DTYPES.items()}
+DTYPE_CODES: Final = {name: code for code, name in DTYPES.items()}
 """The inverse of `DTYPES`."""
 
 
-class Place(NamedTuple):
+class FileLocation(NamedTuple):
     """The position of an array's first byte in a file."""
 
     file: os.PathLike[str]
@@ -40,7 +40,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Stored:
+class StoredArray:
     """An array, or the key data of jax random keys, held in memory or in a file.
 
     Attributes:
@@ -62,12 +62,12 @@ class Stored:
         """The size of the array's data [byte]."""
         return math.prod(self.shape) * self.dtype.itemsize
 
-    def pieces(self) -> Iterator[memoryview]:
+    def iter_pieces(self) -> Iterator[memoryview]:
         """Yield the array's bytes, at most `PIECE_NBYTES` at a time; raise `OSError` if a read fails."""
         starts = range(0, self.nbytes, PIECE_NBYTES)
         if not starts:
             return
-        if not isinstance(self.source, Place):
+        if not isinstance(self.source, FileLocation):
             whole = memoryview(self.source.reshape(-1).view(np.uint8))
             yield from (whole[start : start + PIECE_NBYTES] for start in starts)
             return
@@ -80,26 +80,26 @@ class Stored:
                     raise OSError(errno.EIO, "the file ends too early")
                 yield memoryview(piece)
 
-    def numbers(self) -> np.ndarray[Any, Any]:
+    def to_numpy(self) -> np.ndarray[Any, Any]:
         """Return the data as a numpy array, reading the file if necessary."""
-        memory = self._read() if isinstance(self.source, Place) else self.source
+        memory = self._read() if isinstance(self.source, FileLocation) else self.source
         array: np.ndarray[Any, Any] = memory.reshape(-1).view(self.dtype).reshape(self.shape)
         return array
 
     def _read(self) -> Any:
         memory = host_arrays.empty(self.nbytes)
-        for start, piece in zip(range(0, self.nbytes, PIECE_NBYTES), self.pieces(), strict=True):
+        for start, piece in zip(range(0, self.nbytes, PIECE_NBYTES), self.iter_pieces(), strict=True):
             memory[start : start + len(piece)] = piece
         return memory
 
     def value(self) -> Any:
         """Return the original value: a numpy array, or random keys."""
         if self.key_kind is None:
-            return self.numbers()
-        return jax.random.wrap_key_data(jax.numpy.asarray(self.numbers()), impl=self.key_kind)
+            return self.to_numpy()
+        return jax.random.wrap_key_data(jax.numpy.asarray(self.to_numpy()), impl=self.key_kind)
 
 
-def dtype_of(code: str) -> np.dtype[Any]:
+def dtype_from_code(code: str) -> np.dtype[Any]:
     """Return the dtype that has this name in `DTYPES`."""
     import ml_dtypes  # noqa: F401 - names bfloat16 and the floats of 8 bits
 
@@ -111,23 +111,23 @@ def is_key(leaf: Any) -> bool:
     return isinstance(leaf, jax.Array) and jax.numpy.issubdtype(leaf.dtype, jax.dtypes.prng_key)
 
 
-def stored(place: str, leaf: Any) -> Stored:
+def to_stored_array(label: str, leaf: Any) -> StoredArray:
     """Return an array, a number or random keys in their saved form, without a copy where possible.
 
     Raises:
-        CheckpointError: the leaf cannot be saved; the message begins with `place`.
+        CheckpointError: the leaf cannot be saved; the message begins with `label`.
     """
-    if isinstance(leaf, Stored):
+    if isinstance(leaf, StoredArray):
         return leaf
     if is_key(leaf):
         numbers = np.asarray(jax.random.key_data(leaf))
-        return Stored(numbers.dtype, numbers.shape, numbers, str(jax.random.key_impl(leaf)))
+        return StoredArray(numbers.dtype, numbers.shape, numbers, str(jax.random.key_impl(leaf)))
     try:
         array = np.asarray(leaf, np.int64 if type(leaf) is int else None, order="C")
     except (OverflowError, TypeError, ValueError) as error:
-        raise CheckpointError(f"{place}: cannot be saved: {error}") from None
+        raise CheckpointError(f"{label}: cannot be saved: {error}") from None
     array = array.astype(array.dtype.newbyteorder("="), copy=False)
-    if array.dtype.name not in CODES:
-        expected = ", ".join(sorted(CODES))
-        raise CheckpointError(f"{place}: cannot be saved: expected one of {expected}; got {array.dtype}: {leaf!r:.60}")
-    return Stored(array.dtype, array.shape, array)
+    if array.dtype.name not in DTYPE_CODES:
+        expected = ", ".join(sorted(DTYPE_CODES))
+        raise CheckpointError(f"{label}: cannot be saved: expected one of {expected}; got {array.dtype}: {leaf!r:.60}")
+    return StoredArray(array.dtype, array.shape, array)

@@ -14,7 +14,7 @@ from collections import defaultdict, deque, namedtuple
 from collections.abc import Sequence
 from typing import Any, Final, NoReturn
 
-from psgdsim.base.errors import CheckpointError, shown
+from psgdsim.base.errors import CheckpointError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.state.containers import COLLECTIONS, CONTAINERS, MAPPINGS, SEQUENCES, container_base
 
@@ -98,7 +98,7 @@ def _describe_refused(value: Any) -> str:
         return f"a {name}. Keep its state_dict(), and give that to load_state_dict in the next round"
     if isinstance(value, CONTAINERS):
         return f"a {name}, whose own methods would be lost"
-    return shown(value)
+    return format_value(value)
 
 
 class _CheckpointWriter(TreeWriter):
@@ -190,11 +190,11 @@ def outline(tree: Any) -> tuple[Any, list[Any]]:
         raise CheckpointError(f"a program's checkpoint state contains a value that cannot be saved: {error}") from None
 
 
-def filled(outline: Any, arrays: Sequence[Any]) -> Any:
+def from_outline(outline: Any, arrays: Sequence[Any]) -> Any:
     """Rebuild a tree from its outline and its arrays.
 
     Example:
-        >>> filled({"dict": [[1, {"tuple": [2.5, {"array": 0}]}]]}, ["x"])
+        >>> from_outline({"dict": [[1, {"tuple": [2.5, {"array": 0}]}]]}, ["x"])
         {1: (2.5, 'x')}
     """
     return StateReader(arrays).read(outline)

@@ -20,7 +20,7 @@ from psgdsim.base.generators import generator_state, is_global_generator
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.state.containers import COLLECTIONS, CONTAINERS
 from psgdsim.base.state.serialiser import KNOWN_CLASSES, StateReader, StateWriter, UnsavableValueError
-from psgdsim.base.tensors import is_of, is_tensor, tensor_copy, to_numpy
+from psgdsim.base.tensors import is_instance_lazy, is_tensor, tensor_copy, to_numpy
 from psgdsim.base.types import Array
 
 _ATOMS: Final = (type(None), bool, float, str, bytes)
@@ -28,7 +28,7 @@ _GENERATORS: Final = (("numpy.random", "Generator"), ("numpy.random", "RandomSta
 _BIT_GENERATORS: Final = ("MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64")
 
 
-class Snapshots:
+class ObjectSnapshotter:
     """Takes and restores the snapshots of one object.
 
     Args:
@@ -61,7 +61,9 @@ class _SnapshotWriter(StateWriter):
     def __init__(self, constants: list[Any], *, is_new: bool) -> None:
         self._constants, self._is_new = constants, is_new
         self._places = {id(value): place for place, value in enumerate(constants)}
-        self._shared_memory = {_memory_of(each) for each in constants if is_new and is_tensor(each)} - {0}
+        self._shared_memory = {
+            _storage_address(constant) for constant in constants if is_new and is_tensor(constant)
+        } - {0}
         self._seen: dict[int, tuple[int, object]] = {}  # it holds each value, so that no other gets its id
         self._arrays: list[tuple[int, str, Any]] = []
 
@@ -81,7 +83,7 @@ class _SnapshotWriter(StateWriter):
             return ["int", f"{value:x}"]  # a generator's state has more than 64 bits
         if id(value) in self._places:
             return ["constant", self._places[id(value)]]
-        if (plain := self._immutable(value, path)) is not None:
+        if (plain := self._write_immutable(value, path)) is not None:
             return plain
         if id(value) in self._seen:
             return ["again", self._seen[id(value)][0]]
@@ -89,8 +91,10 @@ class _SnapshotWriter(StateWriter):
         self._seen[id(value)] = number, value
         if type(value) in CONTAINERS:
             return ["new", number, *self._container(type(value), value, path, is_attributes=is_attributes)]
-        node = self._array(value, path) or self._generator(value, path) or self._object(value, path)
-        return ["new", number, *node] if node else self._constant(value, path)
+        node = (
+            self._write_array_node(value, path) or self._write_generator(value, path) or self._write_object(value, path)
+        )
+        return ["new", number, *node] if node else self._write_constant(value, path)
 
     def _factory(self, factory: Any, path: str, /) -> Any:
         is_constant = self._is_new or id(factory) in self._places
@@ -98,7 +102,7 @@ class _SnapshotWriter(StateWriter):
             return super()._factory(factory, path)
         return self.write(factory, path)
 
-    def _immutable(self, value: Any, path: str) -> list[Any] | None:  # noqa: PLR0911 - one per kind
+    def _write_immutable(self, value: Any, path: str) -> list[Any] | None:  # noqa: PLR0911 - one per kind
         kind = type(value)
         if kind in COLLECTIONS:
             return self._container(kind, value, path)
@@ -109,17 +113,17 @@ class _SnapshotWriter(StateWriter):
         if kind is MethodType:
             return ["method", self.write(value.__func__, path), self.write(value.__self__, path)]
         if isinstance(value, np.generic):
-            return ["scalar", _written(np.asarray(value))]
+            return ["scalar", _write_array(np.asarray(value))]
         if isinstance(value, np.dtype):
-            return ["dtype", _name(value)]
-        if is_of(value, "torch", "Size", "dtype", "device"):
+            return ["dtype", _dtype_name(value)]
+        if is_instance_lazy(value, "torch", "Size", "dtype", "device"):
             return [f"torch.{kind.__name__}", list(value) if isinstance(value, tuple) else str(value)]
         return None
 
-    def _array(self, value: Any, path: str) -> list[Any] | None:
+    def _write_array_node(self, value: Any, path: str) -> list[Any] | None:
         if isinstance(value, jax.Array) and not jax.numpy.issubdtype(value.dtype, jax.dtypes.prng_key):
-            return ["jax", _written(np.asarray(value))]
-        is_own_tensor = is_tensor(value) and _memory_of(value) not in self._shared_memory
+            return ["jax", _write_array(np.asarray(value))]
+        is_own_tensor = is_tensor(value) and _storage_address(value) not in self._shared_memory
         if not (is_own_tensor or type(value) is np.ndarray):
             return None
         array = to_numpy(value) if is_tensor(value) else value
@@ -127,29 +131,29 @@ class _SnapshotWriter(StateWriter):
             raise UnsavableValueError(f"{path}: expected an array of numbers; got the dtype {array.dtype}")
         self._arrays.append((array.ctypes.data, path, array))
         if array is value:
-            return ["array", _written(array)]
+            return ["array", _write_array(array)]
         is_trained = value.is_leaf and value.requires_grad
         gradient = self.write(value.grad if is_trained else None, f"{path}.grad")
-        is_parameter = is_of(value, "torch.nn", "Parameter")
-        return ["tensor", _written(array), str(value.device), is_parameter, is_trained, gradient]
+        is_parameter = is_instance_lazy(value, "torch.nn", "Parameter")
+        return ["tensor", _write_array(array), str(value.device), is_parameter, is_trained, gradient]
 
-    def _generator(self, value: Any, path: str) -> list[Any] | None:
+    def _write_generator(self, value: Any, path: str) -> list[Any] | None:
         state = generator_state(value)
         if state is None or is_global_generator(value):
             return None
         if is_tensor(state):
-            return ["torch.Generator", _written(to_numpy(state)), str(value.device)]
-        kind = next(kind for module, kind in _GENERATORS if is_of(value, module, kind))
+            return ["torch.Generator", _write_array(to_numpy(state)), str(value.device)]
+        kind = next(kind for module, kind in _GENERATORS if is_instance_lazy(value, module, kind))
         return [kind, self.write(state, path)]
 
-    def _object(self, value: Any, path: str) -> list[Any] | None:
+    def _write_object(self, value: Any, path: str) -> list[Any] | None:
         kind: Any = type(value)
         is_plain = kind.__new__ is object.__new__ or kind is SimpleNamespace
         if not is_plain or not hasattr(value, "__dict__") or isinstance(value, Logger):
             return None
         return ["object", self.write(kind, path), self.write(vars(value), path, is_attributes=True)]
 
-    def _constant(self, value: Any, path: str) -> list[Any]:
+    def _write_constant(self, value: Any, path: str) -> list[Any]:
         name = (value if isinstance(value, type) else type(value)).__name__
         has_hidden_state = isinstance(value, Iterator | bytearray | list | deque | dict | set | np.ndarray)
         if has_hidden_state or not self._is_new:
@@ -163,17 +167,17 @@ class _SnapshotWriter(StateWriter):
         return ["constant", self._places[id(value)]]
 
 
-def _memory_of(tensor: Any) -> int:
+def _storage_address(tensor: Any) -> int:
     """Return the address of a tensor's storage; 0 if it has none."""
     return 0 if tensor.is_sparse else int(tensor.untyped_storage().data_ptr())
 
 
-def _name(dtype: Any) -> str:
+def _dtype_name(dtype: Any) -> str:
     return str(dtype.str if dtype.kind in "SU" else dtype.name)
 
 
-def _written(array: Any) -> list[Any]:
-    return [_name(array.dtype), array.shape, array.tobytes()]
+def _write_array(array: Any) -> list[Any]:
+    return [_dtype_name(array.dtype), array.shape, array.tobytes()]
 
 
 def _read_array(written: list[Any]) -> Any:
@@ -199,9 +203,9 @@ class _SnapshotReader(StateReader):
                 value = self._seen[number] = self._create(rest)
                 self._fill(value, rest)
                 return value
-        return self._immutable(node)
+        return self._read_immutable(node)
 
-    def _immutable(self, node: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
+    def _read_immutable(self, node: list[Any]) -> Any:  # noqa: PLR0911 - one per kind
         torch: Any = sys.modules.get("torch")
         match node:
             case ["named", kind, items]:
@@ -223,7 +227,7 @@ class _SnapshotReader(StateReader):
     def _create(self, node: list[Any]) -> Any:
         match node:
             case ["object", kind, _]:
-                return (found := self.read(kind)).__new__(found)
+                return (cls := self.read(kind)).__new__(cls)
             case ["array" | "jax" as kind, array]:
                 return _read_array(array) if kind == "array" else jax.numpy.asarray(_read_array(array))
             case ["tensor", array, device, is_parameter, is_trained, _]:
@@ -232,7 +236,7 @@ class _SnapshotReader(StateReader):
             case ["torch.Generator", state, device]:
                 return sys.modules["torch"].Generator(device).set_state(tensor_copy(_read_array(state)))
             case ["Generator" | "RandomState" | "Random" as kind, state]:
-                return _generator(kind, self.read(state))
+                return _restore_generator(kind, self.read(state))
         return super()._create(node)
 
     def _fill(self, value: Any, node: list[Any]) -> None:
@@ -244,7 +248,7 @@ class _SnapshotReader(StateReader):
             super()._fill(value, node)
 
 
-def _generator(kind: str, state: Any) -> Any:
+def _restore_generator(kind: str, state: Any) -> Any:
     if kind == "Random":
         generator = sys.modules["random"].Random(0)
         generator.setstate(state)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from psgdsim.base.lazy import psutil
 
 
-def allowed() -> list[int]:
+def allowed_cores() -> list[int]:
     """Return the cores that this process may use; none on a system that cannot pin processes."""
     return sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_setaffinity") else []
 

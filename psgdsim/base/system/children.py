@@ -49,22 +49,22 @@ def spawn(command: Sequence[str], environment: Mapping[str, str], *, is_detached
     """Start a process without input, whose output and errors share one stream (see `processes.start`)."""
     loop = asyncio.get_running_loop()
     streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    started = processes.start(command, env=environment, is_detached=is_detached, bufsize=0, **streams)
-    process = AsyncProcess(started.pid, asyncio.StreamReader(MAX_LINE_NBYTES), partial(processes.send_signal, started))
+    popen = processes.start(command, env=environment, is_detached=is_detached, bufsize=0, **streams)
+    process = AsyncProcess(popen.pid, asyncio.StreamReader(MAX_LINE_NBYTES), partial(processes.send_signal, popen))
 
     def in_loop(function: Callable[..., None], *arguments: object) -> None:
         with contextlib.suppress(RuntimeError):  # the loop has ended
             loop.call_soon_threadsafe(function, *arguments)
 
     def read() -> None:
-        assert started.stdout is not None
-        with started.stdout as output:
+        assert popen.stdout is not None
+        with popen.stdout as output:
             while data := output.read(_READ_NBYTES):
                 in_loop(process.stdout.feed_data, data)
         in_loop(process.stdout.feed_eof)
 
     def wait() -> None:
-        in_loop(process.end, signals.signed(started.wait()))
+        in_loop(process.end, signals.signed_exit_code(popen.wait()))
 
     for watch in (read, wait):
         Thread(target=watch, daemon=True).start()

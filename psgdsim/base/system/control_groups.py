@@ -12,37 +12,37 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 ROOT: Final = Path("/sys/fs/cgroup")
-MEMBERSHIP: Final = Path("/proc/self/cgroup")
+MEMBERSHIP_FILE: Final = Path("/proc/self/cgroup")
 
 
 def core_limits() -> Iterator[int]:
     """Yield each quota of CPU time, as a number of cores."""
-    for folder in _folders("cpu"):
-        match _numbers(folder, "cpu.max") or _numbers(folder, "cpu.cfs_quota_us", "cpu.cfs_period_us"):
+    for folder in _cgroup_folders("cpu"):
+        match _read_numbers(folder, "cpu.max") or _read_numbers(folder, "cpu.cfs_quota_us", "cpu.cfs_period_us"):
             case [quota, period] if quota > 0:
                 yield math.ceil(quota / period)
 
 
 def memory_limits() -> Iterator[int]:
     """Yield each limit on memory [byte]; above `memory.high`, the kernel slows a process almost to a halt."""
-    for folder in _folders("memory"):
+    for folder in _cgroup_folders("memory"):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
-            yield from _numbers(folder, name)
+            yield from _read_numbers(folder, name)
 
 
 def free_threads() -> Iterator[int]:
     """Yield how many more threads each group allows."""
-    for folder in _folders("pids"):
-        match _numbers(folder, "pids.max", "pids.current"):
+    for folder in _cgroup_folders("pids"):
+        match _read_numbers(folder, "pids.max", "pids.current"):
             case [limit, used]:
                 yield limit - used
 
 
-def _folders(controller: str) -> Iterator[Path]:
+def _cgroup_folders(controller: str) -> Iterator[Path]:
     """Yield the folders of this process's group and of all above it; in a container, only the topmost may exist."""
     lines = []
     with contextlib.suppress(OSError):
-        lines = MEMBERSHIP.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
+        lines = MEMBERSHIP_FILE.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
     for line in lines:
         _, controllers, path = line.split(":", 2)
         if not controllers or controller in controllers.split(","):
@@ -51,7 +51,7 @@ def _folders(controller: str) -> Iterator[Path]:
             yield from (mount / level for level in (group, *group.parents))
 
 
-def _numbers(folder: Path, *names: str) -> list[int]:
+def _read_numbers(folder: Path, *names: str) -> list[int]:
     """Return the numbers in the named files; `[]` if a file is missing or says `max`."""
     try:
         return [int(word) for name in names for word in (folder / name).read_bytes().split()]

@@ -26,10 +26,10 @@ MAX_PEERS_ON_WINDOWS: Final = 250
 _SIGNAL_PERIOD: Final = 0.1
 """The longest wait on Windows, where a signal does not interrupt `select` [s]."""
 
-_MAX_PARTS: Final = 64
+_MAX_BUFFERS: Final = 64
 """The most buffers that are passed to the system in one call."""
 
-_shut_down: Final = weakref.WeakValueDictionary[int, socket.socket]()
+_shut_down_sockets: Final = weakref.WeakValueDictionary[int, socket.socket]()
 
 
 class _WindowsSelector(selectors.SelectSelector):
@@ -43,7 +43,7 @@ class _WindowsSelector(selectors.SelectSelector):
 
 
 def _is_shut_down(descriptor: int) -> bool:
-    sock = _shut_down.get(descriptor)
+    sock = _shut_down_sockets.get(descriptor)
     return sock is not None and sock.fileno() == descriptor  # a closed socket has passed its number on
 
 
@@ -63,7 +63,7 @@ def new_loop() -> asyncio.AbstractEventLoop:
 
 def run(main: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`, for a coroutine that has many sockets and exact timers."""
-    limits.allow_many_files()
+    limits.raise_open_file_limit()
     if not IS_WINDOWS:
         return asyncio.run(main)
     with windows.fine_timers(), asyncio.Runner(loop_factory=new_loop) as runner:
@@ -74,9 +74,9 @@ def shut_down(sock: socket.socket) -> None:
     """End a connection, and with it the reads and writes that wait on its socket."""
     with contextlib.suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
-        _shut_down[sock.fileno()] = sock
+        _shut_down_sockets[sock.fileno()] = sock
 
 
-def send_some(sock: socket.socket, parts: Sequence[bytes | bytearray | memoryview]) -> int:
+def send_buffers(sock: socket.socket, parts: Sequence[bytes | bytearray | memoryview]) -> int:
     """Send as much of several buffers as the system takes in one call, and return the number of bytes."""
-    return sock.send(parts[0]) if IS_WINDOWS else sock.sendmsg(parts[:_MAX_PARTS])
+    return sock.send(parts[0]) if IS_WINDOWS else sock.sendmsg(parts[:_MAX_BUFFERS])

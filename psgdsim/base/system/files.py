@@ -29,18 +29,18 @@ BUSY_TIMEOUT: Final = 2.0 if IS_WINDOWS else 0.0
 
 def replace(source: Path, target: Path) -> None:
     """Rename a file or a folder, replacing any file that has the new name."""
-    _when_closed(lambda: source.replace(target))
+    _retry_while_busy(lambda: source.replace(target))
 
 
 def remove(path: Path) -> None:
     """Remove a file, or a folder with its content, if it exists."""
     if path.is_dir() and not path.is_symlink():
-        _when_closed(lambda: shutil.rmtree(path))
+        _retry_while_busy(lambda: shutil.rmtree(path))
     else:
-        _when_closed(lambda: path.unlink(missing_ok=True))
+        _retry_while_busy(lambda: path.unlink(missing_ok=True))
 
 
-def _when_closed(operation: Callable[[], object]) -> None:
+def _retry_while_busy(operation: Callable[[], object]) -> None:
     deadline = time.monotonic() + BUSY_TIMEOUT
     while time.monotonic() < deadline:
         with contextlib.suppress(PermissionError):
@@ -55,7 +55,7 @@ def _when_closed(operation: Callable[[], object]) -> None:
         raise
 
 
-def why_unreadable(path: str | os.PathLike[str], error: Exception) -> str:
+def read_error_reason(path: str | os.PathLike[str], error: Exception) -> str:
     """Return the cause of an error in reading a file, also where Windows names a misleading one."""
     if os.path.isdir(path):  # noqa: PTH112 - any text, without an error
         return "Is a directory"
@@ -84,8 +84,8 @@ def reopen_after_fork() -> None:
             is_regular = stat.S_ISREG(os.fstat(file).st_mode)
             access = fcntl.fcntl(file, fcntl.F_GETFL) & os.O_ACCMODE
             if is_regular and access == os.O_RDONLY:
-                again = os.open(link, os.O_RDONLY)
+                reopened = os.open(link, os.O_RDONLY)
                 position = os.lseek(file, 0, os.SEEK_CUR)
-                os.lseek(again, position, os.SEEK_SET)
-                os.dup2(again, file, inheritable=False)
-                os.close(again)
+                os.lseek(reopened, position, os.SEEK_SET)
+                os.dup2(reopened, file, inheritable=False)
+                os.close(reopened)

@@ -21,7 +21,7 @@ def interface_names() -> list[str]:
     return []
 
 
-def address_of(host: str) -> str:
+def resolve_interface(host: str) -> str:
     """Return the address of an interface, IPv4 if it has one; anything that names no interface stays as it is.
 
     Raises:
@@ -29,9 +29,9 @@ def address_of(host: str) -> str:
     """
     if host not in interface_names():
         return host
-    found = psutil.net_if_addrs().get(host, [])
-    ipv4 = [each.address for each in found if each.family == socket.AF_INET]
-    ipv6 = [each.address for each in found if each.family == socket.AF_INET6]
+    entries = psutil.net_if_addrs().get(host, [])
+    ipv4 = [entry.address for entry in entries if entry.family == socket.AF_INET]
+    ipv6 = [entry.address for entry in entries if entry.family == socket.AF_INET6]
     usable = ipv4 or [address for address in ipv6 if not ipaddress.ip_address(address).is_link_local]
     if not usable:
         raise ScenarioError(f"real.host: interface {host} has no address; expected one that has, or an address")

@@ -17,7 +17,7 @@ from psgdsim.base.system import signals
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import PARENT_VARIABLE
 
-LAST_WILL_TIMEOUT: Final = 60
+FINAL_SAVE_TIMEOUT: Final = 60
 """How long a terminating process may take to save its state [s]."""
 
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG = 1, 2
@@ -41,18 +41,20 @@ def end_with_parent() -> bool:
         if os.getppid() != int(parent):
             sys.exit(1)
     else:
-        threading.Thread(target=_end_after, args=[int(parent)], daemon=True).start()
+        threading.Thread(target=_terminate_after_exit, args=[int(parent)], daemon=True).start()
     return True
 
 
-def _end_after(pid: int) -> None:
+def _terminate_after_exit(pid: int) -> None:
     with contextlib.suppress(psutil.NoSuchProcess):
         psutil.Process(pid).wait()
     signals.send(os.getpid(), signals.TERMINATE)
 
 
 @contextlib.asynccontextmanager
-async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | None = None) -> AsyncIterator[None]:
+async def save_on_termination(
+    save: Callable[[], None], on_notice: Callable[[], None] | None = None
+) -> AsyncIterator[None]:
     """Call a function if a block is cut short: by an exception, by SIGTERM, or by the end of this process's parent.
 
     With `on_notice`, the first SIGTERM only calls `on_notice` in the event loop, and the block continues.
@@ -69,7 +71,7 @@ async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | No
         finally:
             is_saving = False
             if is_ending:
-                signals.die_of(signals.TERMINATE)
+                signals.exit_by_signal(signals.TERMINATE)
 
     def end(*_: object) -> None:
         nonlocal is_ending, has_notice
@@ -78,7 +80,7 @@ async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | No
             loop.call_soon_threadsafe(on_notice)
             return
         is_ending = True
-        stack.enter_context(signals.deadline(LAST_WILL_TIMEOUT))  # a disk that hangs must not keep the process
+        stack.enter_context(signals.kill_after(FINAL_SAVE_TIMEOUT))  # a disk that hangs must not keep the process
         if not is_saving:
             with saving():
                 save()
@@ -86,20 +88,20 @@ async def last_will(save: Callable[[], None], on_notice: Callable[[], None] | No
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
             stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, end))
-            signals.listen()
-            stack.callback(_end_by, signals.KILL)
-            _end_by(signal.SIGTERM)
+            signals.listen_for_terminate()
+            stack.callback(_set_parent_death_signal, signals.KILL)
+            _set_parent_death_signal(signal.SIGTERM)
         try:
             yield
         except (Exception, asyncio.CancelledError):
             with saving():
                 if has_notice:
-                    stack.enter_context(signals.deadline(LAST_WILL_TIMEOUT))
+                    stack.enter_context(signals.kill_after(FINAL_SAVE_TIMEOUT))
                 await asyncio.to_thread(save)  # heartbeats continue meanwhile
             raise
 
 
-def _end_by(signum: int) -> None:
+def _set_parent_death_signal(signum: int) -> None:
     """Change the signal that this process gets when its parent ends, if it gets any."""
     if IS_LINUX:
         prctl, before = ctypes.CDLL(None).prctl, ctypes.c_int()

@@ -11,7 +11,7 @@ from psgdsim.base.lazy import psutil
 from psgdsim.base.system import affinity, control_groups
 from psgdsim.base.system.platforms import IS_LINUX
 
-MANY_FILES: Final = 10240
+MAX_OPEN_FILES: Final = 10240
 """The most open files that macOS grants; it starts with 256, and Linux with 1,024."""
 
 _AMPLE_THREADS: Final = 2**14
@@ -20,7 +20,7 @@ _AMPLE_THREADS: Final = 2**14
 
 def num_cores() -> int:
     """Return the number of cores, by the affinity, the control groups and the Slurm job."""
-    limits = [len(affinity.allowed()) or os.cpu_count() or 1, *control_groups.core_limits()]
+    limits = [len(affinity.allowed_cores()) or os.cpu_count() or 1, *control_groups.core_limits()]
     with contextlib.suppress(ValueError):
         limits.append(int(os.environ.get("SLURM_CPUS_ON_NODE", "")))
     return min(limit for limit in limits if limit > 0)
@@ -43,13 +43,13 @@ def free_threads() -> float:
     """Return how many more threads `ulimit -u` and the control groups allow; only Linux counts threads there."""
     limits = [math.inf, *control_groups.free_threads()]
     if IS_LINUX and os.getuid() != 0 and (limit := _soft_limit("RLIMIT_NPROC")) is not None:
-        limits.append(limit if limit >= _AMPLE_THREADS else limit - _threads_of_user())
+        limits.append(limit if limit >= _AMPLE_THREADS else limit - _count_user_threads())
     return min(limits)
 
 
-def _threads_of_user() -> int:
-    found = (process.info for process in psutil.process_iter(["uids", "num_threads"]))
-    return sum(each["num_threads"] or 0 for each in found if each["uids"] and each["uids"].real == os.getuid())
+def _count_user_threads() -> int:
+    infos = (process.info for process in psutil.process_iter(["uids", "num_threads"]))
+    return sum(info["num_threads"] or 0 for info in infos if info["uids"] and info["uids"].real == os.getuid())
 
 
 def _soft_limit(name: str) -> int | None:
@@ -61,12 +61,12 @@ def _soft_limit(name: str) -> int | None:
     return None if limit == resource.RLIM_INFINITY else limit
 
 
-def allow_many_files() -> None:
-    """Raise the limit on open files (`ulimit -n`) to `MANY_FILES`, or as far as the system allows."""
+def raise_open_file_limit() -> None:
+    """Raise the limit on open files (`ulimit -n`) to `MAX_OPEN_FILES`, or as far as the system allows."""
     with contextlib.suppress(ImportError, OSError, ValueError):
         import resource
 
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        wanted = MANY_FILES if hard == resource.RLIM_INFINITY else min(hard, MANY_FILES)
+        wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, MAX_OPEN_FILES)
         if 0 <= soft < wanted:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))

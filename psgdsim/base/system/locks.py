@@ -16,19 +16,19 @@ from typing import IO, Any, Final
 from psgdsim.base.system import windows
 from psgdsim.base.system.platforms import IS_WINDOWS
 
-_BEYOND_THE_END: Final = 2**40
+_WHOLE_FILE_OFFSET: Final = 2**40
 """The byte that stands for a whole file on Windows, where others cannot read what is locked."""
 
 
 def try_lock(file: int | IO[Any], *, is_shared: bool = False) -> bool | None:
     """Try to lock an open file until it is closed."""
-    return _try(file if isinstance(file, int) else file.fileno(), None, is_shared=is_shared)
+    return _try_acquire(file if isinstance(file, int) else file.fileno(), None, is_shared=is_shared)
 
 
-def _try(file: int, offset: int | None, *, is_shared: bool) -> bool | None:
+def _try_acquire(file: int, offset: int | None, *, is_shared: bool) -> bool | None:
     try:
         if IS_WINDOWS:
-            windows.lock_byte(file, _BEYOND_THE_END if offset is None else offset, is_shared=is_shared)
+            windows.lock_byte(file, _WHOLE_FILE_OFFSET if offset is None else offset, is_shared=is_shared)
         else:
             _lock_on_unix(file, offset, is_shared=is_shared)
     except BlockingIOError:
@@ -57,10 +57,10 @@ class ByteLocks:
 
     def try_lock(self, offset: int, *, is_shared: bool = False) -> bool | None:
         """Try to lock a byte until `release`."""
-        is_ours = offset in self._held or _try(self._file, offset, is_shared=is_shared)
-        if is_ours:
+        is_acquired = offset in self._held or _try_acquire(self._file, offset, is_shared=is_shared)
+        if is_acquired:
             self._held.add(offset)
-        return is_ours
+        return is_acquired
 
     def release(self) -> None:
         """Release all locks."""
@@ -83,12 +83,12 @@ def _unlock_byte(file: int, offset: int) -> None:
 def folder_lock(folder: Path, *, is_shared: bool = False) -> Iterator[bool | None]:
     """Try to lock a folder for a block."""
     with contextlib.ExitStack() as stack:
-        is_ours = None
+        is_acquired = None
         with contextlib.suppress(OSError):
             file = _open_folder(folder)
             stack.callback(os.close, file)
-            is_ours = try_lock(file, is_shared=is_shared)
-        yield is_ours
+            is_acquired = try_lock(file, is_shared=is_shared)
+        yield is_acquired
 
 
 def _open_folder(folder: Path) -> int:

@@ -22,7 +22,7 @@ def identity() -> str:
     return socket.gethostname()
 
 
-def processor() -> str:
+def cpu_description() -> str:
     """Return the CPU's model and its instruction sets."""
     if IS_LINUX:
         with suppress(OSError):

@@ -38,7 +38,7 @@ def private_block(nbytes: int) -> mmap.mmap:
     return block
 
 
-def address_range(nbytes: int) -> mmap.mmap:
+def reserve_address_range(nbytes: int) -> mmap.mmap:
     """On Unix, return a mapping that may be far larger than the memory, as long as little of it is written."""
     return mmap.mmap(-1, nbytes, flags=mmap.MAP_PRIVATE | _MAP_NORESERVE)
 

@@ -15,7 +15,7 @@ from psgdsim.base.system import signals
 from psgdsim.base.system.platforms import IS_LINUX
 
 
-def this_process() -> dict[str, Any] | None:
+def describe_process() -> dict[str, Any] | None:
     """Return a unique description of this process, or None if a signal would end more than the run.
 
     Only the main thread can handle signals. A run in another thread belongs to a larger program.
@@ -36,7 +36,7 @@ def _start_time(pid: int) -> int | None:
 
 
 def is_running(process: Mapping[str, Any]) -> bool | None:
-    """Whether a process of this machine, as `this_process` described it, still runs; None if that is not known."""
+    """Whether a process of this machine, as `describe_process` described it, still runs; None if that is not known."""
     if "id" not in process:
         return None
     if process.get("started") is None:
@@ -44,8 +44,8 @@ def is_running(process: Mapping[str, Any]) -> bool | None:
     return bool(_start_time(process["id"]) == process["started"])
 
 
-def ask_to_end(process: Mapping[str, Any]) -> None:
-    """Send SIGTERM to a process that `this_process` described, unless it has ended: its PID may have been reused.
+def request_termination(process: Mapping[str, Any]) -> None:
+    """Send SIGTERM to a process that `describe_process` described, unless it has ended: its PID may have been reused.
 
     Raises:
         PsgdsimError: the process is on another machine, or belongs to another user.

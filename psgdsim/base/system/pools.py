@@ -15,7 +15,7 @@ from typing import Final
 
 from psgdsim.base.system import affinity
 
-VARIABLE: Final = "PJRT_NPROC"
+SIZE_ENV_VAR: Final = "PJRT_NPROC"
 """XLA's environment variable for the size of its pools; without it, XLA reads `NPROC`, or counts the cores."""
 
 MAX_SIZE: Final = 32
@@ -24,35 +24,35 @@ MAX_SIZE: Final = 32
 
 def size() -> int:
     """Return the size that XLA gives its pools if it starts now."""
-    return _asked_size() or len(affinity.allowed()) or os.cpu_count() or 1
+    return _requested_size() or len(affinity.allowed_cores()) or os.cpu_count() or 1
 
 
-def _asked_size() -> int | None:
-    asked = os.environ.get(VARIABLE) or os.environ.get("NPROC", "")
+def _requested_size() -> int | None:
+    asked = os.environ.get(SIZE_ENV_VAR) or os.environ.get("NPROC", "")
     return int(asked) if asked.isdecimal() else None
 
 
 def limit_size(*, has_started: bool) -> None:
     """Choose the size for this process and its children, unless the user has; once XLA has started, it is fixed."""
-    if _asked_size() is None and size() > MAX_SIZE:
-        os.environ[VARIABLE] = str(size() if has_started else MAX_SIZE)
+    if _requested_size() is None and size() > MAX_SIZE:
+        os.environ[SIZE_ENV_VAR] = str(size() if has_started else MAX_SIZE)
 
 
 @contextlib.contextmanager
-def at_most(num: int) -> Iterator[None]:
+def temporary_limit(num: int) -> Iterator[None]:
     """Limit the size of XLA's pools that start in a block, also in children."""
     before = size()
-    os.environ[VARIABLE] = str(min(before, num))
+    os.environ[SIZE_ENV_VAR] = str(min(before, num))
     try:
         yield
     finally:
-        os.environ[VARIABLE] = str(before)
+        os.environ[SIZE_ENV_VAR] = str(before)
 
 
 @functools.cache
-def keep_sizes() -> None:
+def freeze_sizes() -> None:
     """Fix the sizes before this process is pinned to fewer cores."""
-    os.environ[VARIABLE] = str(size())
+    os.environ[SIZE_ENV_VAR] = str(size())
     for module in ("numpy", "scipy.linalg"):  # each has a BLAS, which counts the cores when it is loaded
         importlib.import_module(module)
         _end_blas_threads()

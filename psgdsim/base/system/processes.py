@@ -35,8 +35,8 @@ def module_command(module: str, *arguments: object) -> list[str]:
 
 def child_environment(variables: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the environment of a child: that of this process, its id and search path, and further variables."""
-    own = {PARENT_VARIABLE: str(os.getpid()), "PYTHONIOENCODING": "utf-8:surrogateescape", "PYTHONUNBUFFERED": "1"}
-    return {**os.environ, **own, **search_path.variables(), **(variables or {})}
+    defaults = {PARENT_VARIABLE: str(os.getpid()), "PYTHONIOENCODING": "utf-8:surrogateescape", "PYTHONUNBUFFERED": "1"}
+    return {**os.environ, **defaults, **search_path.child_variables(), **(variables or {})}
 
 
 def start_module(
@@ -72,11 +72,11 @@ def start(
     """
     if IS_WINDOWS:
         options |= {"pass_fds": (), "creationflags": _CREATE_NEW_PROCESS_GROUP if is_detached else 0}
-        command, env = _without_redirector(command, env)
+        command, env = _bypass_venv_launcher(command, env)
     return subprocess.Popen(command, env=env, start_new_session=is_detached, **options)  # noqa: S603 - the caller's
 
 
-def _without_redirector(command: Sequence[str], env: Mapping[str, str]) -> tuple[Sequence[str], Mapping[str, str]]:
+def _bypass_venv_launcher(command: Sequence[str], env: Mapping[str, str]) -> tuple[Sequence[str], Mapping[str, str]]:
     """Start the interpreter itself, as `multiprocessing` does: a venv's python.exe would stand between the two."""
     interpreter = getattr(sys, "_base_executable", sys.executable)
     if command[0] != sys.executable or interpreter == sys.executable:

@@ -13,26 +13,26 @@ import sys
 from pathlib import Path
 from typing import Final
 
-VARIABLE: Final = "PSGDSIM_SEARCH_PATH"
+PATH_ENV_VAR: Final = "PSGDSIM_SEARCH_PATH"
 """The environment variable with the parent's `sys.prefix`, followed by its `sys.path`."""
 
 
-def variables() -> dict[str, str]:
+def child_variables() -> dict[str, str]:
     """Return the environment variables that give a child this search path."""
     folders = [str(folder or Path.cwd()) for folder in sys.path]
     first = list(itertools.takewhile(lambda folder: not _is_standard_library(Path(folder)), folders))
-    own = str(Path(__file__).parents[3])
-    if own not in (*first, *site.getsitepackages()):
-        first.append(own)
-    return {"PYTHONPATH": os.pathsep.join(first), VARIABLE: os.pathsep.join([sys.prefix, *folders])}
+    package_root = str(Path(__file__).parents[3])
+    if package_root not in (*first, *site.getsitepackages()):
+        first.append(package_root)
+    return {"PYTHONPATH": os.pathsep.join(first), PATH_ENV_VAR: os.pathsep.join([sys.prefix, *folders])}
 
 
 def _is_standard_library(folder: Path) -> bool:
     return folder.match("python3*.zip") or folder == Path(os.__file__).parent
 
 
-def adopt() -> None:
+def adopt_parent_path() -> None:
     """Search the parent's folders first, in its order, if it has passed them and runs in the same environment."""
-    prefix, *folders = os.environ.pop(VARIABLE, "").split(os.pathsep)
+    prefix, *folders = os.environ.pop(PATH_ENV_VAR, "").split(os.pathsep)
     if prefix == sys.prefix:
         sys.path[:] = dict.fromkeys([*folders, *sys.path])

@@ -27,7 +27,7 @@ def quote_program(path: str) -> str:
     return f"& {program}" if needs_operator else program
 
 
-def expanded(arguments: Sequence[str]) -> list[str]:
+def expand_wildcards(arguments: Sequence[str]) -> list[str]:
     """Return a command's arguments with the files that a `*` matches; only the shells of Unix do that themselves."""
     words: list[str] = []
     for argument in arguments:

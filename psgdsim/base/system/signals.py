@@ -48,14 +48,14 @@ def _event_name(pid: int) -> str:
 
 
 @functools.cache
-def listen() -> None:
+def listen_for_terminate() -> None:
     """Let SIGTERM from `send` reach this process's handler on Windows too."""
 
     def forward(event: int) -> None:
         while True:
             windows.await_event(event)
             if signal.getsignal(TERMINATE) == signal.SIG_DFL:
-                die_of(TERMINATE)
+                exit_by_signal(TERMINATE)
             signal.raise_signal(TERMINATE)
 
     if IS_WINDOWS:
@@ -63,7 +63,7 @@ def listen() -> None:
             Thread(target=forward, args=[windows.create_event(_event_name(os.getpid()))], daemon=True).start()
 
 
-def die_of(signum: int) -> None:
+def exit_by_signal(signum: int) -> None:
     """End this process as a signal does that has no handler."""
     if IS_WINDOWS:
         os.kill(os.getpid(), -signum)
@@ -73,11 +73,11 @@ def die_of(signum: int) -> None:
 
 
 @contextlib.contextmanager
-def deadline(seconds: int) -> Iterator[None]:
+def kill_after(seconds: int) -> Iterator[None]:
     """End this process if a block takes longer than `seconds`."""
     with contextlib.ExitStack() as stack:
         if IS_WINDOWS:
-            timer = Timer(seconds, die_of, [KILL])
+            timer = Timer(seconds, exit_by_signal, [KILL])
             stack.callback(timer.cancel)
             timer.start()
         else:  # this also works while a library holds the interpreter
@@ -86,29 +86,29 @@ def deadline(seconds: int) -> Iterator[None]:
         yield
 
 
-def signed(exit_code: int) -> int:
+def signed_exit_code(exit_code: int) -> int:
     """Return an exit code that is negative after a signal; Windows reports it without a sign."""
     return exit_code - 2**32 if exit_code >= 2**32 - _MAX_SIGNAL else exit_code
 
 
-def name_of(signum: int) -> str:
+def signal_name(signum: int) -> str:
     """Return the name of a signal.
 
     Example:
-        >>> name_of(9), name_of(15), name_of(40)
+        >>> signal_name(9), signal_name(15), signal_name(40)
         ('SIGKILL', 'SIGTERM', 'signal 40')
     """
-    names = {each.value: each.name for each in signal.Signals} | {KILL: "SIGKILL"}
+    names = {member.value: member.name for member in signal.Signals} | {KILL: "SIGKILL"}
     return names.get(signum, f"signal {signum}")
 
 
 @contextlib.contextmanager
-def signals_to(interrupt: Callable[[int], None]) -> Iterator[None]:
+def route_interrupts(interrupt: Callable[[int], None]) -> Iterator[None]:
     """Route Ctrl-C and similar signals to a function within the block, if this is the main thread.
 
     They are handlers of the process, not of an event loop: they also work while the run has a loop in another thread.
     """
-    listen()
+    listen_for_terminate()
     names = ("SIGINT", "SIGTERM", "SIGHUP", "SIGBREAK")  # the last is Ctrl-Break on Windows, which has no SIGHUP
     previous = {signum: signal.getsignal(signum) for name in names if (signum := getattr(signal, name, None))}
     if previous.get(getattr(signal, "SIGHUP", None)) is signal.SIG_IGN:  # started with nohup
@@ -125,19 +125,19 @@ def signals_to(interrupt: Callable[[int], None]) -> Iterator[None]:
             signal.signal(signum, handler)
 
 
-class _Enough(BaseException):
+class _TimeLimitReached(BaseException):
     """Not an `Exception`, because the block may catch that."""
 
 
 @contextlib.contextmanager
-def at_most(seconds: float) -> Iterator[None]:
+def time_limit(seconds: float) -> Iterator[None]:
     """On Unix, leave a block in the main thread silently after `seconds`."""
 
     def interrupt(*_: object) -> None:
-        raise _Enough
+        raise _TimeLimitReached
 
     signal.signal(signal.SIGALRM, interrupt)
-    with contextlib.suppress(_Enough):
+    with contextlib.suppress(_TimeLimitReached):
         signal.setitimer(signal.ITIMER_REAL, seconds)
         try:
             yield

@@ -23,9 +23,9 @@ def reserve_stdin() -> BinaryIO:
     On Windows, importing numpy or scipy hangs while a thread waits in a read of standard input (numpy's issue 24290).
     """
     pipe = os.fdopen(os.dup(0), "rb", buffering=0)  # a buffer's lock would stall forks and the exit
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, 0)
-    os.close(nothing)
+    devnull = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(devnull, 0)
+    os.close(devnull)
     return pipe
 
 
@@ -41,7 +41,7 @@ def occupy_standard_streams() -> None:
             os.open(os.devnull, os.O_RDWR)  # gets the lowest number that is free
 
 
-def print_utf8() -> None:
+def use_utf8_output() -> None:
     """Write UTF-8 to files and pipes on Windows too, where Python takes a code page that lacks most characters."""
     if IS_WINDOWS and "PYTHONIOENCODING" not in os.environ:
         for stream in (sys.stdout, sys.stderr):

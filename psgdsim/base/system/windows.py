@@ -20,12 +20,12 @@ _INFINITE: Final = c_uint32(0xFFFFFFFF)
 _ctypes: Any = ctypes  # type checkers know these names only on Windows
 
 
-class _Overlapped(ctypes.Structure):
+class _OverlappedStruct(ctypes.Structure):
     _fields_ = (("internal", c_void_p * 2), ("offset", c_uint64), ("event", c_void_p))
 
 
 @functools.cache
-def _kernel() -> Any:
+def _kernel32() -> Any:
     library = _ctypes.WinDLL("kernel32", use_last_error=True)
     library.CreateEventW.restype = c_void_p
     library.OpenEventW.restype = c_void_p
@@ -37,25 +37,25 @@ def _last_error() -> OSError:
     return error
 
 
-def _handle(file: int) -> c_void_p:
+def _os_handle(file: int) -> c_void_p:
     return c_void_p(importlib.import_module("msvcrt").get_osfhandle(file))
 
 
 def lock_byte(file: int, offset: int, *, is_shared: bool) -> None:
     """Lock a byte of a file; raise `BlockingIOError` if it is taken."""
     flags = _FAIL_IMMEDIATELY if is_shared else _FAIL_IMMEDIATELY | _EXCLUSIVE_LOCK
-    if not _kernel().LockFileEx(_handle(file), flags, 0, 1, 0, ctypes.byref(_Overlapped(offset=offset))):
+    if not _kernel32().LockFileEx(_os_handle(file), flags, 0, 1, 0, ctypes.byref(_OverlappedStruct(offset=offset))):
         raise BlockingIOError if _ctypes.get_last_error() == _ERROR_LOCK_VIOLATION else _last_error()
 
 
 def unlock_byte(file: int, offset: int) -> None:
     """Release the lock of a byte."""
-    _kernel().UnlockFileEx(_handle(file), 0, 1, 0, ctypes.byref(_Overlapped(offset=offset)))
+    _kernel32().UnlockFileEx(_os_handle(file), 0, 1, 0, ctypes.byref(_OverlappedStruct(offset=offset)))
 
 
 def create_event(name: str) -> int:
     """Return a named event, which other processes of this user can set until this one ends."""
-    event = _kernel().CreateEventW(None, 0, 0, name)
+    event = _kernel32().CreateEventW(None, 0, 0, name)
     if not event:
         raise _last_error()
     return int(event)
@@ -63,19 +63,19 @@ def create_event(name: str) -> int:
 
 def await_event(event: int) -> None:
     """Wait until an event is set, and reset it."""
-    if _kernel().WaitForSingleObject(c_void_p(event), _INFINITE):
+    if _kernel32().WaitForSingleObject(c_void_p(event), _INFINITE):
         raise _last_error()
 
 
 def set_event(name: str) -> bool:
     """Set a named event, and return whether it exists; raise `PermissionError` if it is another user's."""
-    event = _kernel().OpenEventW(_EVENT_MODIFY_STATE, 0, name)
+    event = _kernel32().OpenEventW(_EVENT_MODIFY_STATE, 0, name)
     if not event:
         if _ctypes.get_last_error() == _ERROR_ACCESS_DENIED:
             raise _last_error()
         return False
-    _kernel().SetEvent(c_void_p(event))
-    _kernel().CloseHandle(c_void_p(event))
+    _kernel32().SetEvent(c_void_p(event))
+    _kernel32().CloseHandle(c_void_p(event))
     return True
 
 

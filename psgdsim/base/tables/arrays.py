@@ -14,31 +14,31 @@ from typing import Final
 
 from psgdsim.base.lazy import np
 from psgdsim.base.tables import cells
-from psgdsim.base.tables.cells import Cells, Options, Piece, of_array
+from psgdsim.base.tables.cells import Cells, TableChunk, TableReadOptions, columns_from_array
 from psgdsim.base.tables.lines import first_bytes
 
-_NPY: Final = b"\x93NUMPY"
-BEGINS: Final = (b"PK\x03\x04", _NPY)
+_NPY_MAGIC: Final = b"\x93NUMPY"
+MAGIC_BYTES: Final = (b"PK\x03\x04", _NPY_MAGIC)
 
-_LABELS: Final = re.compile(r"(train_?)?(y|labels?|targets?|class(es)?)(_?train)?", re.IGNORECASE)
+_TARGET_NAME: Final = re.compile(r"(train_?)?(y|labels?|targets?|class(es)?)(_?train)?", re.IGNORECASE)
 
 
-def pieces(path: Path, options: Options) -> Iterator[Piece]:
+def read_chunks(path: Path, options: TableReadOptions) -> Iterator[TableChunk]:
     """Yield the rows of a `.npy` or `.npz` file; an array called `y`, `labels` or the like is the target."""
     arrays = map_arrays(path)
     arrays = {column: arrays[name] for name, column in options.parts.items()} or arrays
     if {"indptr", "format"} <= arrays.keys() or {"row", "col", "format"} <= arrays.keys():
         raise ValueError(f"{path}: expected dense arrays; got a sparse matrix of SciPy: save it in LIBSVM's format")
     shapes = {name: array.shape for name, array in arrays.items() if options.is_wanted(name)}
-    target = next(filter(_LABELS.fullmatch, shapes), None)
+    target = next(filter(_TARGET_NAME.fullmatch, shapes), None)
     if len({shape[:1] for shape in shapes.values()}) > 1 or not all(0 < len(shape) < 3 for shape in shapes.values()):
         raise ValueError(f"{path}: expected vectors and matrices with the same number of rows; got {shapes}")
-    num = 1 + cells.PIECE_NBYTES // (1 + sum(arrays[name][:1].nbytes for name in shapes))
+    num = 1 + cells.CHUNK_NBYTES // (1 + sum(arrays[name][:1].nbytes for name in shapes))
     for first in range(0, max((shape[0] for shape in shapes.values()), default=1), num):
         columns: dict[str, Cells] = {}
         for name, array in arrays.items():
-            columns |= of_array(name, array[first : first + num]) if name in shapes else [(name, ())]
-        yield Piece(columns, target=target)
+            columns |= columns_from_array(name, array[first : first + num]) if name in shapes else [(name, ())]
+        yield TableChunk(columns, target=target)
 
 
 def array_names(path: Path) -> list[str]:
@@ -54,18 +54,18 @@ def map_arrays(path: Path) -> dict[str, np.ndarray]:
     Raises:
         ValueError: the file cannot be read; the message begins with the path.
     """
-    is_single = first_bytes(path).startswith(_NPY)
+    is_single = first_bytes(path).startswith(_NPY_MAGIC)
     try:
         if is_single:
-            return {"": _mapped(path)}
+            return {"": _map_npy(path)}
         with zipfile.ZipFile(path) as archive:
             names = [name for name in archive.namelist() if name.endswith(".npy")]
-            return {name.removesuffix(".npy"): _unpacked(archive, name) for name in names}
+            return {name.removesuffix(".npy"): _map_npz_member(archive, name) for name in names}
     except (OSError, ValueError, EOFError, zipfile.BadZipFile, zlib.error) as error:
         raise ValueError(f"{path}: cannot be read as a .npy or .npz file: {error}") from None
 
 
-def _unpacked(archive: zipfile.ZipFile, name: str) -> np.ndarray:
+def _map_npz_member(archive: zipfile.ZipFile, name: str) -> np.ndarray:
     """Return a member, mapped from a temporary file; `np.load` would open that again, which Windows refuses."""
     with archive.open(name) as member, tempfile.TemporaryFile() as file:
         shutil.copyfileobj(member, file)
@@ -78,5 +78,5 @@ def _unpacked(archive: zipfile.ZipFile, name: str) -> np.ndarray:
         return np.lib.format.read_array(file)
 
 
-def _mapped(path: Path) -> np.ndarray:
+def _map_npy(path: Path) -> np.ndarray:
     return np.asarray(np.load(path, mmap_mode="r"))

@@ -10,20 +10,20 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.tables.number_formats import plain_number
+from psgdsim.base.tables.number_formats import normalize_number
 
-PIECE_NBYTES: Final = 2**22
+CHUNK_NBYTES: Final = 2**22
 """The approximate amount of a file held in memory at once [byte]."""
 
-TOTALS: Final = frozenset({"total", "total:", "grand total", "sum"})
+TOTAL_LABELS: Final = frozenset({"total", "total:", "grand total", "sum"})
 """The first cell of a spreadsheet's row of totals, in lower case."""
 
-NO_TEXT: Final = frozenset({"", "?", "-", "na", "n/a", "nan", "null", "#n/a", "#div/0!", "#value!", "#num!"})
+MISSING_TEXT: Final = frozenset({"", "?", "-", "na", "n/a", "nan", "null", "#n/a", "#div/0!", "#value!", "#num!"})
 """The missing-value markers in text columns, in lower case; `none` is a value, as in none, mild, severe."""
 
-MISSING: Final = NO_TEXT | {
+MISSING_NUMBER: Final = MISSING_TEXT | {
     "none",
     ".",
     "..",
@@ -39,7 +39,7 @@ MISSING: Final = NO_TEXT | {
 }
 """The marks of a missing number or date, in lower case."""
 
-_MAX_NUMBER: Final = 400
+_MAX_NUMBER_LENGTH: Final = 400
 """The maximum length of a numeric cell [character]."""
 
 _SYMBOLS: Final = str.maketrans("\u2212\u2019", "-'", "$€£¥%")
@@ -49,31 +49,31 @@ _NEGATIVE: Final = re.compile(r"\((.+)\)|(.+)-")
 Cells: TypeAlias = "np.ndarray | Sequence[str]"
 """The cells of one column: float64 with NaN for missing values, or texts."""
 
-Wanted = Callable[[str], bool]
+ColumnFilter = Callable[[str], bool]
 
 
-class Piece(NamedTuple):
+class TableChunk(NamedTuple):
     """Consecutive rows of a table, stored by column.
 
     Attributes:
         columns: their cells by the column's name, in the order of the file.
-        mark: the decimal mark in its texts; empty if it is unknown.
-        no_text: the markers of a missing text, in lower case.
+        decimal_mark: the decimal mark in its texts; empty if it is unknown.
+        missing_text: the markers of a missing text, in lower case.
         target: the column to predict, if the format names one.
         group: the column with each row's group, if the format names one.
         literal: the columns whose cells are all names, even digits and markers of missing values.
     """
 
     columns: dict[str, Cells]
-    mark: str = "."
-    no_text: frozenset[str] = frozenset({""})
+    decimal_mark: str = "."
+    missing_text: frozenset[str] = frozenset({""})
     target: str | None = None
     group: str | None = None
     literal: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
-class Options:
+class TableReadOptions:
     """The caller's knowledge of a table, and where a reader records its decisions.
 
     Args:
@@ -82,52 +82,52 @@ class Options:
         parts: the arrays or sheets to read, each with the name of its column; empty for the default.
         indices: the features of LIBSVM data; None for those of the one file.
         guess: called with each guess, in words.
-        drop: called with the reason why rows were left out, and their number.
+        on_drop: called with the reason why rows were left out, and their number.
         is_numeric: whether a column of numbers may come as floats instead of texts. If given, the caller handles
-            `bulk.Irregular` and pyarrow's errors, by reading again without it.
+            `bulk.IrregularTable` and pyarrow's errors, by reading again without it.
         quoting: whether quotes enclose cells; None to guess for a tab-separated file.
         text: the column with sentences, if any.
         keeps_values: whether JSON and Arrow give their cells as Python's values, lists and objects included.
         keeps_blanks: whether the cells of CSV and Excel keep the blanks around them, unless the titles have some too.
     """
 
-    is_wanted: Wanted = bool
+    is_wanted: ColumnFilter = bool
     header: bool | None = None
     parts: Mapping[str, str] = field(default_factory=dict)
     indices: range | None = None
     guess: Callable[[str], None] = lambda _guess: None
-    drop: Callable[[str, int], None] = lambda _reason, _num: None
-    is_numeric: Wanted | None = None
+    on_drop: Callable[[str, int], None] = lambda _reason, _num: None
+    is_numeric: ColumnFilter | None = None
     quoting: bool | None = None
     text: str | None = None
     keeps_values: bool = False
     keeps_blanks: bool = False
 
 
-def bare(text: str) -> str:
+def strip_number_symbols(text: str) -> str:
     """Return a number without its currency or per cent, with plain digits and spaces, and its sign in front."""
     text = unicodedata.normalize("NFKC", text).translate(_SYMBOLS).strip()
-    return f"-{found[1] or found[2]}" if (found := _NEGATIVE.fullmatch(text)) else text
+    return f"-{match[1] or match[2]}" if (match := _NEGATIVE.fullmatch(text)) else text
 
 
 def is_number(text: str) -> bool:
     """Whether a cell is a number with either decimal mark."""
-    if len(text) > _MAX_NUMBER:
+    if len(text) > _MAX_NUMBER_LENGTH:
         return False
     try:
-        _number(text, "," if text.rfind(",") > text.rfind(".") else ".")
+        _parse_number(text, "," if text.rfind(",") > text.rfind(".") else ".")
     except ValueError:
         return False
     return True
 
 
-def _number(text: str, mark: str) -> float:
+def _parse_number(text: str, mark: str) -> float:
     try:
         if mark == "." or "." not in text:
             return float(text.replace(mark, ".") if mark else text)
     except ValueError:
         pass
-    return float(plain_number(bare(text), "", mark))
+    return float(normalize_number(strip_number_symbols(text), "", mark))
 
 
 def as_numbers(cells: Cells, mark: str) -> np.ndarray:
@@ -137,15 +137,15 @@ def as_numbers(cells: Cells, mark: str) -> np.ndarray:
     if mark == ".":
         with contextlib.suppress(ValueError):  # several times as fast where all are plain
             return np.fromiter(map(float, cells), float, len(cells))
-    return np.array([np.nan if text.lower() in MISSING else _checked_number(text, mark) for text in cells])
+    return np.array([np.nan if text.lower() in MISSING_NUMBER else _parse_number_cell(text, mark) for text in cells])
 
 
-def _checked_number(text: str, mark: str) -> float:
+def _parse_number_cell(text: str, mark: str) -> float:
     try:
-        return _number(text, mark)
+        return _parse_number(text, mark)
     except ValueError:
         expected = "numbers with one clear decimal mark" if is_number(text) else "numbers, as in other rows"
-        raise ValueError(f"expected {expected}; got {shown(text)}") from None
+        raise ValueError(f"expected {expected}; got {format_value(text)}") from None
 
 
 def as_texts(cells: Cells) -> Sequence[str]:
@@ -155,14 +155,14 @@ def as_texts(cells: Cells) -> Sequence[str]:
     return ["" if math.isnan(number) else str(number).removesuffix(".0") for number in cells.tolist()]
 
 
-def of_array(name: str, array: np.ndarray) -> Iterator[tuple[str, Cells]]:
+def columns_from_array(name: str, array: np.ndarray) -> Iterator[tuple[str, Cells]]:
     """Yield the columns in an array: a matrix `x` has `x.1`, `x.2` and so on."""
     if array.dtype.names:
-        for each in array.dtype.names:
-            yield from of_array(each, array[each])
+        for field_name in array.dtype.names:
+            yield from columns_from_array(field_name, array[field_name])
     elif array.size != len(array):
         for i, column in enumerate(array.reshape(len(array), -1).T, start=1):
-            yield from of_array(f"{name}.{i}".lstrip("."), column)
+            yield from columns_from_array(f"{name}.{i}".lstrip("."), column)
     else:
         is_exact = array.dtype.kind in "bf" or (array.dtype.kind in "iu" and not has_long_ids(array.astype(float)))
         yield name, array.ravel().astype(float) if is_exact else array.ravel().astype(str).tolist()
@@ -173,7 +173,7 @@ def has_long_ids(numbers: np.ndarray) -> bool:
     return bool((abs(numbers) >= 2**53).any())
 
 
-def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[tuple[str, Cells]]:
+def columns_from_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[tuple[str, Cells]]:
     """Yield the columns in Python's values: numbers, equally long lists of them such as embeddings, or else texts.
 
     Args:
@@ -186,9 +186,9 @@ def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[t
     """
     if shape := _shape_of_numbers(first):
         missing = np.full(shape, np.nan)
-        rows = [missing if each is None else each for each in values]
+        rows = [missing if value is None else value for value in values]
         try:
-            return of_array(name, np.array(rows, float).reshape(len(rows), *shape))
+            return columns_from_array(name, np.array(rows, float).reshape(len(rows), *shape))
         except (TypeError, ValueError, OverflowError):
             raise ValueError(
                 f" {name}: expected lists of {missing.size} numbers, as the first: mend it, or name it in leave_out"
@@ -197,8 +197,8 @@ def of_values(name: str, values: Sequence[Any], first: Any = None) -> Iterator[t
     with contextlib.suppress(OverflowError):
         if is_numeric and not has_long_ids(numbers := np.array(values, float)):
             return iter([(name, numbers)])
-    without_bools = (int(each) if type(each) is bool else each for each in values)
-    return iter([(name, ["" if each is None else str(each) for each in without_bools])])
+    without_bools = (int(value) if type(value) is bool else value for value in values)
+    return iter([(name, ["" if value is None else str(value) for value in without_bools])])
 
 
 def _shape_of_numbers(value: Any) -> tuple[int, ...]:

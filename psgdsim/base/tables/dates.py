@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 _MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
-_NAME: Final = (
+_MONTH_NAME: Final = (
     r"(?P<month>jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?|sep(?:t|tember)?|"
     r"oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)\.?"
 )
@@ -17,64 +17,66 @@ _YEAR: Final = r"(?P<year>[12]\d{3})"
 _DAY: Final = r"(?P<day>\d{1,2})"
 _MONTH: Final = r"(?P<month>0?[1-9]|1[0-2])"
 _TIME: Final = r"(?:,?[ T](?P<hour>\d{1,2}):(?P<minute>\d\d)(?::(?P<second>\d\d))? ?(?P<half>[ap]m)?)?"
-_FORMS: Final = tuple(
+_UNAMBIGUOUS_FORMS: Final = tuple(
     re.compile(form, re.IGNORECASE)
     for form in (
         rf"{_YEAR}[-/.]{_MONTH}[-/.]{_DAY}{_TIME}",
         rf"{_DAY}\.{_MONTH}\.{_YEAR}{_TIME}",
-        rf"{_DAY}[- /]{_NAME}[- /]{_YEAR}{_TIME}",
-        rf"{_NAME} {_DAY},? {_YEAR}{_TIME}",
+        rf"{_DAY}[- /]{_MONTH_NAME}[- /]{_YEAR}{_TIME}",
+        rf"{_MONTH_NAME} {_DAY},? {_YEAR}{_TIME}",
         rf"{_YEAR}[-/M]{_MONTH}",
         rf"{_MONTH}[-/]{_YEAR}",
-        rf"{_NAME}[- /]{_YEAR}",
-        rf"{_YEAR}[- /]{_NAME}",
+        rf"{_MONTH_NAME}[- /]{_YEAR}",
+        rf"{_YEAR}[- /]{_MONTH_NAME}",
         rf"{_YEAR}[- ]?Q(?P<quarter>[1-4])",
         rf"Q(?P<quarter>[1-4])[- /]{_YEAR}",
     )
 )
-_ORDERS: Final = {
+_FORM_BY_ORDER: Final = {
     "day first": re.compile(rf"{_DAY}[-/]{_MONTH}[-/]{_YEAR}{_TIME}", re.IGNORECASE),
     "month first": re.compile(rf"{_MONTH}[-/]{_DAY}[-/]{_YEAR}{_TIME}", re.IGNORECASE),
 }
-_ALIKE: Final = re.compile(
-    rf"\d{{1,4}}([./ -])(\d{{1,2}}|[A-Za-z]{{3}})\1\d{{1,4}}(\b|T)|\d{{4}}-W\d\d|(?i:{_NAME})-\d\d$"
+_DATE_LIKE: Final = re.compile(
+    rf"\d{{1,4}}([./ -])(\d{{1,2}}|[A-Za-z]{{3}})\1\d{{1,4}}(\b|T)|\d{{4}}-W\d\d|(?i:{_MONTH_NAME})-\d\d$"
 )
 """Dates, also those whose day, month and year may be in several orders."""
 
 
 def is_date(text: str) -> bool:
-    """Whether a cell looks like a date; `seconds_of` may still find it ambiguous."""
-    return bool(_ALIKE.match(text)) or any(form.fullmatch(text) for form in _FORMS)
+    """Whether a cell looks like a date; `parse_timestamp` may still find it ambiguous."""
+    return bool(_DATE_LIKE.match(text)) or any(form.fullmatch(text) for form in _UNAMBIGUOUS_FORMS)
 
 
-def order_of(texts: Sequence[str]) -> str | None:
+def detect_order(texts: Sequence[str]) -> str | None:
     """Return `day first` or `month first` if a day after the 12th shows how dates such as 01/02/2024 are meant."""
-    fitting = ([order for order, form in _ORDERS.items() if form.fullmatch(text)] for text in texts)
+    fitting = ([order for order, form in _FORM_BY_ORDER.items() if form.fullmatch(text)] for text in texts)
     return next((orders[0] for orders in fitting if len(orders) == 1), None)
 
 
-def seconds_of(text: str, order: str | None = None) -> float | None:
+def parse_timestamp(text: str, order: str | None = None) -> float | None:
     """Return the time since 1970 [s] of a date, or of the start of a month or quarter; None if it is not clear.
 
     Args:
         text: a cell.
-        order: the order of day and month in the cell's column; see `order_of`.
+        order: the order of day and month in the cell's column; see `detect_order`.
 
     Example:
-        >>> seconds_of("1970-02"), seconds_of("2 Jan 1970"), seconds_of("01/02/1970")
+        >>> parse_timestamp("1970-02"), parse_timestamp("2 Jan 1970"), parse_timestamp("01/02/1970")
         (2678400.0, 86400.0, None)
     """
     with contextlib.suppress(ValueError):
         moment = datetime.fromisoformat(text)
         return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
     with contextlib.suppress(ValueError):
-        for form in _FORMS if order is None else (_ORDERS[order], *_FORMS):
-            if found := form.fullmatch(text):
-                return _moment({key: value.lower() for key, value in found.groupdict().items() if value}).timestamp()
+        for form in _UNAMBIGUOUS_FORMS if order is None else (_FORM_BY_ORDER[order], *_UNAMBIGUOUS_FORMS):
+            if match := form.fullmatch(text):
+                return _to_datetime(
+                    {key: value.lower() for key, value in match.groupdict().items() if value}
+                ).timestamp()
     return None
 
 
-def _moment(parts: dict[str, str]) -> datetime:
+def _to_datetime(parts: dict[str, str]) -> datetime:
     name = parts.get("month") or str(3 * int(parts["quarter"]) - 2)
     month = int(name) if name.isdigit() else 1 + _MONTHS.index(name[:3])
     hour, minute, second = (int(parts.get(key, 0)) for key in ("hour", "minute", "second"))

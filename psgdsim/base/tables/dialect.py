@@ -10,11 +10,11 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 
 SEPARATORS: Final = (",", ";", "\t", "|", " ")
 
-HEAD: Final = 50
+NUM_HEAD_ROWS: Final = 50
 """The number of rows that decide the dialect; the header is among them."""
 
 MAX_COLUMNS: Final = 2**20
@@ -25,7 +25,7 @@ _SEPARATOR_LINE: Final = re.compile(r"\s*\"?sep=(.)\"?\s*", re.IGNORECASE)
 _SPREADSHEET_ERROR: Final = re.compile(r"#(DIV/0!|N/A|NAME\?|NULL!|NUM!|REF!|VALUE!|SPILL!|CALC!)")
 
 
-class Row(NamedTuple):
+class TextRow(NamedTuple):
     """One row of a table.
 
     Args:
@@ -41,12 +41,13 @@ class Row(NamedTuple):
     uncut: Sequence[str] = ()
 
 
-class Rules(NamedTuple):
+class DialectRules(NamedTuple):
     """How to recognize one kind of table.
 
     Args:
-        fit: `(first rows, whether a quote is broken after them)` -> a score; the separator with the highest wins.
-        top: `(first rows)` -> the index of the table's first row, below any title, and whether it is a header.
+        score: `(first rows, whether a quote is broken after them)` -> a score; the separator with the highest wins.
+        find_first_row: `(first rows)` -> the index of the table's first row, below any title, and whether it is a
+            header.
         is_typed: whether people type such tables by hand, with comments after the cells.
         separators: the candidates.
         has_quotes: whether quotes enclose cells; otherwise they are text.
@@ -54,43 +55,43 @@ class Rules(NamedTuple):
         keeps_blanks: whether cells keep the blanks around them.
     """
 
-    fit: Callable[[list[Row], bool], tuple[float, ...]]
-    top: Callable[[list[Row]], tuple[int, bool]]
+    score: Callable[[list[TextRow], bool], tuple[float, ...]]
+    find_first_row: Callable[[list[TextRow]], tuple[int, bool]]
     is_typed: bool
     separators: Sequence[str] = SEPARATORS
     has_quotes: bool = True
     has_comments: bool = True
     keeps_blanks: bool = False
 
-    def split(self, lines: Iterable[str], separator: str) -> Iterator[Row]:
+    def split(self, lines: Iterable[str], separator: str) -> Iterator[TextRow]:
         """Yield the rows of a table of this kind."""
         keys = {key: getattr(self, key) for key in ("is_typed", "has_quotes", "has_comments", "keeps_blanks")}
         return split_rows(lines, separator, **keys)
 
 
-class Dialect(NamedTuple):
+class TableDialect(NamedTuple):
     """The form of one table.
 
     Args:
         separator: the character between the cells.
-        is_marked: whether the file names its separator.
+        has_sep_line: whether the file names its separator.
         head: the first rows.
         header: the row of titles, if there is one.
         start: the number of rows above the data.
     """
 
     separator: str
-    is_marked: bool
-    head: list[Row]
-    header: Row | None
+    has_sep_line: bool
+    head: list[TextRow]
+    header: TextRow | None
     start: int
 
 
-class _TooWide(ValueError):
+class _TooManyColumnsError(ValueError):
     """A line has more cells than a table may have."""
 
 
-def detect(lines: Iterable[str], rules: Rules) -> Dialect:
+def detect_dialect(lines: Iterable[str], rules: DialectRules) -> TableDialect:
     """Return the dialect of a text.
 
     Args:
@@ -100,32 +101,34 @@ def detect(lines: Iterable[str], rules: Rules) -> Dialect:
     Raises:
         ValueError: its first rows cannot be split; the message begins with `LINE: `.
     """
-    separator, is_marked = separator_of(lines, rules)
-    head = list(itertools.islice(rules.split(lines, separator), HEAD))
-    index, is_header = rules.top(head)
+    separator, is_marked = detect_separator(lines, rules)
+    head = list(itertools.islice(rules.split(lines, separator), NUM_HEAD_ROWS))
+    index, is_header = rules.find_first_row(head)
     header, below = head[index] if is_header else None, head[index + is_header :]
     # R's write.table names the rows, and gives that column no title. By hand, an extra cell is a decimal comma.
     may_have_names = bool(below) and (separator in " \t" or not rules.is_typed)
     if header and may_have_names and all(len(row.cells) == len(header.cells) + 1 for row in below):
         header = header._replace(cells=["", *header.cells])
-    return Dialect(separator, is_marked, head, header, index + is_header)
+    return TableDialect(separator, is_marked, head, header, index + is_header)
 
 
-def separator_of(lines: Iterable[str], rules: Rules) -> tuple[str, bool]:
+def detect_separator(lines: Iterable[str], rules: DialectRules) -> tuple[str, bool]:
     """Return the separator of a text, and whether its first line names it."""
     marked = _SEPARATOR_LINE.fullmatch(next(iter(lines), "").removesuffix("\n"))
-    return marked[1] if marked else max(rules.separators, key=lambda each: _fit(lines, each, rules)), bool(marked)
+    return marked[1] if marked else max(rules.separators, key=lambda sep: _score_separator(lines, sep, rules)), bool(
+        marked
+    )
 
 
-def _fit(lines: Iterable[str], separator: str, rules: Rules) -> tuple[float, ...]:
-    rows: list[Row] = []
+def _score_separator(lines: Iterable[str], separator: str, rules: DialectRules) -> tuple[float, ...]:
+    rows: list[TextRow] = []
     try:
-        rows.extend(itertools.islice(rules.split(lines, separator), HEAD))
+        rows.extend(itertools.islice(rules.split(lines, separator), NUM_HEAD_ROWS))
     except ValueError as error:
-        if isinstance(error, _TooWide) and separator != " ":  # a long text has many spaces
+        if isinstance(error, _TooManyColumnsError) and separator != " ":  # a long text has many spaces
             raise
-        return rules.fit(rows, True)
-    return rules.fit(rows, False)
+        return rules.score(rows, True)
+    return rules.score(rows, False)
 
 
 def split_rows(
@@ -136,58 +139,58 @@ def split_rows(
     has_quotes: bool = True,
     has_comments: bool = True,
     keeps_blanks: bool = False,
-) -> Iterator[Row]:
-    """Yield the rows that are not empty; see `detect` and `Rules`.
+) -> Iterator[TextRow]:
+    """Yield the rows that are not empty; see `detect_dialect` and `DialectRules`.
 
     Unless a table is typed by hand, only whole lines are comments, for data has cells such as `Flat #4`.
     """
-    read: list[str] = []  # the lines of the current row
+    row_lines: list[str] = []  # the lines of the current row
 
     def without_comments() -> Iterator[str]:
         is_top = True
         for number, line in enumerate(lines, start=1):
             has_hash = is_top and line[0] == "#" and line[1:2] != separator and not _SPREADSHEET_ERROR.match(line)
             is_top = is_top and (has_hash or bool(_SEPARATOR_LINE.fullmatch(line)))
-            is_comment = is_top or (not read and line.startswith(("# ", "```")))
+            is_comment = is_top or (not row_lines and line.startswith(("# ", "```")))
             if not has_comments and separator in line and not _SEPARATOR_LINE.fullmatch(line):
                 is_top = is_comment = False
             if keeps_blanks and separator in line and not is_top:  # a text may begin with a heading or with code
                 is_comment = False
-            if len(line) > MAX_COLUMNS and not read:
+            if len(line) > MAX_COLUMNS and not row_lines:
                 _check_width(number, line, separator)
-            read.append(line)
+            row_lines.append(line)
             if is_comment:
                 yield "\n"
             else:
-                yield _without_comment(line) if is_typed else line
+                yield _strip_comment(line) if is_typed else line
 
     quoting: Any = csv.QUOTE_MINIMAL if has_quotes else csv.QUOTE_NONE
     reader = csv.reader(
-        _composed(without_comments()), delimiter=separator, quoting=quoting, skipinitialspace=True, strict=True
+        _normalize_unicode(without_comments()), delimiter=separator, quoting=quoting, skipinitialspace=True, strict=True
     )
     try:
         for raw in reader:
-            if cells := trimmed(raw):
-                uncut = _uncut(read, separator) if is_typed else ()
-                cells = _with_blanks(read, cells, separator, quoting) if keeps_blanks else cells
-                yield Row(reader.line_num, cells, len(cells if separator == " " else raw), uncut)
-            read.clear()
+            if cells := trim_cells(raw):
+                uncut = _cells_with_comment(row_lines, separator) if is_typed else ()
+                cells = _untrimmed_cells(row_lines, cells, separator, quoting) if keeps_blanks else cells
+                yield TextRow(reader.line_num, cells, len(cells if separator == " " else raw), uncut)
+            row_lines.clear()
     except csv.Error as error:
-        line = reader.line_num - len(read) + 1
-        raise ValueError(f"{line}: {error}, in the row that begins with {shown(read[0].strip())}") from None
+        line = reader.line_num - len(row_lines) + 1
+        raise ValueError(f"{line}: {error}, in the row that begins with {format_value(row_lines[0].strip())}") from None
 
 
-def _with_blanks(lines: list[str], cells: list[str], separator: str, quoting: Any) -> list[str]:
+def _untrimmed_cells(lines: list[str], cells: list[str], separator: str, quoting: Any) -> list[str]:
     """Return the cells of a row's lines untrimmed; blanks before a quote only separate them."""
     for skips in (False, True):
         with contextlib.suppress(csv.Error, ValueError):
-            [raw] = csv.reader(_composed(lines), delimiter=separator, quoting=quoting, skipinitialspace=skips)
-            if trimmed(raw) == cells:
+            [raw] = csv.reader(_normalize_unicode(lines), delimiter=separator, quoting=quoting, skipinitialspace=skips)
+            if trim_cells(raw) == cells:
                 return raw[: len(cells)]
     return cells
 
 
-def trimmed(raw: Iterable[str]) -> list[str]:
+def trim_cells(raw: Iterable[str]) -> list[str]:
     """Return cells without the spaces around them, and without the empty ones at the end."""
     cells = list(map(str.strip, raw))
     while cells and not cells[-1]:
@@ -195,28 +198,28 @@ def trimmed(raw: Iterable[str]) -> list[str]:
     return cells
 
 
-def _composed(lines: Iterable[str]) -> Iterator[str]:
+def _normalize_unicode(lines: Iterable[str]) -> Iterator[str]:
     return (unicodedata.normalize("NFC", line) for line in lines)
 
 
 def _check_width(number: int, line: str, separator: str) -> None:
-    """Raise `_TooWide` before millions of cells become strings of 50 bytes each."""
+    """Raise `_TooManyColumnsError` before millions of cells become strings of 50 bytes each."""
     if line.count(separator) >= MAX_COLUMNS and re.sub(r'"[^"]*(?:"|$)', "", line).count(separator) >= MAX_COLUMNS:
-        raise _TooWide(f"{number}: expected at most {MAX_COLUMNS} cells in a line; there are more")
+        raise _TooManyColumnsError(f"{number}: expected at most {MAX_COLUMNS} cells in a line; there are more")
 
 
-def _without_comment(line: str) -> str:
+def _strip_comment(line: str) -> str:
     """Cut off what follows a `#` that stands at the beginning or after a space, outside of quotes."""
-    place = line.find("#")
-    while place >= 0:
-        is_free = place == 0 or line[place - 1].isspace()
-        if is_free and line.count('"', 0, place) % 2 == 0 and not _SPREADSHEET_ERROR.match(line, place):
-            return f"{line[:place]}\n"
-        place = line.find("#", place + 1)
+    index = line.find("#")
+    while index >= 0:
+        is_free = index == 0 or line[index - 1].isspace()
+        if is_free and line.count('"', 0, index) % 2 == 0 and not _SPREADSHEET_ERROR.match(line, index):
+            return f"{line[:index]}\n"
+        index = line.find("#", index + 1)
     return line
 
 
-def _uncut(read: Sequence[str], separator: str) -> Sequence[str]:
-    if len(read) > 1 or separator == " " or _without_comment(read[0]) == read[0]:
+def _cells_with_comment(row_lines: Sequence[str], separator: str) -> Sequence[str]:
+    if len(row_lines) > 1 or separator == " " or _strip_comment(row_lines[0]) == row_lines[0]:
         return ()
-    return trimmed(next(csv.reader(_composed(read), delimiter=separator, skipinitialspace=True)))
+    return trim_cells(next(csv.reader(_normalize_unicode(row_lines), delimiter=separator, skipinitialspace=True)))

@@ -10,11 +10,11 @@ from typing import Final, Literal
 
 from psgdsim.base.io.files import encoding_of
 from psgdsim.base.tables import arrays, arrow, json_tables, libsvm
-from psgdsim.base.tables.lines import first_bytes, unpacked_begin
+from psgdsim.base.tables.lines import decompressed_head, first_bytes
 
-Format = Literal["arrow", "numpy", "xlsx", "json", "libsvm", "delimited"]
+TableFormat = Literal["arrow", "numpy", "xlsx", "json", "libsvm", "delimited"]
 
-_BINARY: Final = {
+_UNSUPPORTED_BINARY: Final = {
     "an HDF5 file": rb"\x89HDF",
     "a NetCDF file": rb"CDF[\x01\x02\x05]",
     "a MATLAB file": rb"MATLAB \d\.\d MAT",
@@ -42,7 +42,7 @@ _BINARY: Final = {
     "an LZ4 archive": rb"\x04\x22\x4d\x18",
     "a Git LFS pointer (git lfs pull fetches the data)": rb"version https://git-lfs",
 }
-_TEXT: Final = {
+_UNSUPPORTED_TEXT: Final = {
     "an ARFF file": r"(?i)(\s*%[^\n]*\n)*\s*@relation\s",
     "a Matrix Market file": r"%%MatrixMarket",
     "an HTML page": r"(?i)\s*<(!doctype html|html|table)[\s>]",
@@ -51,7 +51,7 @@ _TEXT: Final = {
     "Vowpal Wabbit data": r"(-?[\d.]+ [^|\n]*\|\w* [^|\n]*\w:[^\n]*\n){2}",
     "libffm data": r"-?[\d.]+( \d+:\d+:[\d.]+){3}",
 }
-_BY_SUFFIX: Final = {
+_UNSUPPORTED_SUFFIXES: Final = {
     ".tfrecord": "a TFRecord file",
     ".tfrecords": "a TFRecord file",
     ".yaml": "a YAML file",
@@ -68,42 +68,42 @@ _BY_SUFFIX: Final = {
     ".dta": "a Stata file",
     ".msgpack": "a MessagePack file",
 }
-_JSON: Final = re.compile(r'\s*(\{\s*"|\[\s*[\[{])')
+_JSON_START: Final = re.compile(r'\s*(\{\s*"|\[\s*[\[{])')
 
 
-def format_of(path: Path) -> Format:
+def detect_format(path: Path) -> TableFormat:
     """Return the format of a table's file.
 
     Raises:
         ValueError: the file cannot be read, or has another format; the message begins with the path.
     """
-    begin = first_bytes(path)
-    if begin.startswith(arrow.BEGINS):
+    head = first_bytes(path)
+    if head.startswith(arrow.MAGIC_BYTES):
         return "arrow"
-    if begin.startswith(arrays.BEGINS):
-        members = _members(path)
+    if head.startswith(arrays.MAGIC_BYTES):
+        members = _zip_members(path)
         if "xl/workbook.xml" in members:
             return "xlsx"
         if not members or any(name.endswith(".npy") for name in members):
             return "numpy"
     suffixes = {*map(str.lower, path.suffixes)}
-    begin = unpacked_begin(path)
-    text = begin.decode(encoding_of(begin), errors="replace")
-    name = _BY_SUFFIX.get(path.suffix.lower()) or binary_name(begin)
-    if name := name or next((name for name, form in _TEXT.items() if re.match(form, text[: 2**14])), None):
+    head = decompressed_head(path)
+    text = head.decode(encoding_of(head), errors="replace")
+    name = _UNSUPPORTED_SUFFIXES.get(path.suffix.lower()) or binary_format_name(head)
+    if name := name or next((name for name, form in _UNSUPPORTED_TEXT.items() if re.match(form, text[: 2**14])), None):
         advice = "unpack it" if "archive" in name else "save it as CSV or Parquet"
         raise ValueError(f"{path}: expected a table; got {name}, which psgdsim does not read: {advice}")
-    if suffixes & json_tables.SUFFIXES or _JSON.match(text):
+    if suffixes & json_tables.SUFFIXES or _JSON_START.match(text):
         return "json"
     return "libsvm" if libsvm.is_libsvm(text) or (suffixes & libsvm.SUFFIXES and ":" in text) else "delimited"
 
 
-def binary_name(begin: bytes) -> str | None:
+def binary_format_name(head: bytes) -> str | None:
     """Return the name of the known binary format that starts with these bytes, or None."""
-    return next((name for name, form in _BINARY.items() if re.match(form, begin, re.DOTALL)), None)
+    return next((name for name, form in _UNSUPPORTED_BINARY.items() if re.match(form, head, re.DOTALL)), None)
 
 
-def _members(path: Path) -> list[str]:
+def _zip_members(path: Path) -> list[str]:
     with contextlib.suppress(zipfile.BadZipFile, OSError), zipfile.ZipFile(path) as archive:
         return archive.namelist()
     return []

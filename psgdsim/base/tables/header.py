@@ -7,17 +7,17 @@ import itertools
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from psgdsim.base.tables.cells import MISSING, is_number
+from psgdsim.base.tables.cells import MISSING_NUMBER, is_number
 from psgdsim.base.tables.dates import is_date
-from psgdsim.base.tables.dialect import Row
+from psgdsim.base.tables.dialect import TextRow
 
-_ENOUGH: Final = 5
+_MIN_EVIDENCE: Final = 5
 """A pattern in this many cells or rows is no accident."""
 
 _YEARS: Final = range(1900, 2100)
 
 
-def top_of(head: list[Row], has_header: bool | None) -> tuple[int, bool]:  # noqa: FBT001
+def find_first_row(head: list[TextRow], has_header: bool | None) -> tuple[int, bool]:  # noqa: FBT001
     """Return the index of the first row below any title, and whether it is a header, unless the caller knows."""
     if not head:
         raise ValueError("1: expected a table; the file has no rows")
@@ -36,48 +36,52 @@ def usual_width(widths: Iterable[int]) -> int:
 
 
 def _is_header(top: list[str], rows: list[list[str]]) -> bool:
-    columns = [[row[i] for row in rows if i < len(row) and row[i].lower() not in MISSING] for i in range(len(top))]
-    named = [(title, below) for title, below in zip(top, columns, strict=True) if title.lower() not in MISSING]
+    columns = [
+        [row[i] for row in rows if i < len(row) and row[i].lower() not in MISSING_NUMBER] for i in range(len(top))
+    ]
+    named = [(title, below) for title, below in zip(top, columns, strict=True) if title.lower() not in MISSING_NUMBER]
     words = [(title, below) for title, below in named if not _is_value(title, below)]
     num_repeated = sum(title in below for title, below in words)
     if any(below and all(is_number(cell) or is_date(cell) for cell in below) for _, below in words):
         return True
     if len(words) == len(named):
         return 2 * num_repeated <= len(words)
-    return _is_of_pandas(top, columns) or (not num_repeated and _is_axis(top, rows, has_words=bool(words)))
+    return _is_pandas_header(top, columns) or (
+        not num_repeated and _is_numeric_header(top, rows, has_words=bool(words))
+    )
 
 
 def _is_value(cell: str, below: Sequence[str]) -> bool:
     return is_number(cell) or (is_date(cell) and any(map(is_date, below)))
 
 
-def _is_of_pandas(top: list[str], columns: list[list[str]]) -> bool:
+def _is_pandas_header(top: list[str], columns: list[list[str]]) -> bool:
     """Whether a row is what pandas writes for columns without names: 0, 1, 2, perhaps after the index."""
     titles = top[1:] if not top[0] else top
     if titles != [str(i) for i in range(len(titles))]:
         return False
-    has_floats = any(len(below) >= _ENOUGH and all("." in cell for cell in below) for below in columns)
+    has_floats = any(len(below) >= _MIN_EVIDENCE and all("." in cell for cell in below) for below in columns)
     return len(top) > 2 or has_floats or (not top[0] and columns[0][:2] == ["0", "1"])
 
 
-def _is_axis(top: list[str], rows: list[list[str]], *, has_words: bool) -> bool:
+def _is_numeric_header(top: list[str], rows: list[list[str]], *, has_words: bool) -> bool:
     """Whether the numbers in a row name their columns, as years, wavelengths and pixel numbers do."""
-    places = [i for i, cell in enumerate(top) if is_number(cell)]
-    numbers = _plain(top, places)
-    below = [_plain(row, places) for row in rows]
-    if len(rows) < _ENOUGH or not _is_rising(numbers):
+    indices = [i for i, cell in enumerate(top) if is_number(cell)]
+    numbers = _parse_floats(top, indices)
+    below = [_parse_floats(row, indices) for row in rows]
+    if len(rows) < _MIN_EVIDENCE or not _is_rising(numbers):
         return False
     if all(number in _YEARS for number in numbers):
-        return not any(number in _YEARS for row in below[:_ENOUGH] for number in row)
+        return not any(number in _YEARS for row in below[:_MIN_EVIDENCE] for number in row)
     is_even = len({second - first for first, second in itertools.pairwise(numbers)}) == 1
-    is_long = len(numbers) >= _ENOUGH
-    is_rare = (is_even and (is_long or (has_words and len(numbers) > 2))) or len(numbers) >= 2 * _ENOUGH
+    is_long = len(numbers) >= _MIN_EVIDENCE
+    is_rare = (is_even and (is_long or (has_words and len(numbers) > 2))) or len(numbers) >= 2 * _MIN_EVIDENCE
     return is_rare and 2 * sum(map(_is_rising, below)) < len(below)
 
 
-def _plain(row: list[str], places: Sequence[int]) -> list[float]:
+def _parse_floats(row: list[str], indices: Sequence[int]) -> list[float]:
     try:
-        return [float(row[i].replace(",", ".")) for i in places]
+        return [float(row[i].replace(",", ".")) for i in indices]
     except (ValueError, IndexError):
         return []
 

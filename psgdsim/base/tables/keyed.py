@@ -8,12 +8,12 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from psgdsim.base import units
-from psgdsim.base.errors import PsgdsimError, nearest, shown
+from psgdsim.base.errors import PsgdsimError, format_value, name_hint
 from psgdsim.base.io.files import read_text
-from psgdsim.base.tables.dialect import Row, Rules, detect
-from psgdsim.base.tables.schema import Column, Layout, parse_rows, split_lines
+from psgdsim.base.tables.dialect import DialectRules, TextRow, detect_dialect
+from psgdsim.base.tables.schema import ColumnPositions, ColumnSpec, parse_rows, split_lines
 
-NAME: Final = "name"
+NAME_COLUMN: Final = "name"
 """The column of keyed tables that holds text, also where it looks like a number."""
 
 _QUANTITY: Final = re.compile(
@@ -21,11 +21,11 @@ _QUANTITY: Final = re.compile(
 )
 _DIMENSIONS: Final = (units.TIME, units.BANDWIDTH, units.SIZE, units.FLOP_RATE, units.THROUGHPUT)
 
-Keyed = tuple[int, dict[str, str]]
+KeyedRow = tuple[int, dict[str, str]]
 """The line of a row, and its cells that are not empty, by the keys of their columns."""
 
 
-def read_keyed(path: str | os.PathLike[str], keys: Collection[str], limit: int, max_rows: int) -> Iterator[Keyed]:
+def read_keyed(path: str | os.PathLike[str], keys: Collection[str], limit: int, max_rows: int) -> Iterator[KeyedRow]:
     """Yield the rows of a table whose header defines its columns.
 
     Args:
@@ -40,42 +40,50 @@ def read_keyed(path: str | os.PathLike[str], keys: Collection[str], limit: int, 
     """
     lines = split_lines(read_text(path, limit))
 
-    def top(rows: Sequence[Row]) -> tuple[int, bool]:
-        headers = (i for i, row in enumerate(rows) if all(_keyed(title, keys) or not title for title in row.cells))
+    def find_header(rows: Sequence[TextRow]) -> tuple[int, bool]:
+        headers = (
+            i for i, row in enumerate(rows) if all(_column_for_title(title, keys) or not title for title in row.cells)
+        )
         return next(((i, True) for i in headers), (0, False))
 
     try:
-        dialect = detect(lines, Rules(lambda rows, _: (top(rows)[1],), top, is_typed=True))
+        dialect = detect_dialect(
+            lines, DialectRules(lambda rows, _: (find_header(rows)[1],), find_header, is_typed=True)
+        )
     except ValueError as error:
         raise ValueError(f"{path}:{error}") from None
     if (header := dialect.header) is None:
-        raise ValueError(f"{path}:1: {_no_header(lines, keys)}")
-    if header.cells[0].lower() == NAME:  # a row called #1 is no comment
+        raise ValueError(f"{path}:1: {_no_header_message(lines, keys)}")
+    if header.cells[0].lower() == NAME_COLUMN:  # a row called #1 is no comment
         numbered = re.compile(rf'^(#\d[^"\n{re.escape(dialect.separator)}]*)(?={re.escape(dialect.separator)})')
         lines[header.line :] = (numbered.sub(r'"\1"', line) for line in lines[header.line :])
-    columns = {i: column for i, title in enumerate(header.cells) if (column := _keyed(title, keys)) is not None}
-    layout = Layout(header.line, len(header.cells), tuple(columns), tuple(each.unit for each in columns.values()))
+    columns = {
+        i: column for i, title in enumerate(header.cells) if (column := _column_for_title(title, keys)) is not None
+    }
+    layout = ColumnPositions(
+        header.line, len(header.cells), tuple(columns), tuple(spec.unit for spec in columns.values())
+    )
     for line, values in parse_rows(lines, dialect, list(columns.values()), layout, max_rows, str(path)):
         yield line, {column.name: value for column, value in zip(columns.values(), values, strict=True) if value}
 
 
-def _keyed(title: str, keys: Collection[str]) -> Column | None:
+def _column_for_title(title: str, keys: Collection[str]) -> ColumnSpec | None:
     """Return the column that a title such as `topology.latency (ms)` stands for, None if it is no key."""
     key, bracket, unit = re.sub(r"\s*[\[(]", "(", title).partition("(")
     key = key.strip().lower().replace(" ", "_")
     if key.partition(".")[0] not in keys:
         return None
     unit = unit.rstrip(" )]") if bracket else ""
-    return Column(key, str, has_numbers=key != NAME, unit=unit, default="", is_number=_is_quantity)
+    return ColumnSpec(key, str, has_numbers=key != NAME_COLUMN, unit=unit, default="", is_number=_is_quantity)
 
 
 def _is_quantity(text: str) -> bool:
     """Whether a cell is a number, perhaps with a unit, and not a text that begins with digits, such as `2023.csv`."""
-    found = _QUANTITY.fullmatch(" ".join(text.split()))
-    if found is None:
+    match = _QUANTITY.fullmatch(" ".join(text.split()))
+    if match is None:
         return False
-    unit = found["unit"]
-    return unit.removesuffix("s") in ("", "step", "epoch") or any(_has_unit(each, unit) for each in _DIMENSIONS)
+    unit = match["unit"]
+    return unit.removesuffix("s") in ("", "step", "epoch") or any(_has_unit(dim, unit) for dim in _DIMENSIONS)
 
 
 def _has_unit(dimension: units.Dimension, unit: str) -> bool:
@@ -86,9 +94,9 @@ def _has_unit(dimension: units.Dimension, unit: str) -> bool:
     return True
 
 
-def _no_header(lines: Sequence[str], keys: Collection[str]) -> str:
+def _no_header_message(lines: Sequence[str], keys: Collection[str]) -> str:
     """Return the error message for a table in which no row is a header."""
     first = next((line.rstrip() for line in lines if line.strip()), "")
-    titles = [title for title in re.split(r"[\s,;|]+", first) if title and _keyed(title, keys) is None]
-    hint = f"; {titles[0]}: {nearest(titles[0].partition('.')[0], keys)}" if titles else ""
-    return f"expected a header whose titles are keys; got {shown(first)}{hint}"
+    titles = [title for title in re.split(r"[\s,;|]+", first) if title and _column_for_title(title, keys) is None]
+    hint = f"; {titles[0]}: {name_hint(titles[0].partition('.')[0], keys)}" if titles else ""
+    return f"expected a header whose titles are keys; got {format_value(first)}{hint}"

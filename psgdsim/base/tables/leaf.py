@@ -11,20 +11,20 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.io.files import encoding_of
-from psgdsim.base.tables.cells import Options
-from psgdsim.base.tables.lines import unpacked_begin
+from psgdsim.base.tables.cells import TableReadOptions
+from psgdsim.base.tables.lines import decompressed_head
 
-_BEGIN: Final = re.compile(r'\s*\{\s*"((users|num_samples|hierarchies)"\s*:\s*\[|user_data"\s*:\s*\{)')
+_LEAF_START: Final = re.compile(r'\s*\{\s*"((users|num_samples|hierarchies)"\s*:\s*\[|user_data"\s*:\s*\{)')
 
 
 def is_leaf(file: Path) -> bool:
     """Whether a file begins as those of LEAF do."""
     with contextlib.suppress(ValueError):
         if ".json" in file.suffixes and not file.name.startswith("."):
-            begin = unpacked_begin(file)
-            return bool(_BEGIN.match(begin.decode(encoding_of(begin), errors="replace")))
+            head = decompressed_head(file)
+            return bool(_LEAF_START.match(head.decode(encoding_of(head), errors="replace")))
     return False
 
 
@@ -35,32 +35,32 @@ def split_files(folder: Path) -> list[Path]:
     return [file for file in files if file.with_suffix("") not in files]  # without packed copies
 
 
-def samples_of(users: Mapping[str, Any]) -> Iterator[tuple[str, Any, list[Any]]]:
+def iter_user_samples(users: Mapping[str, Any]) -> Iterator[tuple[str, Any, list[Any]]]:
     """Yield each user with its inputs and targets; the caller prefixes a `ValueError` with `PATH:`."""
     for user, data in users.items():
         inputs, targets = (data.get(key) if type(data) is dict else None for key in "xy")
         if type(inputs) is not list or type(targets) is not list or len(inputs) != len(targets):
-            raise ValueError(f" user {shown(user)}: expected the equally long lists x and y, as LEAF has them")
+            raise ValueError(f" user {format_value(user)}: expected the equally long lists x and y, as LEAF has them")
         yield user, inputs, targets
 
 
-def records(users: Mapping[str, Any], options: Options) -> Iterator[dict[str, Any]]:
+def records(users: Mapping[str, Any], options: TableReadOptions) -> Iterator[dict[str, Any]]:
     """Yield a row for each sample; an `x` of several texts, as in Sent140, becomes the columns `x.1`, `x.2`, ..."""
     is_whole = options.text == "x" or not (options.text or options.is_wanted("x"))
-    for user, inputs, targets in samples_of(users):
+    for user, inputs, targets in iter_user_samples(users):
         for x, y in zip(inputs, targets, strict=True):
-            if is_whole or not has_fields(x):
+            if is_whole or not is_text_list(x):
                 yield {"user": user, "x": x, "y": y}
             else:
                 yield {"user": user, **{f"x.{i}": field for i, field in enumerate(x, start=1)}, "y": y}
 
 
-def has_characters(users: Mapping[str, Any]) -> bool:
+def has_character_targets(users: Mapping[str, Any]) -> bool:
     """Whether each target is one character, as in Shakespeare, and not all are digits."""
-    targets = [y for _, _, each in samples_of(users) for y in each]
+    targets = [y for _, _, labels in iter_user_samples(users) for y in labels]
     return all(type(y) is str and len(y) == 1 for y in targets) and not all(map(str.isdigit, targets))
 
 
-def has_fields(x: Any) -> bool:
+def is_text_list(x: Any) -> bool:
     """Whether an input is a list of texts."""
     return type(x) is list and bool(x) and (type(x[0]) is str or type(x[-1]) is str)

@@ -11,18 +11,18 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final, TypeVar
 
-from psgdsim.base.io.files import compression_of, encoding_of, undecodable
-from psgdsim.base.system.files import why_unreadable
+from psgdsim.base.io.files import compression_of, decode_error_message, encoding_of
+from psgdsim.base.system.files import read_error_reason
 from psgdsim.base.tables import cells
 
 MAX_LINE: Final = 2**26
 """The longest line [character]."""
 
-_UNPACKERS: Final = ("gzip", "bz2", "lzma")
+_DECOMPRESSORS: Final = ("gzip", "bz2", "lzma")
 """Imported when needed: a Python may be built without them."""
 
 _BLOCK_NBYTES: Final = 2**20
-_BEGIN_NBYTES: Final = 2**18
+_HEAD_NBYTES: Final = 2**18
 
 _T = TypeVar("_T")
 
@@ -35,28 +35,28 @@ def first_bytes(path: Path) -> bytes:
         with path.open("rb") as file:
             return file.read(8)
     except (OSError, ValueError) as error:
-        raise ValueError(f"{path}: cannot be read: {why_unreadable(path, error)}") from None
+        raise ValueError(f"{path}: cannot be read: {read_error_reason(path, error)}") from None
 
 
-def unpacked_begin(path: Path) -> bytes:
+def decompressed_head(path: Path) -> bytes:
     """Return the first bytes of a file's content, uncompressed; a `ValueError` begins with the path."""
-    unpacker = _unpacker(path)
+    decompressor = _decompressor_name(path)
     try:
-        with _opened(path, unpacker) as file:
-            return file.read(_BEGIN_NBYTES)
+        with _open_decompressed(path, decompressor) as file:
+            return file.read(_HEAD_NBYTES)
     except ValueError as error:
         raise ValueError(f"{path}:{error}") from None
 
 
-def _unpacker(path: Path) -> str:
+def _decompressor_name(path: Path) -> str:
     compression = compression_of(first_bytes(path))
-    return compression if compression in _UNPACKERS else "io"
+    return compression if compression in _DECOMPRESSORS else "io"
 
 
 @contextlib.contextmanager
-def _opened(path: Path, unpacker: str) -> Iterator[IO[bytes]]:
+def _open_decompressed(path: Path, decompressor: str) -> Iterator[IO[bytes]]:
     try:
-        with importlib.import_module(unpacker).open(path, "rb") as file:
+        with importlib.import_module(decompressor).open(path, "rb") as file:
             yield file
     except MemoryError:
         raise
@@ -64,7 +64,7 @@ def _opened(path: Path, unpacker: str) -> Iterator[IO[bytes]]:
         raise ValueError(f" cannot be read: {error}") from None
 
 
-class Lines:
+class TextFileLines:
     """The lines of a file in UTF-8, UTF-16, or else Windows-1252, in which Excel saves; read anew in each loop.
 
     Args:
@@ -75,36 +75,36 @@ class Lines:
     """
 
     def __init__(self, path: Path, *, is_unicode: bool = False) -> None:
-        self._path, self._unpacker = path, _unpacker(path)
-        begin = next(self._blocks())
-        self.encoding = encoding_of(begin)
-        if (problem := self._problem(self.encoding, begin)) is not None:
-            is_other = is_unicode or self.encoding != "utf-8" or b"\0" in begin or compression_of(begin)
-            if is_other or self._problem("cp1252", begin):
+        self._path, self._decompressor = path, _decompressor_name(path)
+        head = next(self._blocks())
+        self.encoding = encoding_of(head)
+        if (problem := self._find_decode_error(self.encoding, head)) is not None:
+            is_other = is_unicode or self.encoding != "utf-8" or b"\0" in head or compression_of(head)
+            if is_other or self._find_decode_error("cp1252", head):
                 raise ValueError(problem)
             self.encoding = "cp1252"
-        if not is_unicode and "\0" in self.begin().partition("\n")[0]:
+        if not is_unicode and "\0" in self.read_head().partition("\n")[0]:
             raise ValueError("1: expected text; got the byte 0x00: if it is an archive, such as .tar.gz, unpack it")
 
     def __iter__(self) -> Iterator[str]:
-        with self.opened() as text:
+        with self.open_text() as text:
             while line := text.readline(MAX_LINE):
                 if len(line) == MAX_LINE:
                     raise ValueError(f"it has a line of {MAX_LINE} characters or more")
                 yield line
 
-    def begin(self, length: int = _BEGIN_NBYTES) -> str:
+    def read_head(self, length: int = _HEAD_NBYTES) -> str:
         """Return the first characters."""
-        with self.opened() as text:
+        with self.open_text() as text:
             # In blocks: a single call would allocate the full length, however short the file.
             blocks = (text.read(min(_BLOCK_NBYTES, length - at)) for at in range(0, length, _BLOCK_NBYTES))
             return "".join(itertools.takewhile(bool, blocks))
 
     @contextlib.contextmanager
-    def opened(self, newline: str | None = None) -> Iterator[IO[str]]:
+    def open_text(self, newline: str | None = None) -> Iterator[IO[str]]:
         """Open the text; `newline` is that of `open`."""
         with (
-            _opened(self._path, self._unpacker) as file,
+            _open_decompressed(self._path, self._decompressor) as file,
             io.TextIOWrapper(file, self.encoding, newline=newline) as text,
         ):
             yield text
@@ -114,43 +114,46 @@ class Lines:
         """The size of the file."""
         return self._path.stat().st_size
 
-    def binary(self) -> contextlib.AbstractContextManager[IO[bytes]]:
+    def open_binary(self) -> contextlib.AbstractContextManager[IO[bytes]]:
         """Open the content, uncompressed; any error in the block becomes a `ValueError`."""
-        return _opened(self._path, self._unpacker)
+        return _open_decompressed(self._path, self._decompressor)
 
     def _blocks(self) -> Iterator[bytes]:
         """Yield the content; the last block is empty."""
-        with _opened(self._path, self._unpacker) as file:
+        with _open_decompressed(self._path, self._decompressor) as file:
             while block := file.read(_BLOCK_NBYTES):
                 yield block
         yield b""
 
-    def _problem(self, encoding: str, begin: bytes) -> str | None:
+    def _find_decode_error(self, encoding: str, head: bytes) -> str | None:
         """Return a message on the first undecodable byte, or None; even the last line may decide the encoding."""
         if encoding.startswith("utf-8") and all(block.isascii() for block in self._blocks()):
             return None
         decoder, line, column = codecs.getincrementaldecoder(encoding)(), 1, 1
         for block in self._blocks():
-            odd = None
+            bad_byte = None
             try:
                 text = decoder.decode(block, final=not block)
             except UnicodeDecodeError as error:
-                text, odd = error.object[: error.start].decode(encoding, errors="replace"), error.object[error.start]
+                text, bad_byte = (
+                    error.object[: error.start].decode(encoding, errors="replace"),
+                    error.object[error.start],
+                )
             line += text.count("\n")
             column = len(text) - text.rfind("\n") if "\n" in text else column + len(text)
-            if odd is not None:
-                return f"{line}:{column}: {undecodable(odd, begin)}"
+            if bad_byte is not None:
+                return f"{line}:{column}: {decode_error_message(bad_byte, head)}"
         return None
 
 
-def in_pieces(rows: Iterable[tuple[_T, int]]) -> Iterator[list[_T]]:
+def chunk_rows(rows: Iterable[tuple[_T, int]]) -> Iterator[list[_T]]:
     """Group `(row, size in the file [byte])` pairs into lists of rows of about `cells.CHUNK_NBYTES`."""
-    piece, total = [], 0
+    chunk, total = [], 0
     for row, nbytes in rows:
-        piece.append(row)
+        chunk.append(row)
         total += nbytes
-        if total >= cells.PIECE_NBYTES:
-            yield piece
-            piece, total = [], 0
-    if piece:
-        yield piece
+        if total >= cells.CHUNK_NBYTES:
+            yield chunk
+            chunk, total = [], 0
+    if chunk:
+        yield chunk

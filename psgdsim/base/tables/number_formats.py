@@ -11,7 +11,7 @@ _MAYBE_THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
 _THOUSANDS: Final = re.compile(r"[+-]?\d{1,3}([.,' ]\d{3})+")
 
 
-def plain_number(text: str, unit: str, mark: str) -> str:
+def normalize_number(text: str, unit: str, mark: str) -> str:
     """Return a number or quantity with a decimal point, without separators of thousands, and with its unit.
 
     Args:
@@ -23,11 +23,11 @@ def plain_number(text: str, unit: str, mark: str) -> str:
         ValueError: the number is ambiguous, or has another decimal mark.
     """
     text = " ".join(text.split())
-    found = _NUMBER.match(text)
-    if found is None:
+    match = _NUMBER.match(text)
+    if match is None:
         return text
-    number, exponent, rest = found[1].rstrip(), found[2] or "", text[found.end() :].rstrip()
-    gap = " " if found[1] != number or not rest else ""
+    number, exponent, rest = match[1].rstrip(), match[2] or "", text[match.end() :].rstrip()
+    gap = " " if match[1] != number or not rest else ""
     if not mark and _MAYBE_THOUSANDS.fullmatch(number):
         whole, point = number.replace(",", "").replace(".", ""), number.replace(",", ".")
         raise ValueError(f"expected a number that can be read in one way; got {number!r}: write {whole} or {point}0")
@@ -39,7 +39,7 @@ def plain_number(text: str, unit: str, mark: str) -> str:
     return f"{whole}{'.' if fraction else ''}{fraction}{exponent}{gap}{rest or unit}".rstrip()
 
 
-def decimal_mark(texts: Iterable[str], separator: str) -> str:
+def detect_decimal_mark(texts: Iterable[str], separator: str) -> str:
     """Return the decimal mark, inferred from any unambiguous number; empty if there is none.
 
     Args:
@@ -48,8 +48,8 @@ def decimal_mark(texts: Iterable[str], separator: str) -> str:
     """
     has_comma = False
     for text in texts:
-        if ("," in text or "." in text) and (found := _NUMBER.match(" ".join(text.split()))) is not None:
-            number = found[1].rstrip()
+        if ("," in text or "." in text) and (match := _NUMBER.match(" ".join(text.split()))) is not None:
+            number = match[1].rstrip()
             has_comma |= "," in number
             if not _MAYBE_THOUSANDS.fullmatch(number):
                 last, other = (",", ".") if number.rfind(",") > number.rfind(".") else (".", ",")

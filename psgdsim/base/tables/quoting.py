@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from psgdsim.base.tables.dialect import HEAD
-from psgdsim.base.tables.lines import Lines
+from psgdsim.base.tables.dialect import NUM_HEAD_ROWS
+from psgdsim.base.tables.lines import TextFileLines
 
 _QUOTED: Final = re.compile(r'"[^"]*(""[^"]*)*"')
 _NEEDS_NO_QUOTES: Final = re.compile(r'"[^",;]+"')
@@ -18,48 +18,50 @@ _PADDED: Final = re.compile(r"[,;|]\t")
 """A tab that only aligns the cells after another separator."""
 
 
-def is_tabbed(lines: Lines) -> bool:
+def is_tab_separated(lines: TextFileLines) -> bool:
     """Whether the first line and nearly all after it have the same number of tabs, whatever else they have."""
-    head = list(itertools.islice((line for line in lines if _cells(line) or line.strip()[:1] not in "#"), HEAD))
+    head = list(
+        itertools.islice((line for line in lines if _split_on_tabs(line) or line.strip()[:1] not in "#"), NUM_HEAD_ROWS)
+    )
     counts = [line.count("\t") for line in head]
     return not all(map(_PADDED.search, head)) and counts[0] > 0 and counts.count(counts[0]) >= 0.9 * len(counts)
 
 
-def first_cell(lines: Lines) -> str:
+def first_cell(lines: TextFileLines) -> str:
     """Return the first cell of the first line that has a tab."""
     return next((line.partition("\t")[0].strip(' "') for line in lines if "\t" in line), "")
 
 
-def has_plain_quotes(lines: Lines, *, has_texts: bool) -> bool:
+def has_literal_quotes(lines: TextFileLines, *, has_texts: bool) -> bool:
     """Whether some cells begin with a quote that is a part of their text.
 
     Args:
         lines: the lines of a tab-separated file.
         has_texts: whether it has sentences. Weaker signs then count, too, because a sentence may be a quotation.
     """
-    with lines.opened() as text:
+    with lines.open_text() as text:
         if not any('"' in block for block in iter(lambda: text.read(2**20), "")):
             return False
-    first = next(filter(None, map(_cells, lines)), [])
+    first = next(filter(None, map(_split_on_tabs, lines)), [])
     if all(map(_QUOTED.fullmatch, first)):  # the writer quotes every text
         return False
-    signs, widths = _signs(map(_cells, lines))
+    styles, widths = _quote_styles(map(_split_on_tabs, lines))
     if widths != {len(first)}:  # a quoted tab or line break changes the number of cells in a line
-        return "open" in signs and min(widths) > 1 and _is_broken(lines)
-    if "doubled" in signs and "inside" not in signs:
-        return "open" in signs and _is_broken(lines)
-    is_mixed = "inside" in signs or {"needless", "bare"} <= signs
-    return "open" in signs or (
-        has_texts and is_mixed and "doubled" not in signs and bool(signs & {"quoted", "needless"})
+        return "open" in styles and min(widths) > 1 and _has_invalid_quoting(lines)
+    if "doubled" in styles and "inside" not in styles:
+        return "open" in styles and _has_invalid_quoting(lines)
+    is_mixed = "inside" in styles or {"needless", "bare"} <= styles
+    return "open" in styles or (
+        has_texts and is_mixed and "doubled" not in styles and bool(styles & {"quoted", "needless"})
     )
 
 
-def _cells(line: str) -> list[str]:
+def _split_on_tabs(line: str) -> list[str]:
     """Return the cells of a line without regard to quotes; none for an empty line, a title or a comment."""
     return [cell.strip() for cell in line.split("\t")] if line.strip() and ("\t" in line or '"' in line) else []
 
 
-def _is_broken(lines: Lines) -> bool:
+def _has_invalid_quoting(lines: TextFileLines) -> bool:
     try:
         collections.deque(csv.reader(lines, delimiter="\t", skipinitialspace=True, strict=True), maxlen=0)
     except csv.Error:
@@ -67,20 +69,20 @@ def _is_broken(lines: Lines) -> bool:
     return False
 
 
-def _signs(rows: Iterable[list[str]]) -> tuple[set[str], set[int]]:
+def _quote_styles(rows: Iterable[list[str]]) -> tuple[set[str], set[int]]:
     """Return the ways in which cells use quotes, and the widths of the rows that have any."""
-    signs: set[str] = set()
+    styles: set[str] = set()
     widths = set()
     for cells in rows:
         if '"' in "".join(cells):
             widths.add(len(cells))
-            signs.update(map(_sign, cells))
-        elif "bare" not in signs:
-            signs.update(map(_sign, cells))
-    return signs, widths
+            styles.update(map(_quote_style, cells))
+        elif "bare" not in styles:
+            styles.update(map(_quote_style, cells))
+    return styles, widths
 
 
-def _sign(cell: str) -> str:
+def _quote_style(cell: str) -> str:
     if '"' not in cell:
         return "bare" if " " in cell else ""
     if _QUOTED.fullmatch(cell):

@@ -15,15 +15,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import nearest, shown
+from psgdsim.base.errors import format_value, name_hint
 from psgdsim.base.io.files import read_text
-from psgdsim.base.tables.dialect import Dialect, Row, Rules, detect, split_rows
-from psgdsim.base.tables.number_formats import decimal_mark, plain_number
+from psgdsim.base.tables.dialect import DialectRules, TableDialect, TextRow, detect_dialect, split_rows
+from psgdsim.base.tables.number_formats import detect_decimal_mark, normalize_number
 
-_ALIKE: Final = 0.8
+_TYPO_SIMILARITY: Final = 0.8
 """How similar a column's name must be to one of ours to be a misspelling of it, as `difflib` measures it."""
 
-_NOTES: Final = re.compile(
+_IGNORED_TITLES: Final = re.compile(
     r"|#|id|index|no\.?|name|label|description|(note|comment|remark)s?|unnamed: 0", re.IGNORECASE
 )
 """Titles of columns that are for people only."""
@@ -35,13 +35,13 @@ _REQUIRED: Final = object()
 
 
 @dataclass(frozen=True)
-class Column:
+class ColumnSpec:
     """One column that a table must or may have.
 
     Args:
         name: the column's title; without a header, columns come in the requested order.
         parse: returns the value in a cell, or raises `ValueError`.
-        others: other accepted titles.
+        aliases: other accepted titles.
         has_numbers: whether its cells are numbers or quantities.
         unit: the unit of bare numbers, if the header names none either.
         default: the value where there is no such column or the cell is empty; such columns come last.
@@ -50,7 +50,7 @@ class Column:
 
     name: str
     parse: Callable[[str], Any]
-    others: tuple[str, ...] = ()
+    aliases: tuple[str, ...] = ()
     has_numbers: bool = True
     unit: str = ""
     default: Any = _REQUIRED
@@ -61,17 +61,17 @@ class Column:
         """Whether there is no default."""
         return self.default is _REQUIRED
 
-    def unit_in(self, title: str) -> str | None:
+    def unit_from_title(self, title: str) -> str | None:
         """Return the unit that a title gives, as `Latency (ms)` and `latency_ms` do; None for another column."""
         words = " ".join(re.split(r"[\s_()\[\]]+", title)).strip()
-        for name in (self.name, *self.others):
+        for name in (self.name, *self.aliases):
             if words.lower() == name:
                 return self.unit
             if self.has_numbers and words.lower().startswith(f"{name} "):
                 unit = words[len(name) + 1 :].removeprefix("in ")
                 forms = [unit] if _BITS_OR_BYTES.fullmatch(unit) else [unit, unit.lower(), unit.capitalize()]
-                if found := next(filter(self._is_unit, forms), None):
-                    return found
+                if spelling := next(filter(self._is_unit, forms), None):
+                    return spelling
         return None
 
     def _is_unit(self, unit: str) -> bool:
@@ -82,7 +82,7 @@ class Column:
         return True
 
 
-class Layout(NamedTuple):
+class ColumnPositions(NamedTuple):
     """The positions of the requested columns.
 
     Args:
@@ -98,11 +98,13 @@ class Layout(NamedTuple):
     units: tuple[str, ...]
 
 
-Values = tuple[int, tuple[Any, ...]]
+ParsedRow = tuple[int, tuple[Any, ...]]
 """The line of a row, and its values in the order in which their columns were asked for."""
 
 
-def read_table(path: str | os.PathLike[str], columns: Sequence[Column], limit: int, max_rows: int) -> Iterator[Values]:
+def read_table(
+    path: str | os.PathLike[str], columns: Sequence[ColumnSpec], limit: int, max_rows: int
+) -> Iterator[ParsedRow]:
     """Yield the rows of a table.
 
     Args:
@@ -117,14 +119,14 @@ def read_table(path: str | os.PathLike[str], columns: Sequence[Column], limit: i
     yield from parse_table(read_text(path, limit), columns, max_rows, str(path))
 
 
-def parse_table(text: str, columns: Sequence[Column], max_rows: int, source: str) -> Iterator[Values]:
+def parse_table(text: str, columns: Sequence[ColumnSpec], max_rows: int, source: str) -> Iterator[ParsedRow]:
     """Yield the rows of a table in a text, as `read_table` does; `source` names the table in messages."""
     yield from parse_one_of(text, {"": columns}, max_rows, source)[2]
 
 
 def parse_one_of(
-    text: str, forms: Mapping[str, Sequence[Column]], max_rows: int, source: str
-) -> tuple[str, tuple[str, ...], Iterator[Values]]:
+    text: str, forms: Mapping[str, Sequence[ColumnSpec]], max_rows: int, source: str
+) -> tuple[str, tuple[str, ...], Iterator[ParsedRow]]:
     """Read a table that has one of several sets of columns: the first whose header it has, or else the best fit.
 
     Returns:
@@ -132,9 +134,9 @@ def parse_one_of(
     """
     lines = split_lines(text)
     try:
-        dialects = {name: _dialect(lines, columns) for name, columns in forms.items()}
-        name = max(forms, key=lambda name: _likeness(dialects[name], forms[name]))
-        layout = _layout(dialects[name], forms[name])
+        dialects = {name: _dialect_for_columns(lines, columns) for name, columns in forms.items()}
+        name = max(forms, key=lambda name: _schema_score(dialects[name], forms[name]))
+        layout = _locate_columns(dialects[name], forms[name])
     except ValueError as error:
         raise ValueError(f"{source}:{error}") from None
     return name, layout.units, parse_rows(lines, dialects[name], forms[name], layout, max_rows, source)
@@ -146,9 +148,14 @@ def split_lines(text: str) -> list[str]:
 
 
 def parse_rows(
-    lines: Iterable[str], dialect: Dialect, columns: Sequence[Column], layout: Layout, max_rows: int, source: str
-) -> Iterator[Values]:
-    """Yield the values below a header; see `read_table` for limits and errors, and `Layout`."""
+    lines: Iterable[str],
+    dialect: TableDialect,
+    columns: Sequence[ColumnSpec],
+    layout: ColumnPositions,
+    max_rows: int,
+    source: str,
+) -> Iterator[ParsedRow]:
+    """Yield the values below a header; see `read_table` for limits and errors, and `ColumnPositions`."""
     rows = split_rows(lines, dialect.separator, is_typed=True)
     try:
         table = list(itertools.islice(rows, dialect.start, dialect.start + max_rows + 1))
@@ -160,125 +167,144 @@ def parse_rows(
 
 
 def parse_cells(
-    rows: Sequence[Row], columns: Sequence[Column], layout: Layout, separator: str, place: Callable[[int], str]
-) -> Iterator[Values]:
-    """Yield the values in rows that are already split; an error begins with the `place` of its line."""
+    rows: Sequence[TextRow],
+    columns: Sequence[ColumnSpec],
+    layout: ColumnPositions,
+    separator: str,
+    location: Callable[[int], str],
+) -> Iterator[ParsedRow]:
+    """Yield the values in rows that are already split; an error begins with the `location` of its line."""
     line = max(1, layout.line)
     try:
-        table = [_with_text_hash(row, columns, layout) if row.uncut else row for row in rows]
+        table = [_restore_literal_hash(row, columns, layout) if row.uncut else row for row in rows]
         mark = _decimal_mark(table, columns, layout, separator)
         for row in table:
             line = row.line
-            yield line, tuple(_values(row, columns, layout, mark))
+            yield line, tuple(_parse_row(row, columns, layout, mark))
     except ValueError as error:
-        raise ValueError(f"{place(line)}: {error}") from None
+        raise ValueError(f"{location(line)}: {error}") from None
 
 
 # --- cells ----------------------------------------------------------------------------------------------------
 
 
-def _dialect(lines: Sequence[str], columns: Sequence[Column]) -> Dialect:
-    return detect(lines, Rules(lambda rows, _: _fit(rows, columns), lambda rows: _top(rows, columns), True))
+def _dialect_for_columns(lines: Sequence[str], columns: Sequence[ColumnSpec]) -> TableDialect:
+    return detect_dialect(
+        lines,
+        DialectRules(lambda rows, _: _separator_score(rows, columns), lambda rows: _find_header(rows, columns), True),
+    )
 
 
-def _likeness(dialect: Dialect, columns: Sequence[Column]) -> tuple[bool, int, int]:
+def _schema_score(dialect: TableDialect, columns: Sequence[ColumnSpec]) -> tuple[bool, int, int]:
     """Score a table against columns: whether it has their header, or else rows of their width, and valid rows."""
     if dialect.header is not None:
         return True, 0, 0
-    return False, sum(len(row.cells) == len(columns) for row in dialect.head), _fit(dialect.head, columns)[1]
+    return (
+        False,
+        sum(len(row.cells) == len(columns) for row in dialect.head),
+        _separator_score(dialect.head, columns)[1],
+    )
 
 
-def _fit(rows: Sequence[Row], columns: Sequence[Column]) -> tuple[bool, int, int]:
+def _separator_score(rows: Sequence[TextRow], columns: Sequence[ColumnSpec]) -> tuple[bool, int, int]:
     """Return how well rows fit the columns: a header, then how many rows are right."""
     num_required = sum(column.is_required for column in columns)
     full = [row.cells for row in rows if len(row.cells) >= num_required]
     readable = sum(all(map(_is_readable, cells, columns)) for cells in full)
     fitting = sum(len(cells) <= len(columns) for cells in full)
-    return _top(rows, columns)[1], readable, fitting
+    return _find_header(rows, columns)[1], readable, fitting
 
 
-def _is_readable(text: str, column: Column) -> bool:
+def _is_readable(text: str, column: ColumnSpec) -> bool:
     """Whether a cell may hold a value of this column, with either decimal mark."""
     try:
-        column.parse(plain_number(text.replace(",", "."), column.unit, ".") if column.has_numbers else text)
+        column.parse(normalize_number(text.replace(",", "."), column.unit, ".") if column.has_numbers else text)
     except ValueError:
         return False
     return True
 
 
-def _is_data(row: Row, columns: Sequence[Column]) -> bool:
+def _is_data(row: TextRow, columns: Sequence[ColumnSpec]) -> bool:
     """Whether a row without a header above has values: some number that can be read, if it has any."""
     numbers = [(text, column) for text, column in zip(row.cells, columns, strict=False) if column.has_numbers]
     return not numbers or any(itertools.starmap(_is_readable, numbers))
 
 
-def _with_text_hash(row: Row, columns: Sequence[Column], layout: Layout) -> Row:
+def _restore_literal_hash(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositions) -> TextRow:
     """Return a row in which `#` is text if it is part of a name, as in `run #1`: spreadsheets do not quote that."""
     uncut = list(row.uncut)
-    place = next(i for i, cell in enumerate(uncut) if cell != _cell(row, i))
-    while len(uncut) > place + 1 and (found := re.search(r"(^|\s)#\s", uncut[-1])):  # a comment after the name
-        uncut[-1:] = filter(None, [uncut[-1][: found.start()].strip()])
-    column = next((column for column, i in zip(columns, layout.indices, strict=True) if i == place), None)
-    before, is_last = _cell(row, place), len(uncut) == place + 1
+    index = next(i for i, cell in enumerate(uncut) if cell != _cell(row, i))
+    while len(uncut) > index + 1 and (match := re.search(r"(^|\s)#\s", uncut[-1])):  # a comment after the name
+        uncut[-1:] = filter(None, [uncut[-1][: match.start()].strip()])
+    column = next((column for column, i in zip(columns, layout.indices, strict=True) if i == index), None)
+    before, is_last = _cell(row, index), len(uncut) == index + 1
     if len(uncut) > layout.width or (column and column.has_numbers and not before[:1].isalpha()):
         return row
-    if re.match(r"\s*#(\s|$)", uncut[place][len(before) :]):
+    if re.match(r"\s*#(\s|$)", uncut[index][len(before) :]):
         is_text = not is_last and len(uncut) == layout.width and bool(layout.line)
     else:
-        is_text = not is_last or column is None or _is_readable(uncut[place], column)
+        is_text = not is_last or column is None or _is_readable(uncut[index], column)
     return row._replace(cells=uncut) if is_text else row
 
 
 # --- the header -----------------------------------------------------------------------------------------------
 
 
-def _top(rows: Sequence[Row], columns: Sequence[Column]) -> tuple[int, bool]:
+def _find_header(rows: Sequence[TextRow], columns: Sequence[ColumnSpec]) -> tuple[int, bool]:
     return next(((i, True) for i, row in enumerate(rows) if _is_header(row, columns)), (0, False))
 
 
-def _layout(dialect: Dialect, columns: Sequence[Column]) -> Layout:
+def _locate_columns(dialect: TableDialect, columns: Sequence[ColumnSpec]) -> ColumnPositions:
     """Return the positions of the columns; a `ValueError` begins with the line."""
     if (header := dialect.header) is not None:
         try:
-            return Layout(header.line, len(header.cells), *_places(header.cells, columns))
+            return ColumnPositions(header.line, len(header.cells), *_match_titles(header.cells, columns))
         except ValueError as error:
             raise ValueError(f"{header.line}: {error}") from None
     if not dialect.head or not _is_data(dialect.head[0], columns):
         names = ",".join(column.name for column in columns if column.is_required)
-        got = shown(",".join(dialect.head[0].cells)) if dialect.head else "an empty table"
+        got = format_value(",".join(dialect.head[0].cells)) if dialect.head else "an empty table"
         raise ValueError(f"1: expected the header {names!r}; got {got}")
-    return Layout(0, len(columns), tuple(range(len(columns))), tuple(column.unit for column in columns))
+    return ColumnPositions(0, len(columns), tuple(range(len(columns))), tuple(column.unit for column in columns))
 
 
-def _is_header(row: Row, columns: Sequence[Column]) -> bool:
+def _is_header(row: TextRow, columns: Sequence[ColumnSpec]) -> bool:
     return all(
-        any(column.unit_in(title) is not None for title in row.cells) for column in columns if column.is_required
+        any(column.unit_from_title(title) is not None for title in row.cells)
+        for column in columns
+        if column.is_required
     )
 
 
-def _places(titles: Sequence[str], columns: Sequence[Column]) -> tuple[tuple[int | None, ...], tuple[str, ...]]:
+def _match_titles(
+    titles: Sequence[str], columns: Sequence[ColumnSpec]
+) -> tuple[tuple[int | None, ...], tuple[str, ...]]:
     indices: list[int | None] = [None] * len(columns)
     units = [""] * len(columns)
-    for place, title in enumerate(titles):
-        left = [i for i, index in enumerate(indices) if index is None]
-        found = next((i for i in left if columns[i].unit_in(title) is not None), None)
-        if found is not None:
-            indices[found], units[found] = place, columns[found].unit_in(title) or ""
+    for position, title in enumerate(titles):
+        unmatched = [i for i, index in enumerate(indices) if index is None]
+        matched = next((i for i in unmatched if columns[i].unit_from_title(title) is not None), None)
+        if matched is not None:
+            indices[matched], units[matched] = position, columns[matched].unit_from_title(title) or ""
             continue
-        names = [columns[i].name for i in left]
-        if not _NOTES.fullmatch(title) or difflib.get_close_matches(title.lower(), names, n=1, cutoff=_ALIKE):
-            hint = nearest(title.lower(), [column.name for column in columns])
-            raise ValueError(f"unknown column {shown(title)}; {hint}; each once, perhaps with a unit, and `note`")
+        names = [columns[i].name for i in unmatched]
+        if not _IGNORED_TITLES.fullmatch(title) or difflib.get_close_matches(
+            title.lower(), names, n=1, cutoff=_TYPO_SIMILARITY
+        ):
+            hint = name_hint(title.lower(), [column.name for column in columns])
+            raise ValueError(
+                f"unknown column {format_value(title)}; {hint}; each once, perhaps with a unit, and `note`"
+            )
     return tuple(indices), tuple(units)
 
 
 # --- values ---------------------------------------------------------------------------------------------------
 
 
-def _values(row: Row, columns: Sequence[Column], layout: Layout, mark: str) -> Iterator[Any]:
+def _parse_row(row: TextRow, columns: Sequence[ColumnSpec], layout: ColumnPositions, mark: str) -> Iterator[Any]:
     if len(row.cells) > layout.width:
         expected = "values as the header has" if layout.line else ",".join(column.name for column in columns)
-        raise ValueError(f"expected at most {layout.width} {expected}; got {shown(','.join(row.cells))}")
+        raise ValueError(f"expected at most {layout.width} {expected}; got {format_value(','.join(row.cells))}")
     for column, index, unit in zip(columns, layout.indices, layout.units, strict=True):
         text = _cell(row, index)
         if not text and not column.is_required:
@@ -286,19 +312,21 @@ def _values(row: Row, columns: Sequence[Column], layout: Layout, mark: str) -> I
             continue
         try:
             if not text:
-                raise ValueError(f"expected a value in every row; got {shown(','.join(row.cells))}")
+                raise ValueError(f"expected a value in every row; got {format_value(','.join(row.cells))}")
             yield column.parse(
-                plain_number(text, unit, mark) if column.has_numbers and column.is_number(text) else text
+                normalize_number(text, unit, mark) if column.has_numbers and column.is_number(text) else text
             )
         except ValueError as error:
             raise ValueError(f"{column.name}: {error}") from None
 
 
-def _cell(row: Row, index: int | None) -> str:
+def _cell(row: TextRow, index: int | None) -> str:
     return "" if index is None or index >= len(row.cells) else row.cells[index]
 
 
-def _decimal_mark(table: Sequence[Row], columns: Sequence[Column], layout: Layout, separator: str) -> str:
+def _decimal_mark(
+    table: Sequence[TextRow], columns: Sequence[ColumnSpec], layout: ColumnPositions, separator: str
+) -> str:
     pairs = [(index, column) for index, column in zip(layout.indices, columns, strict=True) if column.has_numbers]
     cells = ((_cell(row, index), column) for row in table for index, column in pairs)
-    return decimal_mark((text for text, column in cells if column.is_number(text)), separator)
+    return detect_decimal_mark((text for text, column in cells if column.is_number(text)), separator)

@@ -24,19 +24,19 @@ _PAGE_NBYTES: Final = 2**21
 """Sizes are rounded up to huge pages, so the nearly equal parts of a vector fit into each other's blocks."""
 
 
-class Blocks:
+class BufferPool:
     """A process's pool of memory blocks. Any thread may allocate; a block returns with its last array.
 
     Attributes:
-        is_on: whether blocks are used; they need calls of `release_idle`.
+        is_enabled: whether blocks are used; they need calls of `release_idle`.
     """
 
     def __init__(self) -> None:
-        self.is_on = False
+        self.is_enabled = False
         self._free: defaultdict[int, deque[tuple[mmap.mmap, int]]] = defaultdict(deque)  # by size, with generation
-        self._turn = 0
+        self._generation = 0
 
-    def take(self, nbytes: int) -> Any:
+    def allocate(self, nbytes: int) -> Any:
         """Return uninitialized memory as a numpy array, or raise `MemoryError`."""
         size = -(-(nbytes + _SPARE_NBYTES) // _PAGE_NBYTES) * _PAGE_NBYTES
         if not self._free[size]:
@@ -46,19 +46,19 @@ class Blocks:
         except IndexError:
             block = private_block(size)
         memory = np.frombuffer(block, np.uint8)
-        weakref.finalize(memory, self._take_back, block).atexit = False
+        weakref.finalize(memory, self._recycle, block).atexit = False
         return memory[:nbytes]
 
-    def _take_back(self, block: mmap.mmap) -> None:
-        self._free[len(block)].append((block, self._turn))
+    def _recycle(self, block: mmap.mmap) -> None:
+        self._free[len(block)].append((block, self._generation))
 
     def release_idle(self) -> None:
         """Give the blocks that were not in use since the last call back to the system."""
         for free in list(self._free.values()):
             with contextlib.suppress(IndexError):
-                while free[0][1] < self._turn:
+                while free[0][1] < self._generation:
                     free.popleft()
-        self._turn += 1
+        self._generation += 1
 
     def release_free(self) -> None:
         """Give all blocks that are not in use back to the system."""
@@ -75,4 +75,4 @@ def compute_in_calling_thread() -> None:
     config.update("jax_cpu_enable_async_dispatch", False)
 
 
-BLOCKS: Final = Blocks()
+BUFFER_POOL: Final = BufferPool()

@@ -19,17 +19,17 @@ from typing import Any, Final
 from psgdsim.base.lazy import jax
 from psgdsim.base.system import machine, pools
 
-LIMIT: Final = 2 * 2**30
+MAX_CACHE_NBYTES: Final = 2 * 2**30
 """The total size limit of psgdsim's cache, across all jaxlib versions and CPU types [byte]."""
 
 
-_CHECKED: Final = ".checked"
+_STAMP_FILE: Final = ".checked"
 """A file in the folder of entries; entries older than this file have been checked."""
 
-_ZLIB, _ZSTD = b"\x78", b"\x28\xb5\x2f\xfd"
+_ZLIB_MAGIC, _ZSTD_MAGIC = b"\x78", b"\x28\xb5\x2f\xfd"
 
 
-def maintain(folder: Path) -> None:
+def schedule_cleanup(folder: Path) -> None:
     """Clean up a folder of entries once, just before this process first writes to it. A warm cache costs nothing.
 
     jax compiles a program whose entry it cannot read, but never overwrites the entry. So it is removed here.
@@ -39,7 +39,7 @@ def maintain(folder: Path) -> None:
     def clean_up() -> None:
         with contextlib.suppress(OSError):
             remove_damaged(folder)
-        shrink(folder.parent)
+        evict_oldest(folder.parent)
 
     def on_event(event: str, **_: Any) -> None:
         if event == "/jax/compilation_cache/cache_misses":
@@ -52,7 +52,7 @@ def maintain(folder: Path) -> None:
 
 def remove_damaged(folder: Path) -> None:
     """Remove the entries that a full disk or a killed process has truncated since the last check."""
-    stamp = folder / _CHECKED
+    stamp = folder / _STAMP_FILE
     since = stamp.stat().st_mtime if stamp.exists() else 0.0
     stamp.touch()
     for path in folder.glob("*-cache"):
@@ -64,9 +64,9 @@ def remove_damaged(folder: Path) -> None:
 def _is_damaged(entry: bytes) -> bool:
     """Return whether an entry is blank or fails to decompress; one in an unknown format counts as intact."""
     try:
-        if entry.startswith(_ZLIB):
+        if entry.startswith(_ZLIB_MAGIC):
             zlib.decompress(entry)
-        elif entry.startswith(_ZSTD):
+        elif entry.startswith(_ZSTD_MAGIC):
             zstd = importlib.import_module("compression.zstd" if sys.version_info >= (3, 14) else "zstandard")
             zstd.decompress(entry)
     except ImportError:  # written by another environment
@@ -76,7 +76,7 @@ def _is_damaged(entry: bytes) -> bool:
     return not any(entry)
 
 
-def shrink(folder: Path, limit: int = LIMIT) -> None:
+def evict_oldest(folder: Path, limit: int = MAX_CACHE_NBYTES) -> None:
     """Evict least recently used programs once the cache exceeds `limit`, until it fills 3/4 of the limit.
 
     Args:
@@ -86,8 +86,8 @@ def shrink(folder: Path, limit: int = LIMIT) -> None:
     files = []
     for path in folder.glob("jaxlib-*/*-cache"):
         with contextlib.suppress(OSError):  # another process has removed it
-            facts = path.stat()
-            files.append((max(facts.st_atime, facts.st_mtime), facts.st_size, path))
+            stat = path.stat()
+            files.append((max(stat.st_atime, stat.st_mtime), stat.st_size, path))
     total = sum(nbytes for _, nbytes, _ in files)
     if total <= limit:
         return
@@ -106,9 +106,9 @@ def folder_name() -> str:
     """
     from importlib import metadata  # slow to import, and reading a table does not need it
 
-    return f"jaxlib-{metadata.version('jaxlib')}-{_processor()}-{pools.size()}"
+    return f"jaxlib-{metadata.version('jaxlib')}-{_cpu_hash()}-{pools.size()}"
 
 
-def _processor() -> str:
+def _cpu_hash() -> str:
     """Return a hash of the CPU model and its instruction sets: compiled code is not portable between CPUs."""
-    return hashlib.sha256(machine.processor().encode()).hexdigest()[:12]
+    return hashlib.sha256(machine.cpu_description().encode()).hexdigest()[:12]

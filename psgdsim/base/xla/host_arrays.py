@@ -8,14 +8,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.base.xla.blocks import BLOCKS, MIN_NBYTES
+from psgdsim.base.xla.blocks import BUFFER_POOL, MIN_NBYTES
 
 ALIGNMENT: Final = 64
 
-_TINY: Final = (127 - 100) << 23
+_TINY_BITS: Final = (127 - 100) << 23
 """The bits of 2^-100 in float32. A sum at least this large is the same with or without a subnormal addend."""
 
-_BLOCK: Final = 2**16
+_BLOCK_SIZE: Final = 2**16
 """The number of values that are computed and checked together, so that they stay in the CPU cache."""
 
 
@@ -26,9 +26,9 @@ def empty(nbytes: int) -> Any:
     return memory[start : start + nbytes]
 
 
-def transient(nbytes: int) -> Any:
+def empty_pooled(nbytes: int) -> Any:
     """Like `empty`, for memory that is needed again in every step (see `buffer_pool`)."""
-    return BLOCKS.take(nbytes) if BLOCKS.is_on and nbytes >= MIN_NBYTES else empty(nbytes)
+    return BUFFER_POOL.allocate(nbytes) if BUFFER_POOL.is_enabled and nbytes >= MIN_NBYTES else empty(nbytes)
 
 
 def aligned(array: Any) -> Any:
@@ -49,14 +49,14 @@ def join(parts: Sequence[Any]) -> Any:
         array([0, 1, 0])
     """
     arrays = [np.asarray(part) for part in parts]
-    if (whole := _whole(arrays)) is not None:
+    if (whole := _contiguous_view(arrays)) is not None:
         return whole
-    joined = transient(sum(array.nbytes for array in arrays)).view(arrays[0].dtype)
+    joined = empty_pooled(sum(array.nbytes for array in arrays)).view(arrays[0].dtype)
     return np.concatenate(arrays, out=joined)
 
 
-def _whole(arrays: Sequence[Any]) -> Any:
-    """Return one view of arrays that are adjacent in one buffer of bytes, as from `side_by_side`; otherwise None."""
+def _contiguous_view(arrays: Sequence[Any]) -> Any:
+    """Return one view of arrays that are adjacent in one buffer of bytes, as from `allocate_adjacent`; otherwise None."""
     memory = arrays[0].base
     if type(memory) is not np.ndarray or memory.dtype != np.uint8 or memory.strides != (1,):
         return None
@@ -69,65 +69,67 @@ def _whole(arrays: Sequence[Any]) -> Any:
     return memory[start : start + end - first].view(arrays[0].dtype)
 
 
-def side_by_side(arrays: Sequence[Any]) -> list[Any]:
+def allocate_adjacent(arrays: Sequence[Any]) -> list[Any]:
     """Allocate arrays with the same shapes and dtypes, adjacent in one buffer."""
-    memory = transient(sum(array.nbytes for array in arrays))
+    memory = empty_pooled(sum(array.nbytes for array in arrays))
     ends = list(itertools.accumulate((array.nbytes for array in arrays), initial=0))
-    places = itertools.pairwise(ends)
+    spans = itertools.pairwise(ends)
     return [
         memory[start:end].view(array.dtype).reshape(array.shape)
-        for array, (start, end) in zip(arrays, places, strict=True)
+        for array, (start, end) in zip(arrays, spans, strict=True)
     ]
 
 
-def added(one: Any, other: Any) -> Any:
+def try_add(left: Any, right: Any) -> Any:
     """Return the sum of two arrays, or `NotImplemented` if its bits might differ from those of jax's sum."""
-    one, other = np.asarray(one), np.asarray(other)
-    if not (one.dtype == other.dtype == np.float32 and one.shape == other.shape):
+    left, right = np.asarray(left), np.asarray(right)
+    if not (left.dtype == right.dtype == np.float32 and left.shape == right.shape):
         return NotImplemented
-    total = transient(one.nbytes).view(np.float32).reshape(one.shape)
-    return total if _is_like_jax(np.add, one, other, total) else NotImplemented
+    total = empty_pooled(left.nbytes).view(np.float32).reshape(left.shape)
+    return total if _compute_like_jax(np.add, left, right, total) else NotImplemented
 
 
-def add_to(total: Any, addend: Any, exact: Callable[[Any, Any], Any]) -> Any:
-    """Like `added`, but in the memory of the vector `total`; `exact` is jax's sum, for the parts that need it."""
+def try_add_in_place(total: Any, addend: Any, exact: Callable[[Any, Any], Any]) -> Any:
+    """Like `try_add`, but in the memory of the vector `total`; `exact` is jax's sum, for the parts that need it."""
     addend = np.asarray(addend)
     if not (total.dtype == addend.dtype == np.float32 and total.shape == addend.shape):
         return NotImplemented
-    room = np.empty(min(_BLOCK, total.size), np.float32)
-    for start in range(0, total.size, _BLOCK):
-        own = total[start : start + _BLOCK]
-        other = addend[start : start + _BLOCK]
-        result = room[: own.size]
-        own[...] = result if _is_like_jax(np.add, own, other, result) else exact(own, other)
+    scratch = np.empty(min(_BLOCK_SIZE, total.size), np.float32)
+    for start in range(0, total.size, _BLOCK_SIZE):
+        block = total[start : start + _BLOCK_SIZE]
+        other = addend[start : start + _BLOCK_SIZE]
+        result = scratch[: block.size]
+        block[...] = result if _compute_like_jax(np.add, block, other, result) else exact(block, other)
     return total
 
 
-def scaled(arrays: Sequence[Any], factor: float) -> Any:
-    """Return arrays times a number, adjacent so that they also form one vector; or `NotImplemented`, as in `added`."""
+def try_scale(arrays: Sequence[Any], factor: float) -> Any:
+    """Return arrays times a number, adjacent so that they also form one vector; or `NotImplemented`, as in `try_add`."""
     arrays, number = [np.asarray(array) for array in arrays], np.float32(factor)
-    # Beyond these bounds, a subnormal operand could have a product above `_TINY`.
+    # Beyond these bounds, a subnormal operand could have a product above `_TINY_BITS`.
     if not (2.0**-100 <= abs(number) <= 2.0**20 and all(array.dtype == np.float32 for array in arrays)):
         return NotImplemented
-    products = side_by_side(arrays)
-    is_same = all(_is_like_jax(np.multiply, one, number, out) for one, out in zip(arrays, products, strict=True))
+    products = allocate_adjacent(arrays)
+    is_same = all(
+        _compute_like_jax(np.multiply, array, number, out) for array, out in zip(arrays, products, strict=True)
+    )
     return products if is_same else NotImplemented
 
 
-def _is_like_jax(function: Callable[..., Any], one: Any, other: Any, result: Any) -> bool:
+def _compute_like_jax(function: Callable[..., Any], left: Any, right: Any, result: Any) -> bool:
     """Compute `function(left, right)` into `result`, and return whether jax would give the same bits.
 
     jax flushes subnormal numbers to zero and numpy does not. That can only show in a result that is tiny but not zero.
     """
-    one = one.reshape(-1)
-    other = other.reshape(-1)
+    left = left.reshape(-1)
+    right = right.reshape(-1)
     result = result.reshape(-1)
     with np.errstate(all="ignore"):
-        for start in range(0, one.size, _BLOCK):
-            block = slice(start, start + _BLOCK)
-            function(one[block], other if other.size == 1 else other[block], out=result[block])
+        for start in range(0, left.size, _BLOCK_SIZE):
+            block = slice(start, start + _BLOCK_SIZE)
+            function(left[block], right if right.size == 1 else right[block], out=result[block])
             doubled = result[block].view(np.uint32) * 2  # without the sign
             doubled -= 1  # zero becomes the largest
-            if doubled.min() < 2 * _TINY - 1:
+            if doubled.min() < 2 * _TINY_BITS - 1:
                 return False
     return True

@@ -19,7 +19,7 @@ def equations(jaxpr: Any) -> Iterator[Any]:
             yield from equations(inner)
 
 
-def multiplications(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
+def multiplications_by_arg(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
     """Return the multiplications in which a function's first arguments meet the others, in the order of first use.
 
     Operations on those arguments alone, such as casts, are not counted. Several that meet the others in one operation
@@ -32,22 +32,22 @@ def multiplications(jaxpr: Any, sizes: list[int]) -> dict[int, int]:
     Returns:
         The number for each of these arguments that is used, by its index.
     """
-    made_of = {id(variable): {i} for i, variable in enumerate(jaxpr.invars[: len(sizes)])}
-    of_others = {id(variable) for variable in jaxpr.invars[len(sizes) :]}
+    origins = {id(variable): {i} for i, variable in enumerate(jaxpr.invars[: len(sizes)])}
+    data_dependent = {id(variable) for variable in jaxpr.invars[len(sizes) :]}
     work: dict[int, int] = {}
     for equation in jaxpr.eqns:
-        used = set[int]().union(*(made_of.get(id(variable), ()) for variable in equation.invars))
-        if of_others.isdisjoint(map(id, equation.invars)):
-            made_of |= {id(variable): used for variable in equation.outvars}
+        used = set[int]().union(*(origins.get(id(variable), ()) for variable in equation.invars))
+        if data_dependent.isdisjoint(map(id, equation.invars)):
+            origins |= {id(variable): used for variable in equation.outvars}
             continue
-        of_others.update(map(id, equation.outvars))
-        total = sum(map(multiplications_of, equations(jaxpr.replace(eqns=[equation])))) if used else 0
+        data_dependent.update(map(id, equation.outvars))
+        total = sum(map(count_multiplications, equations(jaxpr.replace(eqns=[equation])))) if used else 0
         for i in sorted(used):
-            work[i] = work.get(i, 0) + total * sizes[i] // max(1, sum(sizes[each] for each in used))
+            work[i] = work.get(i, 0) + total * sizes[i] // max(1, sum(sizes[j] for j in used))
     return work
 
 
-def multiplications_of(equation: Any) -> int:
+def count_multiplications(equation: Any) -> int:
     """Return the multiplications of a product or a convolution; any other operation counts one per result."""
     results = sum(math.prod(getattr(variable.aval, "shape", ())) for variable in equation.outvars)
     axes = equation.params.get("dimension_numbers")

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.user_cache import user_cache_folder
-from psgdsim.base.xla.compile_cache import folder_name, maintain
+from psgdsim.base.xla.compile_cache import folder_name, schedule_cleanup
 
-_KEPT: Final = "_jitted"
+_CACHE_ATTRIBUTE: Final = "_jitted"
 
 
 def lazy_jit(
@@ -51,7 +51,7 @@ def traced_once(function: Callable[..., Any], *, static: tuple[str, ...] = ()) -
     return lazy_jit(function, static=static, is_inlined=True)
 
 
-class Held:
+class HeldArrays:
     """Large constant arrays that functions close over; as constants of a program, they would take long to compile.
 
     Args:
@@ -89,31 +89,31 @@ class Held:
         return with_held
 
 
-def jit_of(owner: Any, function: Callable[..., Any], *facts: Hashable) -> Callable[..., Any]:
-    """Return `lazy_jit(function)`, cached on `owner` by function name and `facts` if `keep_jitted` was called on it.
+def cached_jit(owner: Any, function: Callable[..., Any], *keys: Hashable) -> Callable[..., Any]:
+    """Return `lazy_jit(function)`, cached on `owner` by function name and `keys` if `enable_jit_cache` was called on it.
 
     A model, optimizer or codec is then compiled once per process, however many runs use it. If the owner has `held`
-    arrays (see `Held`), they become arguments of the compiled function.
+    arrays (see `HeldArrays`), they become arguments of the compiled function.
 
     Args:
         owner: the object that the function belongs to and is built from.
         function: a pure function of arrays, the same whenever owner, name and keys are. It lives as long as an owner
             that keeps it.
-        facts: any other values that the function depends on.
+        keys: any other values that the function depends on.
     """
     held = getattr(owner, "held", None)
     if held is not None:
         compiled = lazy_jit(held.lifted(function))
         return lambda *arguments, **keywords: compiled(held.get(), *arguments, **keywords)
-    kept, name = getattr(owner, _KEPT, None), getattr(function, "__qualname__", None)
-    if kept is None or name is None:
+    cache, name = getattr(owner, _CACHE_ATTRIBUTE, None), getattr(function, "__qualname__", None)
+    if cache is None or name is None:
         return lazy_jit(function)
-    return kept.setdefault((name, *facts), lazy_jit(function))  # type: ignore[no-any-return]
+    return cache.setdefault((name, *keys), lazy_jit(function))  # type: ignore[no-any-return]
 
 
-def keep_jitted(owner: Any) -> None:
-    """Enable `jit_of`'s cache on an object; the object's behaviour must not change afterwards."""
-    owner.__dict__.setdefault(_KEPT, {})
+def enable_jit_cache(owner: Any) -> None:
+    """Enable `cached_jit`'s cache on an object; the object's behaviour must not change afterwards."""
+    owner.__dict__.setdefault(_CACHE_ATTRIBUTE, {})
 
 
 def device_name(device: Any, *, is_local: bool = True) -> str:
@@ -167,7 +167,7 @@ def use_cache_on_disk() -> Path | None:
     config: Any = jax.config
     if config.jax_compilation_cache_dir is not None:
         return None
-    cache = own_cache()
+    cache = compile_cache_root()
     if cache is None:
         return None
     folder = cache / folder_name()
@@ -177,16 +177,16 @@ def use_cache_on_disk() -> Path | None:
         return None
     if not os.access(folder, os.W_OK):
         return None
-    maintain(folder)
+    schedule_cleanup(folder)
     config.update("jax_compilation_cache_dir", str(folder))
     config.update("jax_persistent_cache_min_compile_time_secs", 0.0)
     config.update("jax_persistent_cache_min_entry_size_bytes", -1)
     return folder
 
 
-def own_cache() -> Path | None:
+def compile_cache_root() -> Path | None:
     """Return the folder that psgdsim keeps compiled programs in, or None if it keeps none."""
-    chosen, users = os.environ.get("PSGDSIM_CACHE_DIR"), user_cache_folder()
+    chosen, user_folder = os.environ.get("PSGDSIM_CACHE_DIR"), user_cache_folder()
     if chosen is not None:
         return Path(chosen).absolute() if chosen else None
-    return None if users is None else users / "psgdsim"
+    return None if user_folder is None else user_folder / "psgdsim"

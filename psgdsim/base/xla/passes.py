@@ -12,9 +12,9 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.xla.jaxprs import multiplications_of
+from psgdsim.base.xla.jaxprs import count_multiplications
 
-ON_CHIP: Final = 4096
+MAX_ON_CHIP_SORT: Final = 4096
 """Rows up to this length are sorted in one pass; longer ones take a pass per byte of their keys, as in a radix sort."""
 
 _VIEWS: Final = frozenset({"reshape", "squeeze", "bitcast_convert_type", "copy", "slice", "dynamic_slice", "split"})
@@ -24,129 +24,131 @@ _FACTORINGS: Final = ("qr", "svd", "eigh", "lu", "cholesky", "triangular_solve",
 _OTHER_PASSES: Final = ("reduce", "argm", "cum", "fft", "pure_callback")
 
 
-class Pass(NamedTuple):
+class MemoryPass(NamedTuple):
     """One launch on a device: its operations, and the bytes that it reads and writes."""
 
     operations: float
     nbytes: float
 
 
-class _Array(NamedTuple):
+class _TracedValue(NamedTuple):
     """A value: the bytes of each stored array that computing it reads, and whether it is in memory itself."""
 
     reads: dict[object, float]
     is_stored: bool = False
 
 
-def passes(jaxpr: Any) -> Counter[Pass]:
+def count_passes(jaxpr: Any) -> Counter[MemoryPass]:
     """Return how often a traced function makes each pass; a `while` loop counts once, a `cond` its longest branch."""
     from jax.interpreters.partial_eval import dce_jaxpr
 
     live, _ = dce_jaxpr(jaxpr, [True] * len(jaxpr.outvars))
-    return _passes(live) if live.invars else Counter()  # a result that depends on no argument is a constant
+    return _count_live_passes(live) if live.invars else Counter()  # a result that depends on no argument is a constant
 
 
-def _passes(jaxpr: Any) -> Counter[Pass]:
-    walk = _Walk()
-    results = walk.through(jaxpr, [_stored(each) for each in jaxpr.invars])
+def _count_live_passes(jaxpr: Any) -> Counter[MemoryPass]:
+    walk = _PassCounter()
+    results = walk.visit(jaxpr, [_stored_value(var) for var in jaxpr.invars])
     walk.store(jaxpr.outvars, results)
-    return walk.found
+    return walk.counts
 
 
-class _Walk:
+class _PassCounter:
     def __init__(self) -> None:
-        self.found: Counter[Pass] = Counter()
+        self.counts: Counter[MemoryPass] = Counter()
         self._operations = 0.0  # of the fused operations since the last pass
 
-    def through(self, jaxpr: Any, arguments: Sequence[_Array]) -> list[_Array]:
+    def visit(self, jaxpr: Any, arguments: Sequence[_TracedValue]) -> list[_TracedValue]:
         """Count the passes of a function, and return its results."""
-        known = {id(each): _stored(each) for each in jaxpr.constvars}
+        known = {id(var): _stored_value(var) for var in jaxpr.constvars}
         known |= zip(map(id, jaxpr.invars), arguments, strict=True)
         for equation in jaxpr.eqns:
-            results = self._apply(equation, [known.get(id(each), _LITERAL) for each in equation.invars])
+            results = self._visit_equation(equation, [known.get(id(var), _LITERAL) for var in equation.invars])
             known |= zip(map(id, equation.outvars), results, strict=True)
-        return [known.get(id(each), _LITERAL) for each in jaxpr.outvars]
+        return [known.get(id(var), _LITERAL) for var in jaxpr.outvars]
 
-    def store(self, variables: Sequence[Any], arrays: Sequence[_Array]) -> None:
+    def store(self, variables: Sequence[Any], arrays: Sequence[_TracedValue]) -> None:
         """Count the pass that writes the given values, except values that are already in memory."""
         missing = [(variable, array) for variable, array in zip(variables, arrays, strict=False) if not array.is_stored]
         if missing:
-            self._add(_read(array for _, array in missing) + _nbytes(variable for variable, _ in missing))
+            self._end_pass(_bytes_read(array for _, array in missing) + _nbytes(variable for variable, _ in missing))
 
-    def _add(self, nbytes: float) -> None:
-        self.found[Pass(self._operations, nbytes)] += 1
+    def _end_pass(self, nbytes: float) -> None:
+        self.counts[MemoryPass(self._operations, nbytes)] += 1
         self._operations = 0.0
 
-    def _apply(self, equation: Any, inputs: list[_Array]) -> list[_Array]:
+    def _visit_equation(self, equation: Any, inputs: list[_TracedValue]) -> list[_TracedValue]:
         from jax.extend.core import jaxprs_in_params
 
         name, sources, results = equation.primitive.name, equation.invars, equation.outvars
         nested = list(jaxprs_in_params(equation.params))
         if name in _VIEWS:
             whole = _nbytes(sources[:1]) or 1
-            return [_part(inputs[0], _nbytes([each]) / whole) for each in results]
+            return [_partial_view(inputs[0], _nbytes([var]) / whole) for var in results]
         if name == "gather":
             self.store(sources[:1], inputs)
-            return [_Array({**inputs[1].reads, object(): _nbytes(results)})]
+            return [_TracedValue({**inputs[1].reads, object(): _nbytes(results)})]
         if name.startswith("scatter") or name == "dynamic_update_slice":  # in place
             self.store(sources[:1], inputs)
-            self._add(_read(inputs[1:]) + (2 * _nbytes(sources[2:]) if name[0] == "s" else _nbytes(sources[1:2])))
+            self._end_pass(
+                _bytes_read(inputs[1:]) + (2 * _nbytes(sources[2:]) if name[0] == "s" else _nbytes(sources[1:2]))
+            )
         elif name in _SORTS + _PRODUCTS + _FACTORINGS or name.startswith(_OTHER_PASSES):
-            self._operations += _operations(equation)
-            self._add(_read(inputs) + _nbytes(results) + _further_bytes(equation))
+            self._operations += _count_operations(equation)
+            self._end_pass(_bytes_read(inputs) + _nbytes(results) + _extra_sort_bytes(equation))
         elif name in ("scan", "while", "cond") or len(nested) > 1:
             self.store(sources, inputs)
-            bodies = [_passes(each) for each in nested]
+            bodies = [_count_live_passes(inner) for inner in nested]
             for body in [max(bodies, key=_total_bytes)] if name == "cond" else bodies:
-                self.found.update({each: num * equation.params.get("length", 1) for each, num in body.items()})
+                self.counts.update({launch: num * equation.params.get("length", 1) for launch, num in body.items()})
         elif nested and len(nested[0].invars) == len(inputs):
-            return self.through(nested[0], inputs)
+            return self.visit(nested[0], inputs)
         else:
             self._operations += sum(map(_size, results))
-            reads = {key: nbytes for each in inputs for key, nbytes in each.reads.items()}
-            return [_Array({object(): sum(reads.values())} if name == "concatenate" else reads)] * len(results)
-        return [_stored(each) for each in results]
+            reads = {key: nbytes for array in inputs for key, nbytes in array.reads.items()}
+            return [_TracedValue({object(): sum(reads.values())} if name == "concatenate" else reads)] * len(results)
+        return [_stored_value(var) for var in results]
 
 
-_LITERAL: Final = _Array({}, is_stored=True)
+_LITERAL: Final = _TracedValue({}, is_stored=True)
 
 
-def _operations(equation: Any) -> float:
+def _count_operations(equation: Any) -> float:
     """Return the operations of a product, a factorisation, a sort or a reduction."""
     name, size = equation.primitive.name, max(map(_size, equation.invars), default=0)
     if name in _PRODUCTS:
-        return 2 * multiplications_of(equation)
+        return 2 * count_multiplications(equation)
     if name in _FACTORINGS:
         return 4 * size * int(min(equation.invars[0].aval.shape[-2:]))
-    return size * math.log2(max(2, _row(equation))) if name in (*_SORTS, "fft") else size
+    return size * math.log2(max(2, _row_length(equation))) if name in (*_SORTS, "fft") else size
 
 
-def _further_bytes(equation: Any) -> float:
+def _extra_sort_bytes(equation: Any) -> float:
     """Return the bytes of a sort's or a selection's passes after the first; only a sort writes in each."""
     name = equation.primitive.name
-    if name not in _SORTS or _row(equation) <= ON_CHIP:
+    if name not in _SORTS or _row_length(equation) <= MAX_ON_CHIP_SORT:
         return 0
     return int(equation.invars[0].aval.dtype.itemsize - 1) * _nbytes(equation.invars) * (2 if name == "sort" else 1)
 
 
-def _row(equation: Any) -> int:
+def _row_length(equation: Any) -> int:
     return int(equation.invars[0].aval.shape[equation.params.get("dimension", equation.params.get("axis", -1))])
 
 
-def _stored(variable: Any) -> _Array:
-    return _Array({object(): _nbytes([variable])}, is_stored=True)
+def _stored_value(variable: Any) -> _TracedValue:
+    return _TracedValue({object(): _nbytes([variable])}, is_stored=True)
 
 
-def _part(array: _Array, share: float) -> _Array:
-    return array if share == 1 else _Array({object(): share * _read([array])}, array.is_stored)
+def _partial_view(array: _TracedValue, share: float) -> _TracedValue:
+    return array if share == 1 else _TracedValue({object(): share * _bytes_read([array])}, array.is_stored)
 
 
-def _read(arrays: Iterable[_Array]) -> float:
-    return sum({key: nbytes for each in arrays for key, nbytes in each.reads.items()}.values())
+def _bytes_read(arrays: Iterable[_TracedValue]) -> float:
+    return sum({key: nbytes for array in arrays for key, nbytes in array.reads.items()}.values())
 
 
-def _total_bytes(found: Counter[Pass]) -> float:
-    return sum(each.nbytes * num for each, num in found.items())
+def _total_bytes(counts: Counter[MemoryPass]) -> float:
+    return sum(launch.nbytes * num for launch, num in counts.items())
 
 
 def _size(variable: Any) -> int:
@@ -154,4 +156,4 @@ def _size(variable: Any) -> int:
 
 
 def _nbytes(variables: Iterable[Any]) -> int:
-    return sum(_size(each) * each.aval.dtype.itemsize for each in variables if hasattr(each.aval, "dtype"))
+    return sum(_size(var) * var.aval.dtype.itemsize for var in variables if hasattr(var.aval, "dtype"))

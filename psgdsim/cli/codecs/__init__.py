@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.cli import output
 
 if TYPE_CHECKING:
-    from psgdsim.cli.codecs.bench import Measurement
+    from psgdsim.cli.codecs.bench import CodecMeasurement
 
 app = typer.Typer(help="Measure codecs on this machine.", no_args_is_help=True)
 
-_OF_SIZE = ("codec", "bits/value", "error", "bias")
-_OF_SPEED = ("codec", "encode GB/s", "of copy", "decode GB/s", "of copy", "on link", "faster below")
+_SIZE_COLUMNS = ("codec", "bits/value", "error", "bias")
+_SPEED_COLUMNS = ("codec", "encode GB/s", "of copy", "decode GB/s", "of copy", "on link", "faster below")
 
 
 @app.callback()
@@ -58,7 +58,7 @@ def bench(
     uncompressed values, with encoding and decoding. `faster below`: the codec pays on links slower than this.
     """
     from psgdsim.base.units import BANDWIDTH
-    from psgdsim.cli.codecs.bench import built_in, label_of, measure_all, read_codec
+    from psgdsim.cli.codecs.bench import default_specs, label_of, measure_all, read_codec
     from psgdsim.scenario.parts.families import import_plugin
 
     try:
@@ -67,16 +67,16 @@ def bench(
         raise PsgdsimError(f"--link: {error}") from None
     for module in plugins or ():
         import_plugin(module)
-    chosen = {spec: read_codec(spec) for spec in (specs or built_in())}
+    chosen = {spec: read_codec(spec) for spec in (specs or default_specs())}
     labels = {spec: label_of(spec) for spec in chosen}
     width = min(40, max(map(len, ["codec", *labels.values()])))
-    sizes = output.GrowingTable(_OF_SIZE, (width, 10, 10, 10), right=(1, 2, 3))
+    sizes = output.StreamingTable(_SIZE_COLUMNS, (width, 10, 10, 10), right=(1, 2, 3))
     rows = []
     for row in measure_all(chosen, dim):
         rows.append(row)
         sizes.add(labels[row.codec], f"{row.bits:.4g}", f"{row.error:.3g}", f"{row.bias:.2g}")
-    speeds = [(labels[row.codec], *_speeds(row, bandwidth)) for row in rows]
-    output.show("", Table(_OF_SPEED, speeds, right=range(1, len(_OF_SPEED))))
+    speeds = [(labels[row.codec], *_speed_cells(row, bandwidth)) for row in rows]
+    output.show("", TextTable(_SPEED_COLUMNS, speeds, right=range(1, len(_SPEED_COLUMNS))))
     if json_file is not None:
         _write(json_file, json.dumps([row.document(bandwidth) for row in rows], indent=2) + "\n")
     if picture is not None:
@@ -86,7 +86,7 @@ def bench(
         save_plot(plot_codecs({row.codec: (row.bits, row.error) for row in rows}), picture)
 
 
-def _speeds(row: Measurement, bandwidth: float) -> tuple[str, ...]:
+def _speed_cells(row: CodecMeasurement, bandwidth: float) -> tuple[str, ...]:
     from psgdsim.base.units import BANDWIDTH
 
     return (

@@ -41,7 +41,7 @@ _SCENARIO: Final[dict[str, Any]] = {
 
 
 @dataclass(frozen=True)
-class Measurement:
+class CodecMeasurement:
     """The benchmark result of one codec.
 
     Attributes:
@@ -102,7 +102,7 @@ class Measurement:
         }
 
 
-def built_in() -> list[str]:
+def default_specs() -> list[str]:
     """Return the specs of all codecs whose parameters have defaults."""
     return codecs.kinds_with_defaults()
 
@@ -140,21 +140,21 @@ def label_of(spec: str) -> str:
     return ", ".join([spec, *(f"{name}: {value}" for name, value in main)])
 
 
-def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[Measurement]:
+def measure_all(specs: Mapping[str, Codec], dim: int) -> Iterator[CodecMeasurement]:
     """Measure each codec, given by its label, on a vector of `dim` values."""
     vector = np.random.default_rng(0).standard_normal(dim).astype(np.float32)
-    copy_time = _shortest(vector.copy)
+    copy_time = _best_time(vector.copy)
     for spec, codec in specs.items():
         yield _measure(spec, codec, _as_matrix(vector) if codec.is_structured else vector, copy_time)
 
 
 def _as_matrix(vector: np.ndarray) -> np.ndarray:
     """Reshape a vector into the most nearly square matrix, for codecs that depend on shapes."""
-    rows = max(each for each in range(1, math.isqrt(vector.size) + 1) if vector.size % each == 0)
+    rows = max(divisor for divisor in range(1, math.isqrt(vector.size) + 1) if vector.size % divisor == 0)
     return vector.reshape(rows, -1)
 
 
-def _measure(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> Measurement:
+def _measure(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> CodecMeasurement:
     update = jax.numpy.asarray(vector)
     check_purity(codec, update)
     prepared: Any = uncompiled if codec.is_on_host else jax.jit
@@ -164,20 +164,20 @@ def _measure(spec: str, codec: Codec, vector: np.ndarray, copy_time: float) -> M
 
     def coded(seed: int) -> Any:
         payload, _ = encode(update, start, jax.random.key(seed))
-        return wait(payload) if codec.pack is None else codec.pack(trees.numbers(payload), vector)
+        return wait(payload) if codec.pack is None else codec.pack(trees.to_host(payload), vector)
 
     def decoded(payload: Any) -> Any:
         received = payload if codec.unpack is None else codec.unpack(payload, vector)
         return wait(decode(received, start, update)[0])
 
     payloads = [coded(seed) for seed in range(NUM_KEYS)]
-    frames = [len(wire.pack(trees.numbers(payload))) for payload in payloads]
+    frames = [len(wire.pack(trees.to_host(payload))) for payload in payloads]
     errors = [np.asarray(decoded(payload)) - vector for payload in payloads]
     error, bias = _error_and_bias(errors, vector)
-    encode_time = _shortest(lambda: coded(0))
-    decode_time = _shortest(lambda: decoded(payloads[0]))
+    encode_time = _best_time(lambda: coded(0))
+    decode_time = _best_time(lambda: decoded(payloads[0]))
     bits = 8 * sum(frames) / len(frames) / vector.size
-    return Measurement(spec, vector.size, bits, error, bias, encode_time, decode_time, copy_time)
+    return CodecMeasurement(spec, vector.size, bits, error, bias, encode_time, decode_time, copy_time)
 
 
 def _error_and_bias(errors: list[np.ndarray], vector: np.ndarray) -> tuple[float, float]:
@@ -193,7 +193,7 @@ def _error_and_bias(errors: list[np.ndarray], vector: np.ndarray) -> tuple[float
     return math.sqrt(mean_square / whole), math.sqrt(max(0.0, square_of_mean - by_chance) / whole)
 
 
-def _shortest(call: Callable[[], Any]) -> float:
+def _best_time(call: Callable[[], Any]) -> float:
     """Time a call `REPEATS` times and return the shortest duration [s]."""
     durations = []
     for _ in range(REPEATS):

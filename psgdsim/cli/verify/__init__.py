@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from psgdsim.base.display import Table
-from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
-from psgdsim.base.text_tables import Styled
+from psgdsim.base.display import TextTable
+from psgdsim.base.errors import PsgdsimError, ScenarioError, name_hint
+from psgdsim.base.text_tables import StyledText
 from psgdsim.cli import output
-from psgdsim.cli.scenarios import AsJson, Overrides
+from psgdsim.cli.scenarios import AsJson, OverridesOption
 
 if TYPE_CHECKING:
-    from psgdsim.cli.verify.checks import Check
+    from psgdsim.cli.verify.checks import VerifyResult
 
 SUBJECTS = ("coded", "codecs", "execution", "network", "strategies")
 """The subjects that are verified by default."""
@@ -51,13 +51,13 @@ def verify(
         typer.Option(metavar="NAME", help="For papers: one experiment, such as fedavg_mnist/iid; repeatable."),
     ] = None,
     seeds: Annotated[int | None, typer.Option(min=1, metavar="N", help="For papers: seeds per experiment.")] = None,
-    overrides: Overrides = None,
+    overrides: OverridesOption = None,
 ) -> None:
     """Compare psgdsim with closed forms and published numbers."""
     if (only or seeds or overrides) and PAPERS not in (subjects or ()):
         raise ScenarioError(f"--only, --seeds and --set are for `psgdsim verify {PAPERS}`")
-    found = run_checks(subjects or [], schedules, updates, (only or [], seeds, overrides or []))
-    checks = list(found if as_json else _printed(found))
+    results = run_checks(subjects or [], schedules, updates, (only or [], seeds, overrides or []))
+    checks = list(results if as_json else _print_checks(results))
     if as_json:
         output.print_json([{**check._asdict(), "is_right": check.is_right} for check in checks])
     wrong = sum(not check.is_right for check in checks)
@@ -65,20 +65,20 @@ def verify(
         raise PsgdsimError(f"{wrong} of {len(checks)} checks failed")
 
 
-def _printed(checks: Iterable[Check]) -> Iterator[Check]:
+def _print_checks(checks: Iterable[VerifyResult]) -> Iterator[VerifyResult]:
     """Print each check as it comes, and at the end the sources of the expected values."""
     checks = iter(checks)
     first = list(islice(checks, 1))  # wrong arguments are refused before the head is printed
     name_width = max(18, min(54, output.page().width - 52))
-    table = output.GrowingTable(_HEAD, (4, name_width, 12, 12, 7, 7))
+    table = output.StreamingTable(_HEAD, (4, name_width, 12, 12, 7, 7))
     marks: dict[str, str] = {}
     for check in chain(first, checks):
         mark = marks.setdefault(check.source, f"[{len(marks) + 1}]")
-        verdict = Styled("ok", "good") if check.is_right else Styled("FAIL", "error")
+        verdict = StyledText("ok", "good") if check.is_right else StyledText("FAIL", "error")
         errors = ("exact", "") if check.error is None else (f"{check.error:.1e}", f"{check.tolerance:.1e}")
         table.add(verdict, f"{check.name} {mark}", check.expected, check.got, *errors)
         yield check
-    output.show("", Table(("", "source"), [(mark, source) for source, mark in marks.items()]))
+    output.show("", TextTable(("", "source"), [(mark, source) for source, mark in marks.items()]))
 
 
 def run_checks(
@@ -86,7 +86,7 @@ def run_checks(
     num_schedules: int = NUM_SCHEDULES,
     num_updates: int = NUM_UPDATES,
     experiments: tuple[Sequence[str], int | None, Sequence[str]] = ((), None, ()),
-) -> Iterator[Check]:
+) -> Iterator[VerifyResult]:
     """Run the checks of `subjects` (default: `SUBJECTS`); `experiments` are the arguments of `reproductions`.
 
     Raises:
@@ -95,7 +95,7 @@ def run_checks(
     known = (*SUBJECTS, PAPERS)
     for subject in subjects:
         if subject not in known:
-            raise ScenarioError(f"nothing to verify is called {subject!r}; {nearest(subject, known)}")
+            raise ScenarioError(f"nothing to verify is called {subject!r}; {name_hint(subject, known)}")
     from psgdsim.cli.verify import (
         codecs,
         coded,
@@ -109,10 +109,10 @@ def run_checks(
     )
 
     laws = {
-        "coded": [coded.loads],
+        "coded": [coded.check_loads],
         "codecs": [codecs.numbers],
-        "execution": [execution.both_ways],
-        "network": [collectives.times_and_bytes, collectives.crossovers, sharing.shares, sharing.tcp],
+        "execution": [execution.check_exact_vs_batched],
+        "network": [collectives.times_and_bytes, collectives.crossovers, sharing.check_fair_shares, sharing.tcp],
         PAPERS: [lambda: papers.reproductions(*experiments)],
         "strategies": [
             lambda: servers.times_and_staleness(num_updates),
@@ -122,7 +122,7 @@ def run_checks(
             strategies.local_sgd,
             strategies.stationary_variance,
             strategies.gossip,
-            lambda: schedules.end_well(num_schedules),
+            lambda: schedules.check_termination(num_schedules),
         ],
     }
     for subject in subjects or SUBJECTS:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class Check(NamedTuple):
+class VerifyResult(NamedTuple):
     """The result of one comparison.
 
     Attributes:
@@ -30,7 +30,7 @@ class Check(NamedTuple):
         return self.expected == self.got if self.error is None else self.error <= self.tolerance
 
 
-def compare(name: str, expected: float, got: float, source: str, tolerance: float = 1e-12) -> Check:
+def compare(name: str, expected: float, got: float, source: str, tolerance: float = 1e-12) -> VerifyResult:
     """Compare two numbers; the tolerance is relative, or absolute if the expected value is 0.
 
     Example:
@@ -38,14 +38,14 @@ def compare(name: str, expected: float, got: float, source: str, tolerance: floa
         0.25
     """
     error = abs(got - expected) / (abs(expected) or 1.0)
-    return Check(name, f"{expected:.9g}", f"{got:.9g}", source, error, tolerance)
+    return VerifyResult(name, f"{expected:.9g}", f"{got:.9g}", source, error, tolerance)
 
 
-def at_most(name: str, limit: float, got: float, source: str) -> Check:
+def at_most(name: str, limit: float, got: float, source: str) -> VerifyResult:
     """Check a number against an upper bound.
 
     Example:
         >>> at_most("messages", 3, 2, "a law").is_right
         True
     """
-    return Check(name, f"at most {limit:.9g}", f"{got:.9g}", source, max(0.0, got - limit) / (abs(limit) or 1.0))
+    return VerifyResult(name, f"at most {limit:.9g}", f"{got:.9g}", source, max(0.0, got - limit) / (abs(limit) or 1.0))

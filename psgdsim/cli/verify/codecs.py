@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from psgdsim import codecs
 from psgdsim.base.lazy import jax, np
-from psgdsim.cli.verify.checks import Check, at_most, compare
+from psgdsim.cli.verify.checks import VerifyResult, at_most, compare
 from psgdsim.codecs.base import Codec
 
 DIM: Final = 4096
@@ -22,22 +22,22 @@ ELIAS_BITS: Final = {1: 716, 64: 11376}
 """The size in bits of QSGD's Elias-coded messages by number of levels, for the same vector."""
 
 
-def numbers() -> Iterator[Check]:
+def numbers() -> Iterator[VerifyResult]:
     """Compare errors and sizes of quantisers on Gaussian vectors with closed forms and known values."""
     vector = gaussian()
     for levels, variance in QSGD_VARIANCES.items():
-        yield from _qsgd(vector, levels, variance)
+        yield from _check_qsgd(vector, levels, variance)
     for levels, bits in ELIAS_BITS.items():
         name = f"qsgd of {levels} levels, Elias: bits"
         yield compare(name, bits, elias_bits(vector, levels), "another Gaussian vector", 0.05)
-    yield from _terngrad(vector)
-    yield compare("natural: variance", 0.0804, _error(codecs.natural(), vector), "arXiv 1905.10988", 0.02)
-    worst = _error(codecs.natural(), vector * 0 + 4 / 3)
+    yield from _check_terngrad(vector)
+    yield compare("natural: variance", 0.0804, _relative_error(codecs.natural(), vector), "arXiv 1905.10988", 0.02)
+    worst = _relative_error(codecs.natural(), vector * 0 + 4 / 3)
     yield compare("natural at 4/3: variance", 1 / 9 / (16 / 9) * 2, worst, "(2 - t) (t - 1) / t^2 = 1/8", 0.02)
     long = gaussian(64 * DIM)
     for codec, name in ((codecs.scaled_sign(), "scaled_sign"), (codecs.one_bit(), "one_bit")):
-        yield compare(f"{name}: error", 1 - 2 / math.pi, _error(codec, long, 1), "1 - 2 / pi", 0.01)
-    yield from _integers(vector)
+        yield compare(f"{name}: error", 1 - 2 / math.pi, _relative_error(codec, long, 1), "1 - 2 / pi", 0.01)
+    yield from _check_block_quantize(vector)
 
 
 def gaussian(size: int = DIM) -> np.ndarray:
@@ -47,17 +47,17 @@ def gaussian(size: int = DIM) -> np.ndarray:
 
 def decode_many(codec: Codec, update: Any, num: int) -> Any:
     """Encode and decode a pytree with each of the first `num` random keys, from a new state; stack the results."""
-    return _many(codec)(update, jax.random.split(jax.random.key(1), num))
+    return _batched_round_trip(codec)(update, jax.random.split(jax.random.key(1), num))
 
 
 @functools.lru_cache(maxsize=4)
-def _many(codec: Codec) -> Any:
+def _batched_round_trip(codec: Codec) -> Any:
 
-    def one(update: Any, key: Any) -> Any:
+    def round_trip(update: Any, key: Any) -> Any:
         payload, _ = codec.encode(update, codec.init(update), key)
         return codec.decode(payload, codec.init(update), update)[0]
 
-    return jax.jit(jax.vmap(one, in_axes=(None, 0)))
+    return jax.jit(jax.vmap(round_trip, in_axes=(None, 0)))
 
 
 def qsgd_variance(vector: np.ndarray, levels: int) -> float:
@@ -79,30 +79,30 @@ def elias_bits(vector: np.ndarray, levels: int, num_keys: int = 16) -> float:
     return total / num_keys
 
 
-def _error(codec: Codec, vector: np.ndarray, num_keys: int = NUM_KEYS) -> float:
+def _relative_error(codec: Codec, vector: np.ndarray, num_keys: int = NUM_KEYS) -> float:
     """Return the mean of ||C(x) - x||^2 / ||x||^2 over many keys."""
     errors = np.asarray(decode_many(codec, vector, num_keys)) - vector
     return float(np.mean(np.sum(errors.astype(np.float64) ** 2, axis=1)) / np.sum(vector.astype(np.float64) ** 2))
 
 
-def _qsgd(vector: np.ndarray, levels: int, known: float) -> Iterator[Check]:
+def _check_qsgd(vector: np.ndarray, levels: int, known: float) -> Iterator[VerifyResult]:
     law, name = qsgd_variance(vector, levels), f"qsgd of {levels} levels: variance"
     yield compare(f"{name}, exactly", known, law, "another Gaussian vector", 0.05)
-    got = _error(codecs.qsgd(levels=levels, bucket_size=None, norm="l2"), vector)
+    got = _relative_error(codecs.qsgd(levels=levels, bucket_size=None, norm="l2"), vector)
     yield compare(name, law, got, f"arXiv 1610.02132, {NUM_KEYS} keys", 0.03)
     yield at_most(f"{name}, bound", min(DIM / levels**2, math.sqrt(DIM) / levels), law, "its Lemma 3.1")
 
 
-def _terngrad(vector: np.ndarray) -> Iterator[Check]:
+def _check_terngrad(vector: np.ndarray) -> Iterator[VerifyResult]:
     exact = np.abs(vector.astype(np.float64))
     law = float(np.max(exact) * np.sum(exact) / np.sum(exact**2) - 1)
-    got = _error(codecs.terngrad(clip=None), vector)
+    got = _relative_error(codecs.terngrad(clip=None), vector)
     yield compare("terngrad, no clip: variance", law, got, "s ||g||_1 - ||g||^2", 0.03)
     yield compare("terngrad, no clip: variance of a Gaussian", 2.14, law, "another Gaussian vector", 0.15)
-    yield compare("terngrad: error of a Gaussian", 1.04, _error(codecs.terngrad(), vector), "another", 0.05)
+    yield compare("terngrad: error of a Gaussian", 1.04, _relative_error(codecs.terngrad(), vector), "another", 0.05)
 
 
-def _integers(vector: np.ndarray) -> Iterator[Check]:
+def _check_block_quantize(vector: np.ndarray) -> Iterator[VerifyResult]:
     largest = float(np.max(np.abs(vector)))
     for bits, levels in {8: 127, 4: 7, 2: 1}.items():
         codec = codecs.block_quantize(bits, DIM)  # type: ignore[arg-type]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from psgdsim.cli.verify.checks import Check
+from psgdsim.cli.verify.checks import VerifyResult
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.testing.training import run_scenario
@@ -15,24 +15,28 @@ COMBINE_LOADS = {(4, 2): "5/4", (6, 3): "4/3"}
 CDC_PACKETS = {(4, 2): "12", (5, 2): "30", (5, 3): "20", (5, 4): "5"}
 
 
-def loads() -> Iterator[Check]:
+def check_loads() -> Iterator[VerifyResult]:
     """Simulate one step of every coded shuffle and compare its communication load with theory.
 
     The load is the number of coded bytes per byte of requested values, as an exact fraction. A multicast counts once.
     """
     for (k, r), load in CCDC_LOADS.items():
-        yield Check(f"ccdc K={k} r={r} load", load, _coded("ccdc", k, r)["load_shuffle"], "arXiv 1805.01993")
+        yield VerifyResult(
+            f"ccdc K={k} r={r} load", load, _shuffle_summary("ccdc", k, r)["load_shuffle"], "arXiv 1805.01993"
+        )
     for (k, r), load in COMBINE_LOADS.items():
-        yield Check(f"combine K={k} r={r} load", load, _coded("combine", k, r)["load_shuffle"], "(2K-r-1)/K")
+        yield VerifyResult(
+            f"combine K={k} r={r} load", load, _shuffle_summary("combine", k, r)["load_shuffle"], "(2K-r-1)/K"
+        )
     for (k, r), packets in CDC_PACKETS.items():
-        coded = _coded("cdc_all_gather", k, r)
-        yield Check(f"cdc_all_gather K={k} r={r} packets", packets, coded["packets_per_step"], "(r+1) C(K,r+1)")
-        yield Check(
+        coded = _shuffle_summary("cdc_all_gather", k, r)
+        yield VerifyResult(f"cdc_all_gather K={k} r={r} packets", packets, coded["packets_per_step"], "(r+1) C(K,r+1)")
+        yield VerifyResult(
             f"cdc_all_gather K={k} r={r} load", coded["load_expected"], coded["load_shuffle"], "arXiv 1604.07086"
         )
 
 
-def _coded(code: str, world_size: int, redundancy: int) -> dict[str, Any]:
+def _shuffle_summary(code: str, world_size: int, redundancy: int) -> dict[str, Any]:
     scenario = {
         "name": "verify-coded",
         "world_size": world_size,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from math import log2
 from typing import Any, Final, NamedTuple
 
-from psgdsim.cli.verify.checks import Check, compare
+from psgdsim.cli.verify.checks import VerifyResult, compare
 from psgdsim.core import collectives
 from psgdsim.core.node import Node
 from psgdsim.testing.programs import ProgramRun, sized, time_program
@@ -22,7 +22,7 @@ PATARASUK = "Patarasuk and Yuan, JPDC 69(2), 2009"
 Program = Callable[..., Coroutine[Any, Any, Any]]
 
 
-class Law(NamedTuple):
+class CollectiveLaw(NamedTuple):
     """A collective and its cost formulas.
 
     Attributes:
@@ -53,51 +53,53 @@ async def _barrier(node: Node, _vector: Any, *, tag: str) -> None:
     await collectives.barrier(node, tag=tag)
 
 
-LAWS: dict[str, Law] = {
-    "ring all-reduce": Law(
+LAWS: dict[str, CollectiveLaw] = {
+    "ring all-reduce": CollectiveLaw(
         collectives.ring_all_reduce,
         lambda p, a, t: 2 * (p - 1) * a + 2 * (p - 1) / p * t,
         lambda p: 2 * (p - 1),
         PATARASUK,
     ),
-    "direct all-reduce": Law(
+    "direct all-reduce": CollectiveLaw(
         collectives.direct_all_reduce,
         lambda p, a, t: 2 * a + 2 * (p - 1) / p * t,
         lambda p: 2 * (p - 1),
         "Ryabinin et al., NeurIPS 2021",
     ),
-    "recursive doubling": Law(
+    "recursive doubling": CollectiveLaw(
         collectives.recursive_doubling_all_reduce, lambda p, a, t: log2(p) * (a + t), lambda p: p * log2(p), THAKUR
     ),
-    "halving and doubling": Law(
+    "halving and doubling": CollectiveLaw(
         collectives.halving_doubling_all_reduce,
         lambda p, a, t: 2 * log2(p) * a + 2 * (p - 1) / p * t,
         lambda p: 2 * (p - 1),
         RABENSEIFNER,
     ),
-    "tree all-reduce": Law(
+    "tree all-reduce": CollectiveLaw(
         collectives.tree_all_reduce, lambda p, a, t: 2 * log2(p) * (a + t), lambda p: 2 * (p - 1), THAKUR
     ),
-    "parameter server": Law(parameter_server, lambda p, a, t: 2 * (a + p * t), lambda p: 2 * p, "2 (alpha + N m/B)"),
-    "all to all": Law(collectives.all_gather, lambda p, a, t: a + (p - 1) * t, lambda p: p * (p - 1), THAKUR),
-    "ring all-gather": Law(
+    "parameter server": CollectiveLaw(
+        parameter_server, lambda p, a, t: 2 * (a + p * t), lambda p: 2 * p, "2 (alpha + N m/B)"
+    ),
+    "all to all": CollectiveLaw(collectives.all_gather, lambda p, a, t: a + (p - 1) * t, lambda p: p * (p - 1), THAKUR),
+    "ring all-gather": CollectiveLaw(
         collectives.ring_all_gather, lambda p, a, t: (p - 1) * (a + t), lambda p: p * (p - 1), THAKUR
     ),
-    "ring reduce-scatter": Law(
+    "ring reduce-scatter": CollectiveLaw(
         collectives.ring_reduce_scatter, lambda p, a, t: (p - 1) * a + (p - 1) / p * t, lambda p: p - 1, THAKUR
     ),
-    "halving reduce-scatter": Law(
+    "halving reduce-scatter": CollectiveLaw(
         collectives.halving_reduce_scatter, lambda p, a, t: log2(p) * a + (p - 1) / p * t, lambda p: p - 1, THAKUR
     ),
-    "reduce": Law(collectives.reduce, lambda p, a, t: log2(p) * (a + t), lambda p: p - 1, THAKUR),
-    "broadcast": Law(collectives.broadcast, lambda p, a, t: log2(p) * (a + t), lambda p: p - 1, THAKUR),
-    "scatter broadcast": Law(
+    "reduce": CollectiveLaw(collectives.reduce, lambda p, a, t: log2(p) * (a + t), lambda p: p - 1, THAKUR),
+    "broadcast": CollectiveLaw(collectives.broadcast, lambda p, a, t: log2(p) * (a + t), lambda p: p - 1, THAKUR),
+    "scatter broadcast": CollectiveLaw(
         collectives.scatter_broadcast,
         lambda p, a, t: (log2(p) + p - 1) * a + 2 * (p - 1) / p * t,
         lambda p: p - 1 + log2(p) / 2,
         THAKUR,
     ),
-    "barrier": Law(_barrier, lambda p, a, _t: log2(p) * a, lambda _p: 0, "Hensgen et al., IJPP 17(1), 1988"),
+    "barrier": CollectiveLaw(_barrier, lambda p, a, _t: log2(p) * a, lambda _p: 0, "Hensgen et al., IJPP 17(1), 1988"),
 }
 """The cost formulas by name; `parameter server` runs on `p` workers plus one server."""
 
@@ -124,7 +126,7 @@ def run_law(name: str, num_ranks: int, nbytes: int) -> ProgramRun:
     return time_program(lambda node: program(node, vector, tag="x"), num_ranks + NUM_SERVERS.get(name, 0), network)
 
 
-def times_and_bytes() -> Iterator[Check]:
+def times_and_bytes() -> Iterator[VerifyResult]:
     """Run every collective with 16 ranks."""
     for name, law in LAWS.items():
         for size in SIZES if name in ALL_REDUCES else ["400 kB"]:
@@ -132,10 +134,10 @@ def times_and_bytes() -> Iterator[Check]:
             yield compare(f"{name} N=16 {size} [s]", expected, run.time, law.source)
             if size == "400 kB":
                 sent = f"{law.copies(16) * SIZES[size]:.0f}"
-                yield Check(f"{name} N=16 {size} [byte]", sent, str(sum(run.sent)), law.source)
+                yield VerifyResult(f"{name} N=16 {size} [byte]", sent, str(sum(run.sent)), law.source)
 
 
-def crossovers() -> Iterator[Check]:
+def crossovers() -> Iterator[VerifyResult]:
     """Find the sizes at which two collectives are equally fast."""
     alpha_bytes, source = ALPHA * BANDWIDTH, "equal times"
     for n in (4, 8, 16):
@@ -145,7 +147,7 @@ def crossovers() -> Iterator[Check]:
     for n, expected_name in ((26, "ring all-reduce"), (27, "parameter server")):
         times = {name: run_law(name, n, 60_000).time for name in ("ring all-reduce", "parameter server")}
         fastest = min(times, key=lambda name: times[name])
-        yield Check(f"faster at N={n}, m=60 kB, alpha B=62.5 kB", expected_name, fastest, source)
+        yield VerifyResult(f"faster at N={n}, m=60 kB, alpha B=62.5 kB", expected_name, fastest, source)
     for n in (8, 16):
         expected = alpha_bytes * (2 * (n - 1) - log2(n)) / (log2(n) - 2 * (n - 1) / n)
         got = _crossover("recursive doubling", "ring all-reduce", n)

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax, np
-from psgdsim.base.per_rank import Parted
-from psgdsim.cli.verify.checks import Check
-from psgdsim.core.columns import RESERVED
+from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.cli.verify.checks import VerifyResult
+from psgdsim.core.columns import RESERVED_COLUMNS
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
@@ -34,7 +34,7 @@ dozen steps of a small scenario round thousands of numbers, and a few are that c
 on the version of jax.
 """
 
-EXACT: Final = RESERVED | {"staleness"}
+EXACT_COLUMNS: Final = RESERVED_COLUMNS | {"staleness"}
 """The columns of a step's row that do not depend on array values."""
 
 SOURCE: Final = "execution: exact"
@@ -60,7 +60,7 @@ STRATEGIES: Final[dict[str, dict[str, Any]]] = {
 }
 
 
-def both_ways() -> Iterator[Check]:
+def check_exact_vs_batched() -> Iterator[VerifyResult]:
     """Run a few strategies with exact and batched execution; compare parameters, losses, times, bytes and staleness."""
     for name, strategy in STRATEGIES.items():
         yield from check_executions(name, build(from_dict(small_scenario(strategy=strategy))))
@@ -75,7 +75,7 @@ def small_scenario(**changes: Any) -> dict[str, Any]:
     return {**_SCENARIO, **changes}
 
 
-def check_executions(name: str, experiment: Experiment) -> Iterator[Check]:
+def check_executions(name: str, experiment: Experiment) -> Iterator[VerifyResult]:
     """Run an experiment with each faster engine that supports it, and compare the result with exact execution.
 
     Args:
@@ -116,7 +116,7 @@ def run_vectorized(experiment: Experiment) -> Outcome | None:
         return None
     try:
         outcome = Simulation(batched, is_vectorized=True).run()
-    except Parted:
+    except EngineNotApplicable:
         return None
     if outcome.error is not None:
         raise outcome.error
@@ -140,7 +140,7 @@ def run_arrivals_first(experiment: Experiment) -> Outcome | None:
         return None
     try:
         return arrivals_first.run(batched)
-    except Parted:
+    except EngineNotApplicable:
         raise PsgdsimError(f"scenario {experiment.scenario.name!r} can only be run message by message") from None
 
 
@@ -152,7 +152,7 @@ def _without_events(experiment: Experiment) -> Experiment:
 
 def compare_outcomes(
     name: str, exact: Outcome, batched: Outcome, tolerance: float = TOLERANCE, *, rounding: float = 0.0
-) -> Iterator[Check]:
+) -> Iterator[VerifyResult]:
     """Compare the outcomes of two runs of one experiment.
 
     Args:
@@ -165,23 +165,23 @@ def compare_outcomes(
             changes the order in which times are summed.
     """
     pairs = zip(jax.tree.leaves(exact.models), jax.tree.leaves(batched.models), strict=True)
-    yield _at_zero(f"{name}: parameters", max(_deviation(one, other) for one, other in pairs), tolerance)
+    yield _check_deviation(f"{name}: parameters", max(_deviation(expected, got) for expected, got in pairs), tolerance)
     difference = _first_difference(exact, batched, rounding)
-    yield Check(f"{name}: times, bytes, staleness", "the same", difference, SOURCE)
+    yield VerifyResult(f"{name}: times, bytes, staleness", "the same", difference, SOURCE)
     if difference == "the same":  # otherwise the numbers of losses may differ
         losses = zip(_losses(exact), _losses(batched), strict=True)
-        largest = max(_deviation(one, other) for one, other in losses)
-        yield _at_zero(f"{name}: losses", largest, max(LOSS_TOLERANCE, tolerance))
+        largest = max(_deviation(expected, got) for expected, got in losses)
+        yield _check_deviation(f"{name}: losses", largest, max(LOSS_TOLERANCE, tolerance))
 
 
-def _at_zero(name: str, deviation: float, tolerance: float) -> Check:
-    return Check(name, "0", f"{deviation:.3g}", SOURCE, deviation, tolerance)
+def _check_deviation(name: str, deviation: float, tolerance: float) -> VerifyResult:
+    return VerifyResult(name, "0", f"{deviation:.3g}", SOURCE, deviation, tolerance)
 
 
 def _deviation(expected: Any, got: Any) -> float:
     """Return the largest difference between two arrays or numbers, relative to the largest expected magnitude."""
-    found = float(np.abs(got - expected).max(initial=0.0) / max(1e-30, np.abs(expected).max(initial=0.0)))
-    return math.inf if math.isnan(found) else found
+    deviation = float(np.abs(got - expected).max(initial=0.0) / max(1e-30, np.abs(expected).max(initial=0.0)))
+    return math.inf if math.isnan(deviation) else deviation
 
 
 def _losses(outcome: Outcome) -> list[float]:
@@ -195,30 +195,30 @@ def _first_difference(exact: Outcome, batched: Outcome, rounding: float) -> str:
     tolerance = rounding * exact.time
     if abs(batched.time - exact.time) > tolerance:
         return f"{batched.time!r} s, not {exact.time!r} s"
-    for one, other in zip(exact.reports, batched.reports, strict=True):
+    for expected, got in zip(exact.reports, batched.reports, strict=True):
         for name in ("sent_nbytes", "payload_nbytes", "relay_nbytes", "staleness"):
-            if getattr(other, name) != getattr(one, name):
-                return f"rank {one.rank}: {name} {getattr(other, name)}, not {getattr(one, name)}"
-        for name, seconds in one.seconds.items():
-            if abs(seconds - other.seconds[name]) > tolerance:
-                return f"rank {one.rank}: {other.seconds[name]} s of {name}, not {seconds} s"
-        if (what := _first_row(one.rows, other.rows, tolerance)) is not None:
-            return f"rank {one.rank}, {what}"
+            if getattr(got, name) != getattr(expected, name):
+                return f"rank {expected.rank}: {name} {getattr(got, name)}, not {getattr(expected, name)}"
+        for name, seconds in expected.seconds.items():
+            if abs(seconds - got.seconds[name]) > tolerance:
+                return f"rank {expected.rank}: {got.seconds[name]} s of {name}, not {seconds} s"
+        if (difference := _first_row_difference(expected.rows, got.rows, tolerance)) is not None:
+            return f"rank {expected.rank}, {difference}"
     places = [[(row["step"], row["model"]) for row in outcome.evals] for outcome in (exact, batched)]
-    apart = [abs(one["time"] - other["time"]) for one, other in zip(exact.evals, batched.evals, strict=False)]
+    apart = [abs(expected["time"] - got["time"]) for expected, got in zip(exact.evals, batched.evals, strict=False)]
     is_same = places[0] == places[1] and max(apart, default=0.0) <= tolerance
     return "the same" if is_same else "others: evaluations"
 
 
-def _first_row(
+def _first_row_difference(
     exact: Sequence[Mapping[str, Any]], batched: Sequence[Mapping[str, Any]], tolerance: float
 ) -> str | None:
     """Describe the first difference between two lists of step rows, or return None."""
     if len(batched) != len(exact):
         return f"{len(batched)} steps, not {len(exact)}"
-    for one, other in zip(exact, batched, strict=True):
-        for name in sorted(EXACT):
+    for expected, got in zip(exact, batched, strict=True):
+        for name in sorted(EXACT_COLUMNS):
             is_time = name == "time" or name.endswith("_s")
-            if abs(one[name] - other[name]) > (tolerance if is_time else 0):
-                return f"step {one['step']}: {name} {other[name]}, not {one[name]}"
+            if abs(expected[name] - got[name]) > (tolerance if is_time else 0):
+                return f"step {expected['step']}: {name} {got[name]}, not {expected[name]}"
     return None

@@ -10,11 +10,11 @@ from statistics import fmean, median
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, ScenarioError, nearest
-from psgdsim.cli.verify.checks import Check, at_most, compare
+from psgdsim.base.errors import PsgdsimError, ScenarioError, name_hint
+from psgdsim.cli.verify.checks import VerifyResult, at_most, compare
 from psgdsim.runs.run import run
 from psgdsim.scenario import load
-from psgdsim.scenario.examples import papers
+from psgdsim.scenario.examples import papers_folder
 from psgdsim.scenario.sweep import as_overrides, combinations, is_label
 from psgdsim.scenario.sweep_section import Sweep
 
@@ -22,7 +22,7 @@ Evals = Mapping[str, Any]
 """The columns of `evals.csv`."""
 
 
-class Paper(NamedTuple):
+class PaperResults(NamedTuple):
     """The published results of one scenario.
 
     Attributes:
@@ -37,28 +37,28 @@ class Paper(NamedTuple):
 
     quantity: str
     measure: Callable[[Evals], float]
-    judge: Callable[[str, float, float, str], Check]
+    judge: Callable[[str, float, float, str], VerifyResult]
     source: str
     published: Mapping[str, float]
     average: Callable[[Iterable[float]], float] = fmean
     is_default: bool = True
 
 
-def _rounds(evals: Evals) -> float:
+def _rounds_to_target(evals: Evals) -> float:
     return float(min(evals["step"][evals["test_accuracy"] >= 0.97], default=math.inf))
 
 
-def _accuracy(num: int) -> Callable[[Evals], float]:
+def _final_accuracy(num: int) -> Callable[[Evals], float]:
     """Return the measure of the mean test accuracy in the last `num` evaluations."""
     return lambda evals: fmean(evals["test_accuracy"][-num:])
 
 
-def _table(columns: Sequence[str], rows: Mapping[str, Sequence[float]]) -> dict[str, float]:
+def _flatten_table(columns: Sequence[str], rows: Mapping[str, Sequence[float]]) -> dict[str, float]:
     return {f"{row}/{column}": value for row in rows for column, value in zip(columns, rows[row], strict=True)}
 
 
-PAPERS: Final[dict[str, Paper]] = {
-    "distilgpt2": Paper(
+PAPERS: Final[dict[str, PaperResults]] = {
+    "distilgpt2": PaperResults(
         "loss",
         lambda evals: float(evals["test_loss"][-1]),
         partial(compare, tolerance=4e-4),
@@ -66,20 +66,22 @@ PAPERS: Final[dict[str, Paper]] = {
         {"": 2.45753},
     ),
     # An upper bound, because the learning rate and the initial weights of the paper are not known.
-    "fedavg_mnist": Paper("rounds", _rounds, at_most, "arXiv 1602.05629", {"iid": 87, "non-iid": 664}),
-    "fedprox_mnist": Paper(
+    "fedavg_mnist": PaperResults("rounds", _rounds_to_target, at_most, "arXiv 1602.05629", {"iid": 87, "non-iid": 664}),
+    "fedprox_mnist": PaperResults(
         "accuracy",
-        _accuracy(50),
+        _final_accuracy(50),
         partial(compare, tolerance=0.05),
         "Flower's baseline fedprox",
-        _table(
+        _flatten_table(
             ("none", "half", "most"),
             {"fedavg": (0.775, 0.741, 0.633), "mu-0": (0.755, 0.756, 0.757), "mu-2": (0.824, 0.824, 0.828)},
         ),
     ),
-    "ipm_mnist": Paper("accuracy", _accuracy(6), partial(compare, tolerance=0.03), "ByzFL's example", {"": 0.952}),
+    "ipm_mnist": PaperResults(
+        "accuracy", _final_accuracy(6), partial(compare, tolerance=0.03), "ByzFL's example", {"": 0.952}
+    ),
     # The median, because one seed that lingers on a plateau of the loss would dominate the mean.
-    "marina_mushrooms": Paper(
+    "marina_mushrooms": PaperResults(
         "squared norm, median of the seeds",
         lambda evals: float(evals["gradient_norm"][-1]) ** 2,
         partial(compare, tolerance=0.2),
@@ -88,12 +90,12 @@ PAPERS: Final[dict[str, Paper]] = {
         average=median,
     ),
     # Takes about a day of one core, and is not known to pass.
-    "robust_mnist": Paper(
+    "robust_mnist": PaperResults(
         "accuracy",
-        _accuracy(5),
+        _final_accuracy(5),
         partial(compare, tolerance=0.1),
         "arXiv 2006.09365",
-        _table(
+        _flatten_table(
             ("mean", "krum", "median", "geometric-median", "centered-clipping"),
             {"iid": (0.9320, 0.9036, 0.9080, 0.9292, 0.9316), "non-iid": (0.9273, 0.3733, 0.6427, 0.7893, 0.9153)},
         ),
@@ -102,7 +104,7 @@ PAPERS: Final[dict[str, Paper]] = {
 }
 
 
-def reproductions(only: Sequence[str], num_seeds: int | None, overrides: Sequence[str]) -> Iterator[Check]:
+def reproductions(only: Sequence[str], num_seeds: int | None, overrides: Sequence[str]) -> Iterator[VerifyResult]:
     """Run each setting of the scenarios. A scenario that cannot run, as without its data, is a failed check.
 
     Args:
@@ -116,19 +118,19 @@ def reproductions(only: Sequence[str], num_seeds: int | None, overrides: Sequenc
     names = [f"{stem}/{setting}".rstrip("/") for stem, paper in PAPERS.items() for setting in paper.published]
     for wanted in only:
         if not any(_is_under(name, wanted) for name in names):
-            raise ScenarioError(f"--only: no experiment is called {wanted!r}; {nearest(wanted, {*PAPERS, *names})}")
+            raise ScenarioError(f"--only: no experiment is called {wanted!r}; {name_hint(wanted, {*PAPERS, *names})}")
     only = only or [stem for stem, paper in PAPERS.items() if paper.is_default]
     chosen = [name for name in names if any(_is_under(name, wanted) for wanted in only)]
     for stem, paper in PAPERS.items():
         try:
             for name in filter(partial(_is_under, prefix=stem), chosen):
                 setting = name.partition("/")[2]
-                runs = _runs(papers() / f"{stem}.yaml", setting, num_seeds, overrides)
+                runs = _run_seeds(papers_folder() / f"{stem}.yaml", setting, num_seeds, overrides)
                 got = paper.average(map(paper.measure, runs))
                 check = paper.judge(f"{name}: {paper.quantity}", paper.published[setting], got, paper.source)
                 yield check if math.isfinite(got) else check._replace(error=None)  # JSON has no infinity
         except PsgdsimError as error:
-            yield Check(stem, "a run", "an error", str(error))
+            yield VerifyResult(stem, "a run", "an error", str(error))
 
 
 def _is_under(name: str, prefix: str) -> bool:
@@ -143,7 +145,7 @@ def settings_of(sweep: Sweep) -> dict[str, list[str]]:
     }
 
 
-def _runs(file: Path, setting: str, num_seeds: int | None, overrides: Sequence[str]) -> Iterator[Evals]:
+def _run_seeds(file: Path, setting: str, num_seeds: int | None, overrides: Sequence[str]) -> Iterator[Evals]:
     """Yield the evaluations of one setting for each seed."""
     scenario = load(file, overrides)
     sweep = scenario.sweep or Sweep()

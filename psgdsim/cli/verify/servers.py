@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from psgdsim.cli.verify.checks import Check, compare
+from psgdsim.cli.verify.checks import VerifyResult, compare
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_timed
@@ -30,7 +30,7 @@ COMPUTE: Final[dict[str, dict[str, Any]]] = {
 SEED: Final = 1
 
 DUTTA: Final = "arXiv 1803.01113"
-SIMULATED: Final = 0.005
+REFERENCE_ERROR: Final = 0.005
 """The uncertainty of expected values that have no closed form and come from an independent simulation."""
 
 
@@ -105,7 +105,7 @@ class OrderStatistic(NamedTuple):
         return math.sqrt(sum(1 / i**2 for i in range(self.n - self.k + 1, self.n + 1))) / self.mean
 
 
-def four_errors(variation: float, num: int) -> float:
+def four_sigma(variation: float, num: int) -> float:
     """Return the tolerance of a mean of `num` samples: four standard errors, from their coefficient of variation."""
     return 4 * variation / math.sqrt(num)
 
@@ -113,52 +113,52 @@ def four_errors(variation: float, num: int) -> float:
 # --- the laws ------------------------------------------------------------------------------------------------------
 
 
-def times_and_staleness(num: int) -> Iterator[Check]:
+def times_and_staleness(num: int) -> Iterator[VerifyResult]:
     """Run the server in all its modes: the longest run computes `num` gradients, the others an eighth of that."""
     yield from staleness_distribution(num)
     for law in (k_sync, k_batch_sync, asynchronous_times, staleness, backup):
         yield from law(num // 8)
 
 
-def k_sync(num: int) -> Iterator[Check]:
+def k_sync(num: int) -> Iterator[VerifyResult]:
     """Check that an update takes as long as the K-th fastest of N independent workers."""
     for n, k in ((8, 1), (8, 4), (8, 8), (16, 12)):
         law, updates = OrderStatistic(k, n), num // n
         got = run_server(n, updates * k // n * n, sync="k_sync", k=k)
-        yield compare(f"k_sync Exp(1) N={n} K={k} [s]", law.mean, got.time, DUTTA, four_errors(law.variation, updates))
-        yield Check(f"k_sync Exp(1) N={n} K={k}, staleness", "0", f"{got.mean:g}", DUTTA)
+        yield compare(f"k_sync Exp(1) N={n} K={k} [s]", law.mean, got.time, DUTTA, four_sigma(law.variation, updates))
+        yield VerifyResult(f"k_sync Exp(1) N={n} K={k}, staleness", "0", f"{got.mean:g}", DUTTA)
 
 
-def k_batch_sync(num: int) -> Iterator[Check]:
+def k_batch_sync(num: int) -> Iterator[VerifyResult]:
     """Check updates of K gradients from any workers; with Exp(1), their time is Erlang with shape K and rate N."""
     updates = num // 8
     for compute, k, expected, accuracy in (
         ("exponential", 4, 0.5, 0.0),
-        ("shifted", 4, 1.631, SIMULATED),
-        ("shifted", 8, 2.671, SIMULATED),
+        ("shifted", 4, 1.631, REFERENCE_ERROR),
+        ("shifted", 8, 2.671, REFERENCE_ERROR),
     ):
         got = run_server(8, updates * k // 8 * 8, compute, sync="k_batch_sync", k=k)
         # Shifted times vary less than exponential ones.
-        tolerance = four_errors(1 / math.sqrt(k), updates) + accuracy
+        tolerance = four_sigma(1 / math.sqrt(k), updates) + accuracy
         yield compare(f"k_batch_sync {compute} N=8 K={k} [s]", expected, got.time, DUTTA, tolerance)
 
 
-def asynchronous_times(num: int) -> Iterator[Check]:
+def asynchronous_times(num: int) -> Iterator[VerifyResult]:
     """Check updates of K gradients that interrupt no worker; with exponential times, k_async is as fast as k_sync."""
     order, updates = OrderStatistic(4, 8), num // 4
     # Shifted times have half the coefficient of variation of exponential ones.
     for sync, compute, expected, tolerance in (
-        ("k_async", "exponential", order.mean, four_errors(order.variation, updates)),
-        ("k_async", "shifted", 1.241, four_errors(order.variation, updates) + SIMULATED),
-        ("k_batch_async", "exponential", 0.5, four_errors(1.0, num)),
-        ("k_batch_async", "shifted", 1.0, four_errors(0.5, num)),
-        ("staleness_aware", "shifted", 1.0, four_errors(0.5, num)),
+        ("k_async", "exponential", order.mean, four_sigma(order.variation, updates)),
+        ("k_async", "shifted", 1.241, four_sigma(order.variation, updates) + REFERENCE_ERROR),
+        ("k_batch_async", "exponential", 0.5, four_sigma(1.0, num)),
+        ("k_batch_async", "shifted", 1.0, four_sigma(0.5, num)),
+        ("staleness_aware", "shifted", 1.0, four_sigma(0.5, num)),
     ):
         got = run_server(8, num // 8 * 8, compute, sync=sync, k=4)
         yield compare(f"{sync} {compute} N=8 K=4 [s]", expected, got.time, DUTTA, tolerance)
 
 
-def staleness(num: int) -> Iterator[Check]:
+def staleness(num: int) -> Iterator[VerifyResult]:
     """Check the mean staleness, which follows from a conservation law and does not depend on the workers' speeds.
 
     Each gradient spans tau + 1 updates, counting its own update (or its share of one). Summed over a worker's
@@ -181,20 +181,20 @@ def staleness(num: int) -> Iterator[Check]:
             yield compare(f"{label}, staleness", expected, got.mean, DUTTA, allowed / expected)
 
 
-def staleness_distribution(num: int) -> Iterator[Check]:
+def staleness_distribution(num: int) -> Iterator[VerifyResult]:
     """Check that staleness is geometric with exponential times, and that constant times give a round robin."""
     n = 8
     got = run_server(n, num // n * n, sync="async")
-    yield compare("async Exp(1) N=8 [s]", 1 / n, got.time, "Poisson", four_errors(1.0, num))
+    yield compare("async Exp(1) N=8 [s]", 1 / n, got.time, "Poisson", four_sigma(1.0, num))
     # Consecutive samples are correlated, which doubles the standard error.
     variation = math.sqrt((1 - 1 / n) / (1 / n))
-    yield compare("async Exp(1) N=8, P(staleness 0)", 1 / n, got.share(0), "geometric", 2 * four_errors(variation, num))
+    yield compare("async Exp(1) N=8, P(staleness 0)", 1 / n, got.share(0), "geometric", 2 * four_sigma(variation, num))
     # The kurtosis of a geometric distribution is 9 + p^2 / (1 - p).
     variation = math.sqrt(8 + 1 / (n * n) / (1 - 1 / n))
-    tolerance = 2 * four_errors(variation, num)
+    tolerance = 2 * four_sigma(variation, num)
     yield compare("async Exp(1) N=8, variance of staleness", n * (n - 1), got.variance, "geometric", tolerance)
     late = set(_after_first_round(run_server(n, 800, "constant", sync="async"), n))
-    yield Check("async constant N=8, staleness but for the start", "{7}", str(late), "round robin")
+    yield VerifyResult("async constant N=8, staleness but for the start", "{7}", str(late), "round robin")
 
 
 def _after_first_round(run: ServerRun, n: int) -> list[int | float]:
@@ -202,11 +202,11 @@ def _after_first_round(run: ServerRun, n: int) -> list[int | float]:
     return [value for value, count in run.staleness.items() if count > (0 if value >= n else 1)]
 
 
-def backup(num: int) -> Iterator[Check]:
+def backup(num: int) -> Iterator[VerifyResult]:
     """Check that an update waits for the (N - b)-th fastest of N; published for 50 workers plus b backup workers."""
     for backup, expected in enumerate((4.4992, 3.5188, 3.0380, 2.7236, 2.4921, 2.3103)):
         n = 50 + backup
         law = OrderStatistic(50, n)
         got = run_server(n, num // n * n, sync="backup", backup=backup)
-        tolerance = four_errors(law.variation, num // 50)
+        tolerance = four_sigma(law.variation, num // 50)
         yield compare(f"backup Exp(1) N=50+{backup} [s]", expected, got.time, "arXiv 1604.00981", tolerance)

@@ -13,25 +13,25 @@ from psgdsim.base.lazy import flatten_util, jax, jnp, np
 from psgdsim.base.types import Array, Payload, PyTree
 from psgdsim.base.xla import host_arrays
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.fast_paths import Exchange, Pattern
+from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.node import Kernel, Node
 
 Ranks = Sequence[int]
 """The distinct ranks that participate in a collective; each of them passes the same list."""
 
 
-def offsets(length: int, parts: int) -> list[int]:
+def chunk_offsets(length: int, parts: int) -> list[int]:
     """Return the offsets that split a vector into nearly equal parts: part j is `[offsets[j]:offsets[j + 1]]`.
 
     Example:
-        >>> offsets(7, 3), offsets(1, 2)
+        >>> chunk_offsets(7, 3), chunk_offsets(1, 2)
         ([0, 2, 4, 7], [0, 0, 1])
     """
     return [j * length // parts for j in range(parts + 1)]
 
 
 def _cut(vector: Array, parts: int) -> list[Any]:
-    return [vector[start:stop] for start, stop in itertools.pairwise(offsets(vector.shape[0], parts))]
+    return [vector[start:stop] for start, stop in itertools.pairwise(chunk_offsets(vector.shape[0], parts))]
 
 
 def _split(vector: Array, place: int) -> tuple[Any, Any]:
@@ -56,26 +56,26 @@ def _unravel(vector: Array, like: PyTree) -> Any:
     return flatten_util.ravel_pytree(like)[1](vector)
 
 
-def _views(function: Callable[..., Any]) -> Callable[..., Any]:
+def _on_numpy_views(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a function of a vector and a number to run on a numpy array, whose slices are views."""
     return lambda vector, number: function(np.asarray(vector), number)
 
 
 def _from_vectors(vectors: Sequence[Array], like: PyTree) -> Any:
-    return jax.tree.map(host_arrays.aligned, trees.from_vectors(trees.numbers(vectors), like))
+    return jax.tree.map(host_arrays.aligned, trees.from_vectors(trees.to_host(vectors), like))
 
 
-ADD = Kernel("add", lazy_jit(lambda a, b: a + b), is_concurrent=True, on_host=host_arrays.added)
-CUT = Kernel("cut", lazy_jit(_cut, static=("parts",)), is_concurrent=True, on_host=_views(_cut))
-SPLIT = Kernel("split", lazy_jit(_split, static=("place",)), is_concurrent=True, on_host=_views(_split))
+ADD = Kernel("add", lazy_jit(lambda a, b: a + b), is_concurrent=True, on_host=host_arrays.try_add)
+CUT = Kernel("cut", lazy_jit(_cut, static=("parts",)), is_concurrent=True, on_host=_on_numpy_views(_cut))
+SPLIT = Kernel("split", lazy_jit(_split, static=("place",)), is_concurrent=True, on_host=_on_numpy_views(_split))
 JOIN = Kernel("join", lazy_jit(_join), is_concurrent=True, on_host=host_arrays.join)
 RAVEL = Kernel("ravel", lazy_jit(_ravel), is_linear=True)
 UNRAVEL = Kernel("unravel", lazy_jit(_unravel), has_template=True)
 VECTORS = Kernel(
     "ravel",
-    lazy_jit(trees.vectors),
+    lazy_jit(trees.to_vectors),
     is_linear=True,
-    on_host=lambda tree: trees.vectors(trees.numbers(tree), host_arrays.join),
+    on_host=lambda tree: trees.to_vectors(trees.to_host(tree), host_arrays.join),
 )
 """`(tree) -> [vector, ...]`: one vector per dtype in the tree."""
 TO_SUM = replace(VECTORS)
@@ -85,7 +85,7 @@ FROM_VECTORS = Kernel("unravel", lazy_jit(trees.from_vectors), on_host=_from_vec
 """`(vectors, like) -> tree`."""
 
 
-class Group:
+class CollectiveGroup:
     """The ranks of a collective. A rank's place is its index in the list, from 0 to `size - 1`.
 
     Args:
@@ -103,11 +103,11 @@ class Group:
 
     def __init__(self, node: Node, ranks: Ranks | None = None) -> None:
         self.node = node
-        given = range(node.world_size) if ranks is None else ranks
+        members = range(node.world_size) if ranks is None else ranks
         # A range is searched and hashed in constant time, which matters when thousands of members do so.
-        self.ranks: Ranks = given if isinstance(given, range) else tuple(given)
+        self.ranks: Ranks = members if isinstance(members, range) else tuple(members)
         self.size = len(self.ranks)
-        are_distinct = isinstance(given, range) or len(set(self.ranks)) == self.size
+        are_distinct = isinstance(members, range) or len(set(self.ranks)) == self.size
         if node.rank not in self.ranks or not are_distinct:
             raise ProgramError(
                 f"rank {node.rank}: expected a collective of different ranks, this one among them; got {[*self.ranks]}"
@@ -125,17 +125,17 @@ class Group:
         return 0 if rank is None else self.ranks.index(rank)
 
     def shortcut(
-        self, pattern: Pattern, value: Payload, tag: str, chunk: float | None = None, **settings: Any
+        self, pattern: CollectivePattern, value: Payload, tag: str, chunk: float | None = None, **settings: Any
     ) -> Coroutine[Any, Any, Any] | None:
         """Return a collective as one event of this group, if the driver has one; see `FastPaths.shortcut`."""
         if self.size == 1:
             return None
-        if pattern is Pattern.RING_REDUCE_SCATTER and isinstance(value, dict | list | tuple):
+        if pattern is CollectivePattern.RING_REDUCE_SCATTER and isinstance(value, dict | list | tuple):
             raise ProgramError(
                 f"rank {self.node.rank}: collective {tag!r}: expected one vector; got a {type(value).__name__}; "
                 "node.compute(collectives.RAVEL, tree) makes one, and UNRAVEL reverses that"
             )
-        return self.node.shortcut(Exchange(pattern, self.ranks, chunk, **settings), value, tag)
+        return self.node.shortcut(CollectiveSpec(pattern, self.ranks, chunk, **settings), value, tag)
 
     async def send(self, place: int, payload: Payload, tag: str) -> None:
         """Send to the rank at index `place`."""

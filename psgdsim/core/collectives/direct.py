@@ -7,9 +7,9 @@ from typing import Any, Final
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Payload
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
-from psgdsim.core.collectives.entry import of_trees
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.collectives.base import ADD, CUT, JOIN, CollectiveGroup, Ranks
+from psgdsim.core.collectives.entry import pytree_collective
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Kernel, Node
 
 
@@ -22,7 +22,7 @@ def _unstack(stacked: Payload, num: int) -> list[Any]:
     return [jax.tree.unflatten(structure, [leaf[i, ...] for leaf in leaves]) for i in range(num)]
 
 
-STACK: Final = Kernel("stack", lazy_jit(_stack), is_concurrent=True, on_host=lambda each: _stack(each, np.stack))
+STACK: Final = Kernel("stack", lazy_jit(_stack), is_concurrent=True, on_host=lambda items: _stack(items, np.stack))
 """`(payloads) -> payload` whose arrays have a new first axis."""
 
 UNSTACK: Final = Kernel(
@@ -34,7 +34,7 @@ UNSTACK: Final = Kernel(
 """`(payload, num) -> payloads`: the inverse of `STACK`."""
 
 
-@of_trees
+@pytree_collective
 async def direct_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks, each of which adds up one part; every rank ends with the same bits.
 
@@ -50,11 +50,11 @@ async def direct_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks
     Returns:
         The sum, with the shapes of `vector`.
     """
-    group = Group(node, ranks)
+    group = CollectiveGroup(node, ranks)
     if group.size == 1:
         return vector
-    if whole := group.shortcut(Pattern.DIRECT_ALL_REDUCE, vector, tag):
-        return await whole
+    if shortcut := group.shortcut(CollectivePattern.DIRECT_ALL_REDUCE, vector, tag):
+        return await shortcut
     parts = await node.compute(CUT, vector, group.size)
     addends = await all_to_all(group, parts, f"{tag} parts")
     total = addends[0]
@@ -63,32 +63,32 @@ async def direct_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks
     return await node.compute(JOIN, await all_to_all(group, [total] * group.size, f"{tag} sums"))
 
 
-async def swap_listed(node: Node, payloads: Any, *, tag: str) -> Any:
+async def all_to_all_list(node: Node, payloads: Any, *, tag: str) -> Any:
     """Send item j of a list to worker j; return the list of the payloads received from all workers."""
-    return await all_to_all(Group(node), payloads, tag)
+    return await all_to_all(CollectiveGroup(node), payloads, tag)
 
 
-async def gather_listed(node: Node, payload: Any, *, tag: str) -> Any:
+async def all_gather_list(node: Node, payload: Any, *, tag: str) -> Any:
     """Send a payload to each worker in a message of its own; return the list of the workers' payloads."""
-    return await swap_listed(node, [payload] * node.world_size, tag=tag)
+    return await all_to_all_list(node, [payload] * node.world_size, tag=tag)
 
 
 async def swap_stacked(node: Node, stacked: Any, *, tag: str) -> Any:
-    """Like `swap_listed`, for payloads of equal shapes that are stacked along a first axis."""
-    if whole := Group(node).shortcut(Pattern.SWAP_STACKED, stacked, tag):
-        return await whole
+    """Like `all_to_all_list`, for payloads of equal shapes that are stacked along a first axis."""
+    if shortcut := CollectiveGroup(node).shortcut(CollectivePattern.SWAP_STACKED, stacked, tag):
+        return await shortcut
     payloads = await node.compute(UNSTACK, stacked, node.world_size)
-    return await node.compute(STACK, await swap_listed(node, payloads, tag=tag))
+    return await node.compute(STACK, await all_to_all_list(node, payloads, tag=tag))
 
 
 async def gather_stacked(node: Node, payload: Any, *, tag: str) -> Any:
-    """Like `gather_listed`, for payloads of equal shapes; the result is stacked along a first axis."""
-    if whole := Group(node).shortcut(Pattern.GATHER_STACKED, payload, tag):
-        return await whole
-    return await node.compute(STACK, await gather_listed(node, payload, tag=tag))
+    """Like `all_gather_list`, for payloads of equal shapes; the result is stacked along a first axis."""
+    if shortcut := CollectiveGroup(node).shortcut(CollectivePattern.GATHER_STACKED, payload, tag):
+        return await shortcut
+    return await node.compute(STACK, await all_gather_list(node, payload, tag=tag))
 
 
-async def all_to_all(group: Group, payloads: list[Payload], tag: str) -> list[Any]:
+async def all_to_all(group: CollectiveGroup, payloads: list[Payload], tag: str) -> list[Any]:
     """Send `payloads[i]` to place i; return the payloads received from all places, in order."""
     others = [place for place in range(group.size) if place != group.place]
     sends = [group.send(place, payloads[place], tag) for place in others]

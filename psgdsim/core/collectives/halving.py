@@ -13,13 +13,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from psgdsim.base.types import Array, Payload
-from psgdsim.core.collectives.base import ADD, JOIN, SPLIT, Group, Ranks, offsets
-from psgdsim.core.collectives.entry import of_trees, of_uncut_trees, of_vectors
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.collectives.base import ADD, JOIN, SPLIT, CollectiveGroup, Ranks, chunk_offsets
+from psgdsim.core.collectives.entry import pytree_collective, unsplit_pytree_collective, vector_collective
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 
 
-@of_uncut_trees
+@unsplit_pytree_collective
 async def recursive_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by exchanging it whole with lg N partners; every rank ends with the same bits.
 
@@ -37,19 +37,19 @@ async def recursive_doubling_all_reduce(node: Node, vector: Array, *, tag: str, 
     Returns:
         The sum, with the shapes of `vector`.
     """
-    group = Group(node, ranks)
-    if whole := group.shortcut(Pattern.RECURSIVE_DOUBLING_ALL_REDUCE, vector, tag):
-        return await whole
-    core = _Core(group)
-    vector = await core.enter(vector, tag)
+    group = CollectiveGroup(node, ranks)
+    if shortcut := group.shortcut(CollectivePattern.RECURSIVE_DOUBLING_ALL_REDUCE, vector, tag):
+        return await shortcut
+    core = _PowerOfTwoCore(group)
+    vector = await core.fold(vector, tag)
     if not core.is_folded:
         for distance in core.distances():
             received = await core.exchange(distance, vector, f"{tag} rd{distance}")
             vector = await node.compute(ADD, vector, received)
-    return await core.leave(vector, vector, tag)
+    return await core.unfold(vector, vector, tag)
 
 
-@of_trees
+@pytree_collective
 async def halving_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by recursive halving, then doubling; every rank ends with the same bits.
 
@@ -66,22 +66,22 @@ async def halving_doubling_all_reduce(node: Node, vector: Array, *, tag: str, ra
     Returns:
         The sum, with the shapes of `vector`.
     """
-    group = Group(node, ranks)
-    if whole := group.shortcut(Pattern.HALVING_DOUBLING_ALL_REDUCE, vector, tag):
-        return await whole
-    core = _Core(group)
+    group = CollectiveGroup(node, ranks)
+    if shortcut := group.shortcut(CollectivePattern.HALVING_DOUBLING_ALL_REDUCE, vector, tag):
+        return await shortcut
+    core = _PowerOfTwoCore(group)
     length = vector.shape[0]
-    vector = await core.enter(vector, tag)
+    vector = await core.fold(vector, tag)
     if not core.is_folded:
-        vector = await _halve(core, vector, offsets(length, core.size), tag)
+        vector = await _recursive_halving(core, vector, chunk_offsets(length, core.size), tag)
         for distance in core.distances():
             received = await core.exchange(distance, vector, f"{tag} rd{distance}")
             parts = [received, vector] if core.index & distance else [vector, received]
             vector = await node.compute(JOIN, parts)
-    return await core.leave(vector, vector, tag)
+    return await core.unfold(vector, vector, tag)
 
 
-@of_vectors
+@vector_collective
 async def halving_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by recursive halving and leave one part of the sum with each.
 
@@ -98,19 +98,19 @@ async def halving_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: 
     Returns:
         Chunk j of the sum, where j is this rank's index in `ranks`; it begins at element `j * d // N`.
     """
-    group = Group(node, ranks)
-    core = _Core(group)
-    ends = offsets(vector.shape[0], group.size)
-    vector = await core.enter(vector, tag)
-    own, partners = vector, None
+    group = CollectiveGroup(node, ranks)
+    core = _PowerOfTwoCore(group)
+    ends = chunk_offsets(vector.shape[0], group.size)
+    vector = await core.fold(vector, tag)
+    chunk, partner_result = vector, None
     if not core.is_folded:
-        own = await _halve(core, vector, core.bounds(ends), tag)
+        chunk = await _recursive_halving(core, vector, core.bounds(ends), tag)
     if core.has_partner:
-        partners, own = await node.compute(SPLIT, own, ends[group.place] - ends[group.place - 1])
-    return await core.leave(own, partners, tag)
+        partner_result, chunk = await node.compute(SPLIT, chunk, ends[group.place] - ends[group.place - 1])
+    return await core.unfold(chunk, partner_result, tag)
 
 
-class _Core:
+class _PowerOfTwoCore:
     """The 2^k ranks of a group that run the algorithm, for the largest possible k; the others are folded onto them.
 
     Attributes:
@@ -121,15 +121,15 @@ class _Core:
         index: this rank's index in the core; for a folded rank, that of its partner.
     """
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: CollectiveGroup) -> None:
         self.node = group.node
         self._group = group
         self.size = 1 << (group.size.bit_length() - 1)
-        self._extra = group.size - self.size
-        is_paired = group.place < 2 * self._extra
+        self._num_folded = group.size - self.size
+        is_paired = group.place < 2 * self._num_folded
         self.is_folded = is_paired and group.place % 2 == 0
         self.has_partner = is_paired and not self.is_folded
-        self.index = group.place // 2 if is_paired else group.place - self._extra
+        self.index = group.place // 2 if is_paired else group.place - self._num_folded
 
     def distances(self) -> list[int]:
         """Return 1, 2, 4, ... below the size."""
@@ -137,15 +137,15 @@ class _Core:
 
     def bounds(self, ends: Sequence[int]) -> list[int]:
         """Convert the group's chunk offsets to the core's, so that a core rank also holds its partner's chunk."""
-        return [ends[min(2 * index, index + self._extra)] for index in range(self.size + 1)]
+        return [ends[min(2 * index, index + self._num_folded)] for index in range(self.size + 1)]
 
     async def exchange(self, distance: int, payload: Payload, tag: str) -> Any:
         """Exchange payloads with the rank of the core whose index differs in one bit."""
         index = self.index ^ distance
-        place = 2 * index + 1 if index < self._extra else index + self._extra
+        place = 2 * index + 1 if index < self._num_folded else index + self._num_folded
         return await self._group.exchange(place, payload, place, tag)
 
-    async def enter(self, vector: Array, tag: str) -> Any:
+    async def fold(self, vector: Array, tag: str) -> Any:
         """Fold the paired ranks; return the vector with which this rank continues."""
         if self.is_folded:
             await self._group.send(self._group.place + 1, vector, f"{tag} in")
@@ -154,16 +154,16 @@ class _Core:
             vector = await self.node.compute(ADD, received, vector)
         return vector
 
-    async def leave(self, result: Any, partners: Any, tag: str) -> Any:
+    async def unfold(self, result: Any, partner_result: Any, tag: str) -> Any:
         """Unfold: give the partner its result and return this rank's own."""
         if self.is_folded:
             return await self._group.recv(self._group.place + 1, f"{tag} out")
         if self.has_partner:
-            await self._group.send(self._group.place - 1, partners, f"{tag} out")
+            await self._group.send(self._group.place - 1, partner_result, f"{tag} out")
         return result
 
 
-async def _halve(core: _Core, vector: Array, bounds: Sequence[int], tag: str) -> Any:
+async def _recursive_halving(core: _PowerOfTwoCore, vector: Array, bounds: Sequence[int], tag: str) -> Any:
     """Sum by recursive halving; the rank with index i in the core ends with elements `[bounds[i]:bounds[i + 1]]`."""
     low = 0
     for distance in reversed(core.distances()):

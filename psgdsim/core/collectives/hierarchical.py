@@ -6,15 +6,15 @@ from typing import Any
 
 from psgdsim.base.errors import ProgramError
 from psgdsim.base.types import Array
-from psgdsim.core.collectives.base import JOIN, Group, Ranks
-from psgdsim.core.collectives.entry import of_trees
+from psgdsim.core.collectives.base import JOIN, CollectiveGroup, Ranks
+from psgdsim.core.collectives.entry import pytree_collective
 from psgdsim.core.collectives.ring import ring_all_gather, ring_all_reduce, ring_reduce_scatter
 from psgdsim.core.collectives.tree import broadcast, reduce
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 
 
-@of_trees
+@pytree_collective
 async def hierarchical_all_reduce(
     node: Node, vector: Array, *, tag: str, group_size: int, ranks: Ranks | None = None
 ) -> Any:
@@ -40,20 +40,20 @@ async def hierarchical_all_reduce(
     Raises:
         ProgramError: the number of ranks is not a multiple of `group_size`.
     """
-    group = Group(node, ranks)
+    group = CollectiveGroup(node, ranks)
     if group.size % group_size:
         raise ProgramError(
             f"rank {node.rank}: group_size: expected a divisor of the number of ranks, {group.size}; got {group_size}"
         )
     first, lane = group.place - group.place % group_size, group.place % group_size
-    near, across = group.ranks[first : first + group_size], group.ranks[lane::group_size]
-    part = await ring_reduce_scatter(node, vector, tag=f"{tag} in", ranks=near)
-    part = await ring_all_reduce(node, part, tag=f"{tag} x", ranks=across)
-    parts = await ring_all_gather(node, part, tag=f"{tag} in", ranks=near)
+    local_ranks, cross_ranks = group.ranks[first : first + group_size], group.ranks[lane::group_size]
+    part = await ring_reduce_scatter(node, vector, tag=f"{tag} in", ranks=local_ranks)
+    part = await ring_all_reduce(node, part, tag=f"{tag} x", ranks=cross_ranks)
+    parts = await ring_all_gather(node, part, tag=f"{tag} in", ranks=local_ranks)
     return await node.compute(JOIN, parts)
 
 
-@of_trees
+@pytree_collective
 async def leader_all_reduce(node: Node, vector: Array, *, tag: str, group_size: int, ranks: Ranks | None = None) -> Any:
     """Reduce to each group's first rank, all-reduce among these leaders, then broadcast; all end with the same bits.
 
@@ -73,12 +73,14 @@ async def leader_all_reduce(node: Node, vector: Array, *, tag: str, group_size: 
     Returns:
         The sum, with the shapes of `vector`.
     """
-    group = Group(node, ranks)
-    if group_size > 1 and (whole := group.shortcut(Pattern.LEADER_ALL_REDUCE, vector, tag, group_size=group_size)):
-        return await whole
+    group = CollectiveGroup(node, ranks)
+    if group_size > 1 and (
+        shortcut := group.shortcut(CollectivePattern.LEADER_ALL_REDUCE, vector, tag, group_size=group_size)
+    ):
+        return await shortcut
     first = group.place - group.place % group_size
-    near, leaders = group.ranks[first : first + group_size], group.ranks[::group_size]
-    total = await reduce(node, vector, tag=f"{tag} in", ranks=near)
+    local_ranks, leaders = group.ranks[first : first + group_size], group.ranks[::group_size]
+    total = await reduce(node, vector, tag=f"{tag} in", ranks=local_ranks)
     if group.place == first:
         total = await ring_all_reduce(node, total, tag=f"{tag} x", ranks=leaders)
-    return await broadcast(node, total, tag=f"{tag} in", ranks=near)
+    return await broadcast(node, total, tag=f"{tag} in", ranks=local_ranks)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from psgdsim.base.types import Payload
-from psgdsim.core.collectives.base import Group
-from psgdsim.core.collectives.entry import of_payloads
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.collectives.base import CollectiveGroup
+from psgdsim.core.collectives.entry import payload_collective
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 
 
-@of_payloads
+@payload_collective
 async def all_gather(node: Node, payload: Payload, *, tag: str, senders: range | list[int] | None = None) -> list[Any]:
     """Send each sender's payload to all ranks, by one multicast each.
 
@@ -28,9 +28,9 @@ async def all_gather(node: Node, payload: Payload, *, tag: str, senders: range |
     Returns:
         The payloads in the order of the senders.
     """
-    is_of_all = senders is None or len(senders) == node.world_size
-    if is_of_all and (whole := Group(node).shortcut(Pattern.ALL_GATHER, payload, tag)):
-        return list(await whole)
+    is_from_all = senders is None or len(senders) == node.world_size
+    if is_from_all and (shortcut := CollectiveGroup(node).shortcut(CollectivePattern.ALL_GATHER, payload, tag)):
+        return list(await shortcut)
     sources = list(range(node.world_size)) if senders is None else list(senders)
     others = [rank for rank in range(node.world_size) if rank != node.rank]
     receives = [node.recv(src, tag=tag) for src in sources if src != node.rank]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from psgdsim.base.types import Array
-from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
-from psgdsim.core.collectives.entry import of_trees
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.collectives.base import ADD, CUT, JOIN, CollectiveGroup, Ranks
+from psgdsim.core.collectives.entry import pytree_collective
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 
 
-@of_trees
+@pytree_collective
 async def pipelined_tree_all_reduce(
     node: Node, vector: Array, *, tag: str, segments: int = 8, ranks: Ranks | None = None
 ) -> Any:
@@ -38,11 +38,11 @@ async def pipelined_tree_all_reduce(
     Returns:
         The sum, with the shapes of `vector`.
     """
-    group = Group(node, ranks)
+    group = CollectiveGroup(node, ranks)
     if group.size == 1:
         return vector
-    if whole := group.shortcut(Pattern.PIPELINED_TREE_ALL_REDUCE, vector, tag, segments=segments):
-        return await whole
+    if shortcut := group.shortcut(CollectivePattern.PIPELINED_TREE_ALL_REDUCE, vector, tag, segments=segments):
+        return await shortcut
     parts = await node.compute(CUT, vector, 2 * segments)
     halves = await node.gather(
         *(
@@ -53,7 +53,7 @@ async def pipelined_tree_all_reduce(
     return await node.compute(JOIN, [part for half in halves for part in half])
 
 
-async def _reduce_and_broadcast(group: Group, tree: Tree, parts: list[Any], tag: str) -> list[Any]:
+async def _reduce_and_broadcast(group: CollectiveGroup, tree: TreeLinks, parts: list[Any], tag: str) -> list[Any]:
     node = group.node
     for i in range(len(parts)):
         for received in await node.gather(*(group.recv(child, f"{tag}u{i}") for child in tree.children)):
@@ -67,7 +67,7 @@ async def _reduce_and_broadcast(group: Group, tree: Tree, parts: list[Any], tag:
     return parts
 
 
-class Tree(NamedTuple):
+class TreeLinks(NamedTuple):
     """The neighbours of one place in a binary tree.
 
     Attributes:
@@ -79,7 +79,7 @@ class Tree(NamedTuple):
     children: tuple[int, ...]
 
 
-def two_trees(place: int, size: int) -> tuple[Tree, Tree]:
+def two_trees(place: int, size: int) -> tuple[TreeLinks, TreeLinks]:
     """Return a place's neighbours in two binary trees; except for the roots, it has children in at most one of them.
 
     Example:
@@ -87,22 +87,24 @@ def two_trees(place: int, size: int) -> tuple[Tree, Tree]:
         (TreeLinks(parent=4, children=(1, 3)), TreeLinks(parent=3, children=()))
     """
     if size % 2:
-        turned = _tree((place - 1) % size, size)
-        return _tree(place, size), _renamed(turned, lambda other: (other + 1) % size)
-    return _tree(place, size), _renamed(_tree(size - 1 - place, size), lambda other: size - 1 - other)
+        turned = _in_order_links((place - 1) % size, size)
+        return _in_order_links(place, size), _relabel_places(turned, lambda other: (other + 1) % size)
+    return _in_order_links(place, size), _relabel_places(
+        _in_order_links(size - 1 - place, size), lambda other: size - 1 - other
+    )
 
 
-def _renamed(tree: Tree, name: Any) -> Tree:
-    return Tree(None if tree.parent is None else name(tree.parent), tuple(map(name, tree.children)))
+def _relabel_places(tree: TreeLinks, relabel: Any) -> TreeLinks:
+    return TreeLinks(None if tree.parent is None else relabel(tree.parent), tuple(map(relabel, tree.children)))
 
 
-def _tree(place: int, size: int) -> Tree:
+def _in_order_links(place: int, size: int) -> TreeLinks:
     """Return a place's neighbours in the in-order tree, where a place's lowest set bit determines its height.
 
     The root is 0, with one child, the largest 2^k below `size`; odd places are leaves.
     """
     if place == 0:
-        return Tree(None, (1 << ((size - 1).bit_length() - 1),) if size > 1 else ())
+        return TreeLinks(None, (1 << ((size - 1).bit_length() - 1),) if size > 1 else ())
     bit = place & -place
     parent = (place ^ bit) | (bit << 1)
     if parent >= size:
@@ -111,4 +113,4 @@ def _tree(place: int, size: int) -> Tree:
     while place + above >= size:
         above >>= 1
     children = tuple(place + offset for offset in (-below, above) if offset)
-    return Tree(parent, children)
+    return TreeLinks(parent, children)

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from psgdsim.base.types import Array, Payload
-from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
-from psgdsim.core.collectives.entry import of_payloads, of_trees, of_vectors
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.collectives.base import ADD, CUT, JOIN, CollectiveGroup, Ranks
+from psgdsim.core.collectives.entry import payload_collective, pytree_collective, vector_collective
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 
 
-@of_trees
+@pytree_collective
 async def ring_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks around a ring; every rank ends with the same bits.
 
@@ -28,14 +28,14 @@ async def ring_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
     Returns:
         The sum, with the shapes of `vector`.
     """
-    group = Group(node, ranks)
+    group = CollectiveGroup(node, ranks)
     if group.size == 1:
         return vector
-    if whole := group.shortcut(Pattern.RING_ALL_REDUCE, vector, tag):
-        return await whole
+    if shortcut := group.shortcut(CollectivePattern.RING_ALL_REDUCE, vector, tag):
+        return await shortcut
     chunks = await node.compute(CUT, vector, group.size)
-    await _reduce_around(group, chunks, group.place, f"{tag} rs")
-    await _gather_around(group, chunks, group.place + 1, f"{tag} ag")
+    await _reduce_scatter_chunks(group, chunks, group.place, f"{tag} rs")
+    await _all_gather_chunks(group, chunks, group.place + 1, f"{tag} ag")
     return await node.compute(JOIN, chunks)
 
 
@@ -57,16 +57,16 @@ class RingInChunks:
         return await _sum_in_chunks(node, vector, tag=tag, nbytes=self.nbytes)
 
 
-@of_trees
+@pytree_collective
 async def _sum_in_chunks(node: Node, vector: Array, *, tag: str, nbytes: float) -> Any:
     async def total(node: Node) -> Any:
-        whole = Group(node).shortcut(Pattern.RING_ALL_REDUCE, vector, tag, nbytes)
-        return await (whole or ring_all_reduce(node, vector, tag=tag))
+        shortcut = CollectiveGroup(node).shortcut(CollectivePattern.RING_ALL_REDUCE, vector, tag, nbytes)
+        return await (shortcut or ring_all_reduce(node, vector, tag=tag))
 
     return await node.as_one(total(node.unpaired))
 
 
-@of_vectors
+@vector_collective
 async def ring_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks around a ring and leave one part of the sum with each.
 
@@ -82,15 +82,15 @@ async def ring_reduce_scatter(node: Node, vector: Array, *, tag: str, ranks: Ran
     Returns:
         Chunk j of the sum, where j is this rank's index in `ranks`; it begins at element `j * d // N`.
     """
-    group = Group(node, ranks)
-    if whole := group.shortcut(Pattern.RING_REDUCE_SCATTER, vector, tag):
-        return await whole
+    group = CollectiveGroup(node, ranks)
+    if shortcut := group.shortcut(CollectivePattern.RING_REDUCE_SCATTER, vector, tag):
+        return await shortcut
     chunks = await node.compute(CUT, vector, group.size)
-    await _reduce_around(group, chunks, group.place - 1, f"{tag} rs")
+    await _reduce_scatter_chunks(group, chunks, group.place - 1, f"{tag} rs")
     return chunks[group.place]
 
 
-@of_payloads
+@payload_collective
 async def ring_all_gather(node: Node, payload: Payload, *, tag: str, ranks: Ranks | None = None) -> list[Any]:
     """Send each rank's payload to all ranks, around a ring.
 
@@ -106,28 +106,30 @@ async def ring_all_gather(node: Node, payload: Payload, *, tag: str, ranks: Rank
     Returns:
         The payloads in the order of the ranks.
     """
-    group = Group(node, ranks)
-    if whole := group.shortcut(Pattern.RING_ALL_GATHER, payload, tag):
-        return list(await whole)
+    group = CollectiveGroup(node, ranks)
+    if shortcut := group.shortcut(CollectivePattern.RING_ALL_GATHER, payload, tag):
+        return list(await shortcut)
     payloads = [payload] * group.size
-    await _gather_around(group, payloads, group.place, f"{tag} ag")
+    await _all_gather_chunks(group, payloads, group.place, f"{tag} ag")
     return payloads
 
 
-async def _reduce_around(group: Group, chunks: list[Any], first: int, tag: str) -> None:
+async def _reduce_scatter_chunks(group: CollectiveGroup, chunks: list[Any], first: int, tag: str) -> None:
     """Reduce-scatter in place: start by sending chunk `first`, and end with the sum of chunk `first + 1`."""
     for s in range(group.size - 1):
-        received = await _shift(group, chunks[(first - s) % group.size], f"{tag}{s}")
-        own = (first - s - 1) % group.size
-        chunks[own] = await group.node.compute(ADD, chunks[own], received)
+        received = await _pass_to_successor(group, chunks[(first - s) % group.size], f"{tag}{s}")
+        index = (first - s - 1) % group.size
+        chunks[index] = await group.node.compute(ADD, chunks[index], received)
 
 
-async def _gather_around(group: Group, parts: list[Any], first: int, tag: str) -> None:
+async def _all_gather_chunks(group: CollectiveGroup, parts: list[Any], first: int, tag: str) -> None:
     """All-gather in place: start by sending this rank's part `first`, and end with all parts."""
     for s in range(group.size - 1):
-        parts[(first - s - 1) % group.size] = await _shift(group, parts[(first - s) % group.size], f"{tag}{s}")
+        parts[(first - s - 1) % group.size] = await _pass_to_successor(
+            group, parts[(first - s) % group.size], f"{tag}{s}"
+        )
 
 
-async def _shift(group: Group, payload: Payload, tag: str) -> Any:
+async def _pass_to_successor(group: CollectiveGroup, payload: Payload, tag: str) -> Any:
     """Send to the successor while receiving from the predecessor."""
     return await group.exchange((group.place + 1) % group.size, payload, (group.place - 1) % group.size, tag)

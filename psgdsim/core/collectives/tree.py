@@ -9,14 +9,14 @@ from __future__ import annotations
 from typing import Any
 
 from psgdsim.base.types import Array, Payload
-from psgdsim.core.collectives.base import ADD, CUT, JOIN, Group, Ranks
-from psgdsim.core.collectives.entry import of_payloads, of_uncut_trees, of_vectors
+from psgdsim.core.collectives.base import ADD, CUT, JOIN, CollectiveGroup, Ranks
+from psgdsim.core.collectives.entry import payload_collective, unsplit_pytree_collective, vector_collective
 from psgdsim.core.collectives.ring import ring_all_gather
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Node
 
 
-@of_uncut_trees
+@unsplit_pytree_collective
 async def reduce(node: Node, vector: Array, *, tag: str, root: int | None = None, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks at one of them, along a binomial tree.
 
@@ -34,7 +34,7 @@ async def reduce(node: Node, vector: Array, *, tag: str, root: int | None = None
     Returns:
         The sum, with the shapes of `vector`, at the root; None elsewhere.
     """
-    group = _rooted(Group(node, ranks), root)
+    group = _rotate_to_root(CollectiveGroup(node, ranks), root)
     distance = 1
     while distance < group.size:
         if group.place & distance:
@@ -47,7 +47,7 @@ async def reduce(node: Node, vector: Array, *, tag: str, root: int | None = None
     return vector
 
 
-@of_payloads
+@payload_collective
 async def broadcast(
     node: Node, payload: Payload, *, tag: str, root: int | None = None, ranks: Ranks | None = None
 ) -> Any:
@@ -66,9 +66,9 @@ async def broadcast(
     Returns:
         The root's payload.
     """
-    group = _rooted(Group(node, ranks), root)
-    if whole := group.shortcut(Pattern.BROADCAST, payload, tag):
-        return await whole
+    group = _rotate_to_root(CollectiveGroup(node, ranks), root)
+    if shortcut := group.shortcut(CollectivePattern.BROADCAST, payload, tag):
+        return await shortcut
     if group.place:
         payload = await group.recv(group.place & (group.place - 1), f"{tag} down")
     for child in _children(group):
@@ -76,7 +76,7 @@ async def broadcast(
     return payload
 
 
-@of_vectors
+@vector_collective
 async def scatter_broadcast(
     node: Node, vector: Array, *, tag: str, root: int | None = None, ranks: Ranks | None = None
 ) -> Any:
@@ -96,7 +96,7 @@ async def scatter_broadcast(
     Returns:
         The root's vector.
     """
-    group = _rooted(Group(node, ranks), root)
+    group = _rotate_to_root(CollectiveGroup(node, ranks), root)
     if group.place:
         chunks = await group.recv(group.place & (group.place - 1), f"{tag} sc")
     else:
@@ -109,7 +109,7 @@ async def scatter_broadcast(
     return await node.compute(JOIN, parts)
 
 
-@of_uncut_trees
+@unsplit_pytree_collective
 async def tree_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks | None = None) -> Any:
     """Sum a vector over all ranks by a reduce and a broadcast along a binomial tree; all end with the same bits.
 
@@ -125,13 +125,13 @@ async def tree_all_reduce(node: Node, vector: Array, *, tag: str, ranks: Ranks |
     Returns:
         The sum, with the shapes of `vector`.
     """
-    if whole := Group(node, ranks).shortcut(Pattern.TREE_ALL_REDUCE, vector, tag):
-        return await whole
+    if shortcut := CollectiveGroup(node, ranks).shortcut(CollectivePattern.TREE_ALL_REDUCE, vector, tag):
+        return await shortcut
     total = await reduce(node, vector, tag=tag, ranks=ranks)
     return await broadcast(node, total, tag=tag, ranks=ranks)
 
 
-@of_payloads
+@payload_collective
 async def barrier(node: Node, *, tag: str, ranks: Ranks | None = None) -> None:
     """Wait until all ranks have called it.
 
@@ -144,7 +144,7 @@ async def barrier(node: Node, *, tag: str, ranks: Ranks | None = None) -> None:
         tag: names the operation and the step.
         ranks: the participating ranks; all workers by default.
     """
-    group = Group(node, ranks)
+    group = CollectiveGroup(node, ranks)
     distance = 1
     while distance < group.size:
         dst, src = (group.place + distance) % group.size, (group.place - distance) % group.size
@@ -152,15 +152,15 @@ async def barrier(node: Node, *, tag: str, ranks: Ranks | None = None) -> None:
         distance *= 2
 
 
-def _rooted(group: Group, root: int | None) -> Group:
+def _rotate_to_root(group: CollectiveGroup, root: int | None) -> CollectiveGroup:
     """Return the same group, rotated so that the root comes first."""
     first = group.place_of(root)
     if not first:
         return group
-    return Group(group.node, (*group.ranks[first:], *group.ranks[:first]))
+    return CollectiveGroup(group.node, (*group.ranks[first:], *group.ranks[:first]))
 
 
-def _children(group: Group) -> list[int]:
+def _children(group: CollectiveGroup) -> list[int]:
     """Return the children of this rank's place in a binomial tree, the largest subtree first."""
     lowest = group.place & -group.place or 1 << (group.size - 1).bit_length()
     distances = (1 << k for k in reversed(range(lowest.bit_length() - 1)))

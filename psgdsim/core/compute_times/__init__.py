@@ -10,8 +10,8 @@ A scenario's `compute` names a factory in `distributions`, `stragglers`, `replay
 """
 
 from psgdsim.core.compute_times.base import ComputeTime as ComputeTime
-from psgdsim.core.compute_times.base import Draw as Draw
-from psgdsim.core.compute_times.base import Machine as Machine
+from psgdsim.core.compute_times.base import DurationSampler as DurationSampler
+from psgdsim.core.compute_times.base import MachineProbe as MachineProbe
 from psgdsim.core.compute_times.base import compute_times as compute_times
 from psgdsim.core.compute_times.base import proportional as proportional
 from psgdsim.core.compute_times.base import register_compute_time as register_compute_time

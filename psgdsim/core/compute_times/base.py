@@ -10,18 +10,18 @@ from typing import Annotated, Any, Final, Protocol
 from pydantic import Field
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.units import TIME
 from psgdsim.core.compute_times.devices import Accelerator
-from psgdsim.core.compute_times.other_names import NAMES
+from psgdsim.core.compute_times.other_names import COMPUTE_ALIASES
 
-Draw = Callable[[float, float], float]
+DurationSampler = Callable[[float, float], float]
 """`(now, load)` -> the duration [s] of a computation that starts at `now` [s] and covers `load` batches."""
 
 MAX_ROWS: Final = 10**12
 
 
-class Machine(Protocol):
+class MachineProbe(Protocol):
     """The measurements of the task and of the local machine that a compute-time model may request."""
 
     def flops(self) -> float:
@@ -56,9 +56,9 @@ class ComputeTime:
             that are proportional to the load and depend on nothing else.
     """
 
-    start: Callable[[int, np.random.Generator], Draw]
+    start: Callable[[int, np.random.Generator], DurationSampler]
     mean: float
-    resolve: Callable[[Machine], float] | None = None
+    resolve: Callable[[MachineProbe], float] | None = None
     ranks: tuple[int, ...] = ()
     load: Callable[[], object] = lambda: None
     rows: int | None = None
@@ -89,22 +89,22 @@ def proportional(sample: Callable[[np.random.Generator], float], mean: float) ->
         mean: the mean of that time [s].
     """
 
-    def start(_rank: int, rng: np.random.Generator) -> Draw:
+    def start(_rank: int, rng: np.random.Generator) -> DurationSampler:
         return lambda _now, load: sample(rng) * load
 
     return ComputeTime(start, mean)
 
 
-def unknown(resolve: Callable[[Machine], float]) -> ComputeTime:
+def resolved_before_run(resolve: Callable[[MachineProbe], float]) -> ComputeTime:
     """Return a model that is resolved to a constant before the run."""
 
-    def start(rank: int, _rng: np.random.Generator) -> Draw:
+    def start(rank: int, _rng: np.random.Generator) -> DurationSampler:
         raise AssertionError(f"rank {rank}: the compute time was not resolved before the run")
 
     return ComputeTime(start, math.nan, resolve)
 
 
-def for_rows(model: ComputeTime, rows: Annotated[int, Field(ge=1, le=MAX_ROWS)] | None = None) -> ComputeTime:
+def with_batch_size(model: ComputeTime, rows: Annotated[int, Field(ge=1, le=MAX_ROWS)] | None = None) -> ComputeTime:
     """Set the batch size that a model's times refer to.
 
     Args:
@@ -115,5 +115,5 @@ def for_rows(model: ComputeTime, rows: Annotated[int, Field(ge=1, le=MAX_ROWS)] 
     return model if rows is None else replace(model, rows=rows)
 
 
-compute_times = Family("compute model", product=ComputeTime, finish=for_rows, names=NAMES)
+compute_times = PartRegistry("compute model", product=ComputeTime, finish=with_batch_size, names=COMPUTE_ALIASES)
 register_compute_time = compute_times.register

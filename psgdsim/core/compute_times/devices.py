@@ -9,7 +9,9 @@ from pydantic import Field
 from psgdsim.base.settings import Section
 from psgdsim.base.units import Duration, FlopRate, Size, Throughput
 
-Device = Literal["t4", "v100", "l4", "rtx4090", "a100", "l40s", "h100", "h200", "b200", "mi300x", "tpu_v4", "tpu_v5e"]
+DeviceName = Literal[
+    "t4", "v100", "l4", "rtx4090", "a100", "l40s", "h100", "h200", "b200", "mi300x", "tpu_v4", "tpu_v5e"
+]
 
 
 class DataSheet(NamedTuple):
@@ -30,7 +32,7 @@ class DataSheet(NamedTuple):
     utilisation: float
 
 
-DATA_SHEETS: Final[dict[Device, DataSheet]] = {
+DATA_SHEETS: Final[dict[DeviceName, DataSheet]] = {
     "t4": DataSheet(65e12, 320e9, 16e9, 16e9, 0.4),
     "v100": DataSheet(125e12, 900e9, 32e9, 150e9, 0.3),
     "l4": DataSheet(121e12, 300e9, 24e9, 32e9, 0.4),

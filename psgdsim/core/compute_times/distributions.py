@@ -8,21 +8,21 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import np
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.settings import Positive
 from psgdsim.base.units import Duration
 from psgdsim.core.compute_times.base import ComputeTime, proportional, register_compute_time
 from psgdsim.core.compute_times.devices import Accelerator
-from psgdsim.core.compute_times.other_names import one_time
+from psgdsim.core.compute_times.other_names import require_single_time
 
 
-def _drawn(sample: Callable[[np.random.Generator, int | None], Any], mean: float) -> ComputeTime:
+def _model_from_sampler(sample: Callable[[np.random.Generator, int | None], Any], mean: float) -> ComputeTime:
     """Return a model whose times `sample` draws with numpy's `size`: one for None, or an array."""
     return replace(proportional(lambda rng: float(sample(rng, None)), mean), sample_many=sample)
 
 
 @register_compute_time("constant")
-@also_called("fixed deterministic", {"time": one_time})
+@also_called("fixed deterministic", {"time": require_single_time})
 def constant(time: Duration, device: Accelerator | None = None) -> ComputeTime:
     """Take the same time in every step.
 
@@ -35,20 +35,23 @@ def constant(time: Duration, device: Accelerator | None = None) -> ComputeTime:
 
 
 @register_compute_time("exponential")
-@also_called(keys={"rate lambda": Differs("give the mean, 1 / rate, with its unit", "mean: 10 ms")})
+@also_called(keys={"rate lambda": RejectedAlias("give the mean, 1 / rate, with its unit", "mean: 10 ms")})
 def exponential(mean: Duration) -> ComputeTime:
     """Draw from an exponential distribution (Dutta et al., AISTATS 2018, arXiv 1803.01113).
 
     Args:
         mean: mean time.
     """
-    return _drawn(lambda rng, size: rng.exponential(mean, size), mean)
+    return _model_from_sampler(lambda rng, size: rng.exponential(mean, size), mean)
 
 
 @register_compute_time("shifted_exponential")
 @also_called(
     "shifted_exp",
-    {"scale": "mean", "rate lambda": Differs("give the mean of the tail, 1 / rate, with its unit", "mean: 10 ms")},
+    {
+        "scale": "mean",
+        "rate lambda": RejectedAlias("give the mean of the tail, 1 / rate, with its unit", "mean: 10 ms"),
+    },
 )
 def shifted_exponential(shift: Duration, mean: Duration) -> ComputeTime:
     """Draw a minimum time plus an exponential tail (Lee et al., IEEE T-IT 2018, arXiv 1512.02673).
@@ -57,7 +60,7 @@ def shifted_exponential(shift: Duration, mean: Duration) -> ComputeTime:
         shift: minimum time.
         mean: mean of the tail.
     """
-    return _drawn(lambda rng, size: shift + rng.exponential(mean, size), shift + mean)
+    return _model_from_sampler(lambda rng, size: shift + rng.exponential(mean, size), shift + mean)
 
 
 @register_compute_time("load_scaled_shifted_exponential")
@@ -74,7 +77,7 @@ def load_scaled_shifted_exponential(time: Duration, straggling: Positive) -> Com
         straggling: minimum time divided by the mean of the tail; usually 0.5 to 2, smaller for a heavier tail.
     """
     tail = time / straggling
-    return _drawn(lambda rng, size: time + rng.exponential(tail, size), time + tail)
+    return _model_from_sampler(lambda rng, size: time + rng.exponential(tail, size), time + tail)
 
 
 @register_compute_time("pareto")
@@ -87,12 +90,14 @@ def pareto(scale: Duration, shape: Positive) -> ComputeTime:
         shape: exponent of the tail; up to 1 the mean is infinite, up to 2 the variance is.
     """
     mean = shape * scale / (shape - 1) if shape > 1 else math.inf
-    return _drawn(lambda rng, size: scale * (1.0 + rng.pareto(shape, size)), mean)
+    return _model_from_sampler(lambda rng, size: scale * (1.0 + rng.pareto(shape, size)), mean)
 
 
 @register_compute_time("lognormal")
 @also_called(
-    keys={"mean mu time": Differs("it takes the median, which is the mean times exp(-sigma^2 / 2)", "median: 10 ms")}
+    keys={
+        "mean mu time": RejectedAlias("it takes the median, which is the mean times exp(-sigma^2 / 2)", "median: 10 ms")
+    }
 )
 def lognormal(median: Duration, sigma: Positive, overhead: Duration | None = None) -> ComputeTime:
     """Draw from a log-normal distribution, median * exp(sigma * Z) with Z standard normal.

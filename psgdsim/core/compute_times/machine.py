@@ -10,15 +10,15 @@ from pydantic import Field
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import Share
 from psgdsim.base.units import Duration, FlopRate, Size, Throughput
-from psgdsim.core.compute_times.base import MAX_ROWS, ComputeTime, register_compute_time, unknown
-from psgdsim.core.compute_times.devices import DATA_SHEETS, FLOPS_PER_BYTE, LAUNCH_TIME, Accelerator, Device
+from psgdsim.core.compute_times.base import MAX_ROWS, ComputeTime, register_compute_time, resolved_before_run
+from psgdsim.core.compute_times.devices import DATA_SHEETS, FLOPS_PER_BYTE, LAUNCH_TIME, Accelerator, DeviceName
 
 
 @register_compute_time("flops")
 @also_called("gpu", {"gpu": "device", "mfu utilization": "utilisation"})
 def flops(
     rate: Annotated[FlopRate, Field(gt=0)] | None = None,
-    device: Device | None = None,
+    device: DeviceName | None = None,
     utilisation: Share | None = None,
     tokens: Annotated[int, Field(ge=1, le=MAX_ROWS)] | None = None,
     *,
@@ -69,7 +69,7 @@ def flops(
         memory=memory or (sheet.memory if sheet else None),
         launch_time=launch_time,
     )
-    model = unknown(lambda machine: machine.flops() / speed)
+    model = resolved_before_run(lambda machine: machine.flops() / speed)
     return replace(model, flop_rate=speed, tokens=tokens, context=context, device=accelerator)
 
 
@@ -82,4 +82,4 @@ def measured(repeats: Annotated[int, Field(ge=1, le=10_000)] = 10) -> ComputeTim
     Args:
         repeats: number of measurements, after one that compiles and does not count.
     """
-    return unknown(lambda machine: machine.seconds(repeats))
+    return resolved_before_run(lambda machine: machine.seconds(repeats))

@@ -13,11 +13,11 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.errors import ScenarioError, format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.tables.schema import Column, read_table
+from psgdsim.base.tables.schema import ColumnSpec, read_table
 from psgdsim.base.units import TIME, Duration, horizon, since
-from psgdsim.core.compute_times.base import ComputeTime, Draw, register_compute_time
+from psgdsim.core.compute_times.base import ComputeTime, DurationSampler, register_compute_time
 
 MAX_NBYTES: Final = 2**26
 MAX_ROWS: Final = 1_000_000
@@ -25,7 +25,7 @@ MAX_WORKER: Final = 99_999
 
 
 @dataclass
-class Factors:
+class SlowdownTrace:
     """The factors of one worker: `values[i]` holds from `times[i]` [s] until `times[i + 1]`.
 
     The sequence repeats every `repeat` seconds.
@@ -35,7 +35,7 @@ class Factors:
     values: list[float] = field(default_factory=list)
     repeat: float = math.inf
 
-    def at(self, time: float) -> float:
+    def factor_at(self, time: float) -> float:
         """Return the factor that holds at a time; 1 before the first."""
         if not self.times or horizon(time) < self.times[0]:
             return 1.0
@@ -64,20 +64,20 @@ def trace_file(
     """
 
     @functools.cache
-    def load_factors() -> dict[int, Factors]:
+    def load_factors() -> dict[int, SlowdownTrace]:
         workers = read_factors(Path(path))
         begin = min(factors.times[0] for factors in workers.values()) if from_first_row and workers else 0.0
         for factors in workers.values():
-            factors.times = [since(begin, each) for each in factors.times]
+            factors.times = [since(begin, timestamp) for timestamp in factors.times]
             if repeat is not None:
                 factors.repeat = repeat
             if factors.times[-1] >= factors.repeat:
                 raise ScenarioError(f"compute.repeat: expected more than {factors.times[-1]:g} s, the time of a line")
         return workers
 
-    def start(rank: int, _rng: np.random.Generator) -> Draw:
-        factors = load_factors().get(rank, Factors())
-        return lambda now, load: time * factors.at(now) * load
+    def start(rank: int, _rng: np.random.Generator) -> DurationSampler:
+        factors = load_factors().get(rank, SlowdownTrace())
+        return lambda now, load: time * factors.factor_at(now) * load
 
     def begin(num_ranks: int) -> float:
         return min((factors.times[0] for rank, factors in load_factors().items() if rank < num_ranks), default=math.inf)
@@ -85,16 +85,16 @@ def trace_file(
     return ComputeTime(start, math.nan if time else 0.0, load=load_factors, begin=begin)
 
 
-def read_factors(path: Path) -> dict[int, Factors]:
+def read_factors(path: Path) -> dict[int, SlowdownTrace]:
     """Return the factors by worker in a table of at most 64 MiB, as `trace_file` describes it.
 
     Raises:
         ScenarioError: the file cannot be read, is too large, or has a line that is not valid; the message says which.
     """
-    workers: dict[int, Factors] = {}
+    workers: dict[int, SlowdownTrace] = {}
     try:
         for line, (time, worker, factor) in read_table(path, _COLUMNS, MAX_NBYTES, MAX_ROWS):
-            factors = workers.setdefault(worker, Factors())
+            factors = workers.setdefault(worker, SlowdownTrace())
             if factors.times and time <= factors.times[-1]:
                 before = f"{factors.times[-1]:g}, the time of worker {worker} before"
                 raise ValueError(f"{path}:{line}: t: expected more than {before}; got {time:g}")
@@ -105,23 +105,25 @@ def read_factors(path: Path) -> dict[int, Factors]:
     return workers
 
 
-def _worker(text: str) -> int:
-    return int(_number(text, f"a rank, 0 to {MAX_WORKER}", lambda rank: rank.is_integer() and 0 <= rank <= MAX_WORKER))
+def _parse_worker(text: str) -> int:
+    return int(
+        _parse_number(text, f"a rank, 0 to {MAX_WORKER}", lambda rank: rank.is_integer() and 0 <= rank <= MAX_WORKER)
+    )
 
 
-def _factor(text: str) -> float:
-    return _number(text, "a number more than 0", lambda factor: 0 < factor < math.inf)
+def _parse_factor(text: str) -> float:
+    return _parse_number(text, "a number more than 0", lambda factor: 0 < factor < math.inf)
 
 
-def _number(text: str, expected: str, is_valid: Callable[[float], bool]) -> float:
+def _parse_number(text: str, expected: str, is_valid: Callable[[float], bool]) -> float:
     with contextlib.suppress(ValueError):
         if is_valid(value := float(text)):
             return value
-    raise ValueError(f"expected {expected}; got {shown(text)}")
+    raise ValueError(f"expected {expected}; got {format_value(text)}")
 
 
 _COLUMNS: Final = (
-    Column("t", TIME.parse, ("time",), unit="s"),
-    Column("worker", _worker, ("rank",)),
-    Column("factor", _factor, ("slowdown",)),
+    ColumnSpec("t", TIME.parse, ("time",), unit="s"),
+    ColumnSpec("worker", _parse_worker, ("rank",)),
+    ColumnSpec("factor", _parse_factor, ("slowdown",)),
 )

@@ -10,7 +10,7 @@ from pydantic import Field
 from psgdsim.base.lazy import np
 from psgdsim.base.settings import Probability, Rank, Share
 from psgdsim.base.units import Duration
-from psgdsim.core.compute_times.base import ComputeTime, Draw, register_compute_time
+from psgdsim.core.compute_times.base import ComputeTime, DurationSampler, register_compute_time
 
 
 @register_compute_time("bernoulli_slowdown")
@@ -26,7 +26,7 @@ def bernoulli_slowdown(time: Duration, delay: Duration, probability: Probability
         probability: probability of a delay.
     """
 
-    def start(_rank: int, rng: np.random.Generator) -> Draw:
+    def start(_rank: int, rng: np.random.Generator) -> DurationSampler:
         return lambda _now, load: time * load + (delay if rng.random() < probability else 0.0)
 
     return ComputeTime(start, time + probability * delay)
@@ -50,7 +50,7 @@ def fixed_slow_set(
     """
     slow = frozenset(ranks)
 
-    def start(rank: int, _rng: np.random.Generator) -> Draw:
+    def start(rank: int, _rng: np.random.Generator) -> DurationSampler:
         extra = delay if rank in slow else 0.0
         return lambda _now, load: time * load + extra
 
@@ -72,7 +72,7 @@ def markov(fast: Duration, slow: Duration, to_slow: Share, to_fast: Share) -> Co
     """
     slow_share = to_slow / (to_slow + to_fast)
 
-    def start(_rank: int, rng: np.random.Generator) -> Draw:
+    def start(_rank: int, rng: np.random.Generator) -> DurationSampler:
         is_slow = bool(rng.random() < slow_share)
 
         def draw(_now: float, load: float) -> float:

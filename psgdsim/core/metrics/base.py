@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.types import Params
 from psgdsim.core.metrics.positive import PositiveClass
 from psgdsim.data.base import Dataset
@@ -17,22 +17,34 @@ from psgdsim.models.base import Model
 
 Goal = Literal["max", "min"]
 
-Row = dict[str, Any]
-"""The result of evaluating one model: a number or None for each metric, and possibly `WORKERS` and `PROBLEM`."""
+EvaluationRow = dict[str, Any]
+"""The result of evaluating one model: a number or None for each metric, and possibly `WORKERS_KEY` and `ERROR_KEY`."""
 
-WORKERS: Final = "workers"
+WORKERS_KEY: Final = "workers"
 """The key of a row's values per worker: for `samples` and each metric, a list with one entry per worker."""
 
-PROBLEM: Final = "problem"
+ERROR_KEY: Final = "problem"
 """The key of a row's error message, if a metric has failed."""
 
-GOALS: Final[Mapping[str, Goal]] = {"train_loss": "min", "test_loss": "min", "test_accuracy": "max"}
+STANDARD_GOALS: Final[Mapping[str, Goal]] = {"train_loss": "min", "test_loss": "min", "test_accuracy": "max"}
 """The metrics that every evaluation reports."""
 
-_NO_METRICS: Final = frozenset({"time", "step", "model", WORKERS, PROBLEM})
+_NON_METRIC_KEYS: Final = frozenset({"time", "step", "model", WORKERS_KEY, ERROR_KEY})
 
-RESERVED: Final = frozenset(
-    {*GOALS, *_NO_METRICS, "worker", "samples", "loss", "bytes", "staleness", "time_s", "wall_s", "steps", "nbytes"}
+RESERVED_NAMES: Final = frozenset(
+    {
+        *STANDARD_GOALS,
+        *_NON_METRIC_KEYS,
+        "worker",
+        "samples",
+        "loss",
+        "bytes",
+        "staleness",
+        "time_s",
+        "wall_s",
+        "steps",
+        "nbytes",
+    }
     | {"status", "error", "folder", "ended_by", "seed", "name", "test_perplexity"}
 )
 """Names that tables and trackers use for other columns."""
@@ -107,7 +119,7 @@ class Metric:
             raise ValueError(f"name: expected snake_case, such as 'weighted_f1'; got {self.name!r}")
 
 
-def _named(metric: Metric, name: str | None = None) -> Metric:
+def _rename_metric(metric: Metric, name: str | None = None) -> Metric:
     """Rename a metric.
 
     Args:
@@ -117,16 +129,16 @@ def _named(metric: Metric, name: str | None = None) -> Metric:
     return metric if name is None else replace(metric, name=name)
 
 
-metrics = Family("metric", product=Metric, finish=_named)
+metrics = PartRegistry("metric", product=Metric, finish=_rename_metric)
 register_metric = metrics.register
 
 
-def values_of(row: Mapping[str, Any]) -> dict[str, Any]:
+def metric_values(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the metrics of an evaluation's row."""
-    return {name: value for name, value in row.items() if name not in _NO_METRICS}
+    return {name: value for name, value in row.items() if name not in _NON_METRIC_KEYS}
 
 
-class Criterion(NamedTuple):
+class MetricCriterion(NamedTuple):
     """A column of evaluations by which models are judged."""
 
     metric: str
@@ -143,7 +155,7 @@ class Criterion(NamedTuple):
         return max((row.get(self.metric) for row in rows), key=self.merit, default=None)
 
 
-class Best(NamedTuple):
+class BestEvaluation(NamedTuple):
     """The best model of one evaluation, by a metric."""
 
     metric: str
@@ -153,12 +165,12 @@ class Best(NamedTuple):
     model: int
 
     @classmethod
-    def of(cls, criterion: Criterion, step: int, rows: Sequence[Row]) -> Best | None:
+    def from_rows(cls, criterion: MetricCriterion, step: int, rows: Sequence[EvaluationRow]) -> BestEvaluation | None:
         """Return the best of the models in an evaluation's rows; None if none has a finite value."""
         values, value = [row.get(criterion.metric) for row in rows], criterion.best(rows)
         return cls(*criterion, value, step, values.index(value)) if value is not None and math.isfinite(value) else None
 
-    def beats(self, other: Best | None) -> bool:
+    def beats(self, other: BestEvaluation | None) -> bool:
         """Whether this model is better than another one; of two equally good ones, the earlier is better."""
-        merit = Criterion(self.metric, self.goal).merit
+        merit = MetricCriterion(self.metric, self.goal).merit
         return other is None or (merit(self.value), -self.step) > (merit(other.value), -other.step)

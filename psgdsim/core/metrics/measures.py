@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, shown, told
+from psgdsim.base.errors import PsgdsimError, format_error, format_value
 from psgdsim.base.lazy import np
-from psgdsim.core.metrics.base import GOALS, WORKERS, Goal, Metric, Row
-from psgdsim.core.metrics.workers import SUFFIXES, statistics
-from psgdsim.core.privacy import EPSILON, Accountant
+from psgdsim.core.metrics.base import STANDARD_GOALS, WORKERS_KEY, EvaluationRow, Goal, Metric
+from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES, worker_statistics
+from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant
 from psgdsim.data.base import Dataset
 
 
@@ -21,27 +21,29 @@ class MetricFailed(PsgdsimError):
 
 
 @contextmanager
-def blamed(name: str) -> Iterator[None]:
+def wrap_metric_errors(name: str) -> Iterator[None]:
     """Report any error in a block as a failure of a metric."""
     try:
         yield
     except Exception as error:  # user code can raise anything
-        raise MetricFailed(f"metric {name!r} failed: {told(error)}") from error
+        raise MetricFailed(f"metric {name!r} failed: {format_error(error)}") from error
 
 
-class Predictions(NamedTuple):
+class SamplePredictions(NamedTuple):
     """The targets of test samples, and the outputs that each metric needs, one row per sample."""
 
     targets: np.ndarray
     columns: Mapping[str, np.ndarray]
 
-    def of(self, places: np.ndarray) -> Predictions:
+    def select(self, indices: np.ndarray) -> SamplePredictions:
         """Return the predictions of the samples at the given indices."""
-        return Predictions(self.targets[places], {name: column[places] for name, column in self.columns.items()})
+        return SamplePredictions(
+            self.targets[indices], {name: column[indices] for name, column in self.columns.items()}
+        )
 
 
 @dataclass(frozen=True)
-class Measures:
+class MetricSet:
     """The values that an evaluation reports besides loss and accuracy.
 
     Args:
@@ -49,7 +51,7 @@ class Measures:
         of_workers: the columns that are also computed for each worker; empty without `evaluate.per_worker`.
         test_shards: the ids of each worker's test samples, for these columns.
         needs_replicas: whether workers have different models, and an evaluation needs all of them.
-        of_loss: the columns of the further values of a model's `OwnLoss`, each with its goal.
+        of_loss: the columns of the further values of a model's `UserLoss`, each with its goal.
         is_private: whether the strategy declares a privacy budget.
         accountant: its accountant, which gives the column `epsilon`.
     """
@@ -60,63 +62,73 @@ class Measures:
     needs_replicas: bool = False
     of_loss: Mapping[str, Goal] = field(default_factory=dict)
     is_private: bool = False
-    accountant: Accountant | None = None
+    accountant: PrivacyAccountant | None = None
 
     @property
     def goals(self) -> dict[str, Goal]:
         """The additional columns of an evaluation, each with its goal."""
-        own = {**self.of_loss, **{name: metric.goal for name, metric in self.metrics.items()}}
+        goals = {**self.of_loss, **{name: metric.goal for name, metric in self.metrics.items()}}
         if self.is_private:
-            own[EPSILON] = "min"
-        return own | {name + suffix: {**GOALS, **own}[name] for name in self.of_workers for suffix in SUFFIXES}
+            goals[EPSILON_COLUMN] = "min"
+        return goals | {
+            name + suffix: {**STANDARD_GOALS, **goals}[name]
+            for name in self.of_workers
+            for suffix in STATISTIC_SUFFIXES
+        }
 
-    def after(self, step: int, rows: Sequence[Row]) -> list[Row]:
+    def after(self, step: int, rows: Sequence[EvaluationRow]) -> list[EvaluationRow]:
         """Return the rows of an evaluation with the columns that depend only on its step."""
-        return [row | ({} if self.accountant is None else {EPSILON: self.accountant.epsilon(step)}) for row in rows]
+        return [
+            row | ({} if self.accountant is None else {EPSILON_COLUMN: self.accountant.epsilon(step)}) for row in rows
+        ]
 
-    def for_data(self, dataset: Dataset) -> Measures:
+    def for_data(self, dataset: Dataset) -> MetricSet:
         """Return the measures with each metric's `for_data` applied; a `ValueError` says what does not fit."""
-        fitted = {name: each.for_data(dataset) for name, each in self.metrics.items() if each.for_data}
+        fitted = {name: metric.for_data(dataset) for name, metric in self.metrics.items() if metric.for_data}
         return replace(self, metrics={**self.metrics, **fitted})
 
     @property
     def positive_classes(self) -> dict[str, str]:
         """The name of the positive class of each metric that has one."""
-        return {name: each.positive.name for name, each in self.metrics.items() if each.positive}
+        return {name: metric.positive.name for name, metric in self.metrics.items() if metric.positive}
 
     def lines(self) -> Iterator[str]:
         """Yield the lines to print before the first step."""
         for name, metric in self.metrics.items():
             if (positive := metric.positive) is not None:
                 guess = f", {positive.reason}; the metric's key `positive` chooses another" if positive.reason else ""
-                yield f"{name}: the positive class is {shown(positive.name)}{guess}"
+                yield f"{name}: the positive class is {format_value(positive.name)}{guess}"
 
     def reduce(self, outputs: np.ndarray, targets: np.ndarray) -> dict[str, np.ndarray]:
         """Return each scored metric's values for a batch: the result of `per_sample`, or the outputs."""
-        kept = {}
+        columns = {}
         for name, metric in self.metrics.items():
             if metric.score is not None:
-                with blamed(name):
-                    kept[name] = np.asarray(metric.per_sample(outputs, targets)) if metric.per_sample else outputs
-                    if kept[name].shape[:1] != targets.shape[:1]:
-                        raise ValueError(f"expected {len(targets)} rows from per_sample; got shape {kept[name].shape}")
-        return kept
+                with wrap_metric_errors(name):
+                    columns[name] = np.asarray(metric.per_sample(outputs, targets)) if metric.per_sample else outputs
+                    if columns[name].shape[:1] != targets.shape[:1]:
+                        raise ValueError(
+                            f"expected {len(targets)} rows from per_sample; got shape {columns[name].shape}"
+                        )
+        return columns
 
-    def score(self, name: str, found: Predictions) -> float:
+    def score(self, name: str, found: SamplePredictions) -> float:
         """Return the value of a metric, or of `test_loss` or `test_accuracy`."""
         score: Any = self.metrics[name].score if name in self.metrics else lambda values, _: values.mean(dtype=float)
-        with blamed(name):
+        with wrap_metric_errors(name):
             return float(score(found.columns[name], found.targets))
 
-    def score_workers(self, shares: Sequence[Predictions | None]) -> Row:
+    def score_workers(self, shares: Sequence[SamplePredictions | None]) -> EvaluationRow:
         """Return the statistics over the workers, and their values; a worker without predictions has none."""
         table = {name: [self._score_worker(name, share) for share in shares] for name in self.of_workers}
-        row: Row = {}
+        row: EvaluationRow = {}
         for name, values in table.items():
-            row |= statistics(name, self.goals[name + SUFFIXES[0]], values)
-        return row | {WORKERS: {"samples": [0 if share is None else len(share.targets) for share in shares], **table}}
+            row |= worker_statistics(name, self.goals[name + STATISTIC_SUFFIXES[0]], values)
+        return row | {
+            WORKERS_KEY: {"samples": [0 if share is None else len(share.targets) for share in shares], **table}
+        }
 
-    def _score_worker(self, name: str, share: Predictions | None) -> float | None:
+    def _score_worker(self, name: str, share: SamplePredictions | None) -> float | None:
         try:
             value = math.nan if share is None else self.score(name, share)
         except MetricFailed as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from psgdsim.base.errors import listed, shown
+from psgdsim.base.errors import format_list, format_value
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset
 
@@ -23,40 +23,40 @@ class PositiveClass(NamedTuple):
     reason: str = ""
 
 
-def positive_class(dataset: Dataset, given: ClassName | None, *, may_guess: bool = True) -> PositiveClass | None:
+def positive_class(dataset: Dataset, label: ClassName | None, *, may_guess: bool = True) -> PositiveClass | None:
     """Return the positive class; None if none is given and the data has more than two.
 
     Raises:
         ValueError: the data has no such class.
     """
     names = dataset.class_names or [str(number) for number in range(max(2, dataset.num_outputs))]
-    if given is not None:
-        number = _number_of(given, names)
+    if label is not None:
+        number = _class_index(label, names)
         return PositiveClass(number, names[number])
     if len(names) != 2:
         return None
     if not may_guess:
         return PositiveClass(1, names[1])
     for number in (1, 0):
-        if _meaning(names[number].lower()) in _AFFIRMATIVE:
+        if _normalize_label(names[number].lower()) in _AFFIRMATIVE:
             return PositiveClass(number, names[number], "by its name")
     # Both splits count, so that the choice does not depend on how the samples are split.
-    targets = np.concatenate([np.ravel(each[:]) for each in (dataset.train_targets, dataset.test_targets)])
+    targets = np.concatenate([np.ravel(split[:]) for split in (dataset.train_targets, dataset.test_targets)])
     first, second = ((targets == number).sum() for number in (0, 1))
     number = int(second <= first)
     return PositiveClass(number, names[number], "the second one" if first == second else "the rarer one")
 
 
-def _number_of(given: ClassName, names: Sequence[str]) -> int:
-    if str(given) in names:
-        return names.index(str(given))
-    alike = [number for number, name in enumerate(names) if _meaning(name) == _meaning(str(given))]
-    if len(alike) != 1:
-        raise ValueError(f"positive: expected one of the classes {listed(names)}; got {shown(str(given))}")
-    return alike[0]
+def _class_index(label: ClassName, names: Sequence[str]) -> int:
+    if str(label) in names:
+        return names.index(str(label))
+    matches = [number for number, name in enumerate(names) if _normalize_label(name) == _normalize_label(str(label))]
+    if len(matches) != 1:
+        raise ValueError(f"positive: expected one of the classes {format_list(names)}; got {format_value(str(label))}")
+    return matches[0]
 
 
-def _meaning(name: str) -> float | str:
+def _normalize_label(name: str) -> float | str:
     """Return equal values for `1`, `+1.0` and `TRUE`: YAML and the readers of tables do not keep the spelling."""
     try:
         return float({"true": "1", "false": "0"}.get(name.lower(), name))

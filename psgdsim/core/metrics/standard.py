@@ -10,7 +10,7 @@ from typing import Literal
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import Count
-from psgdsim.compat.keys import OldFlag
+from psgdsim.compat.keys import LegacyFlag
 from psgdsim.core.metrics.base import Metric, ModelView, register_metric
 from psgdsim.core.metrics.positive import ClassName, positive_class
 from psgdsim.data.base import Dataset
@@ -25,12 +25,14 @@ def _logits(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
     return np.stack([np.zeros_like(scores), scores], axis=-1)
 
 
-def _with_positive(make: Callable[[int | None], Metric], given: ClassName | None, *, may_guess: bool = True) -> Metric:
+def _with_positive_class(
+    make: Callable[[int | None], Metric], label: ClassName | None, *, may_guess: bool = True
+) -> Metric:
     """Return a metric that becomes `make(number of the positive class)` once the data is known."""
 
     def for_data(dataset: Dataset) -> Metric:
-        found = positive_class(dataset, given, may_guess=may_guess)
-        return replace(make(None if found is None else found.number), positive=found)
+        positive = positive_class(dataset, label, may_guess=may_guess)
+        return replace(make(None if positive is None else positive.number), positive=positive)
 
     return replace(make(None), for_data=for_data)
 
@@ -41,7 +43,7 @@ def f1(
     average: Literal["auto", "macro", "weighted"] = "auto",
     positive: ClassName | None = None,
     *,
-    guess_positive: OldFlag = True,
+    guess_positive: LegacyFlag = True,
 ) -> Metric:
     """Report the F1 score on the test samples: the harmonic mean of precision and recall.
 
@@ -58,13 +60,13 @@ def f1(
         guess_positive: `false` makes a null `positive` the second of two classes.
     """
     if average == "auto":
-        return _with_positive(lambda number: _f1(average, number), positive, may_guess=guess_positive)
+        return _with_positive_class(lambda number: _f1_metric(average, number), positive, may_guess=guess_positive)
     if positive is not None:
         raise ValueError(f"positive: expected none with average: {average}, which scores all classes; got {positive!r}")
-    return _f1(average, None)
+    return _f1_metric(average, None)
 
 
-def _f1(average: str, positive: int | None) -> Metric:
+def _f1_metric(average: str, positive: int | None) -> Metric:
     scored = 1 if positive is None else positive
 
     def predict(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
@@ -78,7 +80,7 @@ def _f1(average: str, positive: int | None) -> Metric:
         guesses, truths = predicted.ravel().astype(int), targets.ravel().astype(int)
         num = 1 + max(1, guesses.max(), truths.max())
         hits, guessed, true = (
-            np.bincount(each, minlength=num) for each in (truths[guesses == truths], guesses, truths)
+            np.bincount(labels, minlength=num) for labels in (truths[guesses == truths], guesses, truths)
         )
         counted = guessed + true > 0
         if predicted.dtype == bool:
@@ -104,26 +106,26 @@ def auc(positive: ClassName | None = None) -> Metric:
     Args:
         positive: the class to score against the rest, as in `f1`. With two classes, both have the same area.
     """
-    return _with_positive(_auc, positive)
+    return _with_positive_class(_auc_metric, positive)
 
 
-def _auc(positive: int | None) -> Metric:
+def _auc_metric(positive: int | None) -> Metric:
     def score(outputs: np.ndarray, targets: np.ndarray) -> float:
         logits, truths = _logits(outputs, targets).reshape(targets.size, -1).astype(float), targets.ravel()
         classes = np.unique(truths)
         if len(classes) < 2 or not np.isfinite(logits).all():
             return math.nan
         if logits.shape[1] == 2:
-            return _area(logits[:, 1] - logits[:, 0], truths == 1)
+            return _roc_area(logits[:, 1] - logits[:, 0], truths == 1)
         scores = logits - np.logaddexp.reduce(logits, axis=1, keepdims=True)
         scored = classes if positive is None else classes[classes == positive]
-        areas = [_area(scores[:, each], truths == each) for each in scored]
+        areas = [_roc_area(scores[:, label], truths == label) for label in scored]
         return math.fsum(areas) / len(areas) if areas else math.nan
 
     return Metric(score, needs_classes=True)
 
 
-def _area(scores: np.ndarray, is_positive: np.ndarray) -> float:
+def _roc_area(scores: np.ndarray, is_positive: np.ndarray) -> float:
     """Return the probability that a positive sample scores higher than a negative one; ties count half."""
     negatives, positives = np.sort(scores[~is_positive]), scores[is_positive]
     twice = sum(int(np.searchsorted(negatives, positives, side).sum()) for side in ("left", "right"))
@@ -144,8 +146,10 @@ def top_k_accuracy(k: Count = 5) -> Metric:
 
     def is_among(outputs: np.ndarray, targets: np.ndarray) -> np.ndarray:
         logits, classes = _logits(outputs, targets), targets[..., None]
-        own = np.take_along_axis(logits, classes, axis=-1)
-        is_ahead = np.where(np.arange(logits.shape[-1]) < classes, ~(logits < own), ~(logits <= own))  # also if NaN
+        target = np.take_along_axis(logits, classes, axis=-1)
+        is_ahead = np.where(
+            np.arange(logits.shape[-1]) < classes, ~(logits < target), ~(logits <= target)
+        )  # also if NaN
         return np.asarray(is_ahead.sum(axis=-1) < k)
 
     return Metric(lambda hits, _: hits.mean(), per_sample=is_among, name=f"top_{k}_accuracy", needs_classes=True)
@@ -176,7 +180,7 @@ def replica_distance() -> Metric:
     """
 
     def distance(view: ModelView) -> float:
-        trained = [split_state(each)[0] if view.model.has_shared_state else each for each in view.replicas]
+        trained = [split_state(params)[0] if view.model.has_shared_state else params for params in view.replicas]
         total = 0.0
         for leaves in zip(*map(jax.tree.leaves, trained), strict=True):
             mean = sum(np.asarray(leaf, float) for leaf in leaves) / len(leaves)

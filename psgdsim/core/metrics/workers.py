@@ -10,14 +10,14 @@ from psgdsim.base import rng
 from psgdsim.base.lazy import np
 from psgdsim.core.metrics.base import Goal
 from psgdsim.data.base import Dataset
-from psgdsim.data.blocks.partition import NUM_RANGES
+from psgdsim.data.blocks.partition import NUM_PSEUDO_CLASSES
 from psgdsim.data.blocks.stream_order import StreamDataset
 
-SUFFIXES: Final = ("_mean", "_worst_tenth")
+STATISTIC_SUFFIXES: Final = ("_mean", "_worst_tenth")
 """The suffixes of a metric's columns with statistics over the workers."""
 
 
-def deal_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed: int) -> list[np.ndarray]:
+def partition_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed: int) -> list[np.ndarray]:
     """Return the ids of each worker's test samples, given those of its training samples.
 
     A worker gets the same fraction of the test samples of each group, or else class, as it has of the training
@@ -30,16 +30,16 @@ def deal_test_samples(dataset: Dataset, shards: Sequence[np.ndarray], seed: int)
     held = train[np.concatenate(shards)]
     generator, owners = rng.stream(seed, "test partition"), np.zeros(len(test), int)
     shuffled = generator.permutation(len(test))
-    known = dict(_by_key(held, holders))
-    for stratum, ids in _by_key(test[shuffled], shuffled):
+    known = dict(_group_by_key(held, holders))
+    for stratum, ids in _group_by_key(test[shuffled], shuffled):
         pool = known.get(stratum, holders)
         # Evenly spaced picks among the training samples keep every share within one sample of its exact size.
         owners[ids] = pool[((np.arange(len(ids)) + generator.random()) * len(pool) / len(ids)).astype(int)]
-    dealt = dict(_by_key(owners, np.arange(len(test))))
+    dealt = dict(_group_by_key(owners, np.arange(len(test))))
     return [dealt.get(worker, np.zeros(0, int)) for worker in range(len(shards))]
 
 
-def _by_key(keys: np.ndarray, values: np.ndarray) -> list[tuple[int, np.ndarray]]:
+def _group_by_key(keys: np.ndarray, values: np.ndarray) -> list[tuple[int, np.ndarray]]:
     """Return each key with its values, in their order."""
     order = np.argsort(keys, kind="stable")
     distinct, starts = np.unique(keys[order], return_index=True)
@@ -55,19 +55,19 @@ def _strata(dataset: Dataset) -> tuple[np.ndarray, np.ndarray]:
     train, test = dataset.train_targets[:].reshape(-1), dataset.test_targets[:].reshape(-1)
     if train.dtype.kind in "iu":
         return train, test
-    edges = np.quantile(train, np.arange(1, NUM_RANGES) / NUM_RANGES)
+    edges = np.quantile(train, np.arange(1, NUM_PSEUDO_CLASSES) / NUM_PSEUDO_CLASSES)
     return np.searchsorted(edges, train), np.searchsorted(edges, test)
 
 
-def statistics(name: str, goal: Goal, values: Sequence[float | None]) -> dict[str, float | None]:
+def worker_statistics(name: str, goal: Goal, values: Sequence[float | None]) -> dict[str, float | None]:
     """Return the mean of a metric over the workers that have a value, and over the worst tenth of them, rounded up.
 
     Source: Li et al., "Fair Resource Allocation in Federated Learning", ICLR 2020, arXiv 1905.10497, table 1.
 
     Example:
-        >>> statistics("f1", "max", [0.5, None, 1.0])
+        >>> worker_statistics("f1", "max", [0.5, None, 1.0])
         {'f1_mean': 0.75, 'f1_worst_tenth': 0.5}
     """
     known = sorted((value for value in values if value is not None), reverse=goal == "min")
-    chosen = zip(SUFFIXES, (known, known[: math.ceil(len(known) / 10)]), strict=True)
-    return {name + suffix: sum(some) / len(some) if some else None for suffix, some in chosen}
+    chosen = zip(STATISTIC_SUFFIXES, (known, known[: math.ceil(len(known) / 10)]), strict=True)
+    return {name + suffix: sum(scores) / len(scores) if scores else None for suffix, scores in chosen}

@@ -11,7 +11,7 @@ from pydantic import Field
 from psgdsim.base import trees
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, jnp, optax
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.settings import Decay, NonNegative, Positive, Share
 from psgdsim.base.types import Params
 from psgdsim.core.optimizers.arrays import Arrays
@@ -19,18 +19,18 @@ from psgdsim.core.optimizers.base import (
     LearningRate,
     LearningRateSchedule,
     Optimizer,
-    chained,
     in_float32,
     register_optimizer,
+    with_clip_and_decay,
 )
-from psgdsim.models.tuning import matching
+from psgdsim.models.tuning import match_patterns
 
 
 @register_optimizer("adam")
 @also_called(
     keys={
-        "momentum": Differs("Adam's momentum is b1", "b1: $value"),
-        "params": Differs("write its keys directly beside `kind`; note that DeepSpeed's Adam is adamw here"),
+        "momentum": RejectedAlias("Adam's momentum is b1", "b1: $value"),
+        "params": RejectedAlias("write its keys directly beside `kind`; note that DeepSpeed's Adam is adamw here"),
     }
 )
 def adam(
@@ -56,7 +56,7 @@ def adam(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = chained(lambda _: optax.adam(1.0, b1=b1, b2=b2, eps=eps), clip_norm, weight_decay)
+    transform = with_clip_and_decay(lambda _: optax.adam(1.0, b1=b1, b2=b2, eps=eps), clip_norm, weight_decay)
     return Optimizer(learning_rate, in_float32(transform), schedule, is_like_adam=True)
 
 
@@ -92,20 +92,20 @@ def adamw(
     """
 
     def direction(arrays: Arrays) -> optax.GradientTransformation:
-        mask = partial(_decayed, no_decay) if no_decay else None
+        mask = partial(_decay_mask, no_decay) if no_decay else None
         return optax.chain(optax.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay, mask), optax.scale(-1.0))
 
-    transform = in_float32(chained(direction, clip_norm))
+    transform = in_float32(with_clip_and_decay(direction, clip_norm))
     return Optimizer(learning_rate, transform, schedule, is_structured=bool(no_decay), is_like_adam=True)
 
 
-def _decayed(no_decay: str | Sequence[str], params: Params) -> Any:
+def _decay_mask(no_decay: str | Sequence[str], params: Params) -> Any:
     """Return for each array whether it has weight decay."""
     if no_decay == "vectors":
         return jax.tree.map(lambda leaf: leaf.ndim > 1, params)
     names = [name for name, _ in trees.named_leaves(params)]
     try:
-        spared = matching("no_decay", no_decay, names)
+        spared = match_patterns("no_decay", no_decay, names)
     except ValueError as error:
         raise ScenarioError(f"optimizer adamw: {error}") from None
     return jax.tree.unflatten(jax.tree.structure(params), [name not in spared for name in names])
@@ -137,10 +137,10 @@ def lamb(
     """
 
     def direction(arrays: Arrays) -> optax.GradientTransformation:
-        of_adamw = optax.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay)
-        return optax.chain(*of_adamw, optax.scale_by_trust_ratio(), optax.scale(-1.0))
+        adamw_steps = optax.scale_by_adam(b1, b2, eps), arrays.decay(weight_decay)
+        return optax.chain(*adamw_steps, optax.scale_by_trust_ratio(), optax.scale(-1.0))
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule, is_structured=True)
+    return Optimizer(learning_rate, in_float32(with_clip_and_decay(direction, clip_norm)), schedule, is_structured=True)
 
 
 @register_optimizer("adafactor")
@@ -179,7 +179,7 @@ def adafactor(
             optax.scale(-1.0),
         )
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule, is_structured=True)
+    return Optimizer(learning_rate, in_float32(with_clip_and_decay(direction, clip_norm)), schedule, is_structured=True)
 
 
 @register_optimizer("rmsprop", gives_way=True)
@@ -216,7 +216,7 @@ def rmsprop(
         scaled = (optax.scale_by_stddev if centered else optax.scale_by_rms)(alpha, eps, eps_in_sqrt=False)
         return optax.chain(scaled, optax.sgd(1.0, momentum=momentum or None))
 
-    transform = in_float32(chained(direction, clip_norm, weight_decay))
+    transform = in_float32(with_clip_and_decay(direction, clip_norm, weight_decay))
     return Optimizer(learning_rate, transform, schedule, is_like_adam=True)
 
 
@@ -254,7 +254,7 @@ def adagrad(
         sums = jax.tree.map(lambda s, g: s + g * g, sums, gradient)
         return jax.tree.map(lambda s, g: -g / (jnp.sqrt(s) + eps), sums, gradient), sums
 
-    transform = chained(lambda _: optax.GradientTransformation(init, update), clip_norm, weight_decay)
+    transform = with_clip_and_decay(lambda _: optax.GradientTransformation(init, update), clip_norm, weight_decay)
     return Optimizer(learning_rate, in_float32(transform), schedule)
 
 
@@ -283,7 +283,7 @@ def adadelta(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = chained(
+    transform = with_clip_and_decay(
         lambda _: optax.chain(optax.scale_by_adadelta(rho, eps), optax.scale(-1.0)), clip_norm, weight_decay
     )
     return Optimizer(learning_rate, in_float32(transform), schedule)

@@ -13,8 +13,8 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import optax
 from psgdsim.base.settings import NonNegative, Settings
-from psgdsim.base.types import Array, Descent, Params, PyTree
-from psgdsim.models.tuning import Patterns, is_match, matching
+from psgdsim.base.types import Array, Params, PyTree, SgdSettings
+from psgdsim.models.tuning import Patterns, is_match, match_patterns
 
 VECTORS: Final = "vectors"
 """Stands for all arrays with fewer than two axes."""
@@ -37,7 +37,7 @@ class Group(Settings):
 
     def has(self, name: str, leaf: Array) -> bool:
         """Return whether an array belongs to the group."""
-        return any(leaf.ndim < 2 if each == VECTORS else is_match(each, name) for each in self.params)
+        return any(leaf.ndim < 2 if pattern == VECTORS else is_match(pattern, name) for pattern in self.params)
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ class Arrays:
 
         masks = [] if mask is None else [mask]
         return optax.stateless(
-            lambda updates, params: trees.map_named(decayed, updates, params, *(each(params) for each in masks))
+            lambda updates, params: trees.map_named(decayed, updates, params, *(mask_fn(params) for mask_fn in masks))
         )
 
     def sets(self, setting: Setting) -> bool:
@@ -78,7 +78,7 @@ class Arrays:
     def value(self, setting: Setting, name: str, leaf: Array, default: float) -> float:
         """Return an array's setting: that of its first group that has one, or the default."""
         values = (getattr(group, setting) for group in self.groups if group.has(name, leaf))
-        return next((each for each in values if each is not None), default)
+        return next((value for value in values if value is not None), default)
 
     def at_rates(self, directions: PyTree, learning_rate: float) -> Any:
         """Scale the directions so that a step at the optimizer's learning rate has the rate of each group."""
@@ -94,7 +94,7 @@ class Arrays:
         names = [name for name, _ in trees.named_leaves(params)]
         for i, group in enumerate(self.groups):
             try:
-                matching(f"groups.{i}.params", [each for each in group.params if each != VECTORS], names)
+                match_patterns(f"groups.{i}.params", [pattern for pattern in group.params if pattern != VECTORS], names)
             except ValueError as error:
                 raise ScenarioError(f"optimizer: {error}") from None
 
@@ -109,7 +109,7 @@ class PerArray:
     """
 
     make: Callable[[Arrays], optax.GradientTransformation]
-    descent: Descent | None = None
+    descent: SgdSettings | None = None
 
     def __call__(self) -> optax.GradientTransformation:
         """Return the transformation for arrays with their outputs last, and without groups."""

@@ -13,9 +13,9 @@ from psgdsim.core.optimizers.arrays import Arrays
 from psgdsim.core.optimizers.base import (
     LearningRate,
     Optimizer,
-    chained,
     in_float32,
     register_optimizer,
+    with_clip_and_decay,
 )
 
 
@@ -52,16 +52,16 @@ def schedule_free(
 
     def direction(arrays: Arrays) -> optax.GradientTransformation:
         scaled = [optax.scale_by_rms(b2, eps, eps_in_sqrt=False, bias_correction=True)] if base == "adamw" else []
-        return optax.chain(*scaled, arrays.decay(weight_decay), _averaging(b1, max(1, warmup_steps)))
+        return optax.chain(*scaled, arrays.decay(weight_decay), _averaging_transform(b1, max(1, warmup_steps)))
 
     def to_average(opt_state: Any) -> Any:
-        averaging: _Averaging = opt_state[-1][-1]
+        averaging: _AveragingState = opt_state[-1][-1]
         return jax.tree.map(lambda lead: (b1 - 1) * lead, averaging.lead)
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), to_average=to_average)
+    return Optimizer(learning_rate, in_float32(with_clip_and_decay(direction, clip_norm)), to_average=to_average)
 
 
-class _Averaging(NamedTuple):
+class _AveragingState(NamedTuple):
     """The step count, the sum of the steps' weights, and z - x at learning rate 1."""
 
     step: Any
@@ -69,18 +69,20 @@ class _Averaging(NamedTuple):
     lead: Any
 
 
-def _averaging(b1: float, warmup_steps: int) -> optax.GradientTransformation:
+def _averaging_transform(b1: float, warmup_steps: int) -> optax.GradientTransformation:
     """Return the transformation from gradients to steps of y; optax's stores z, so it needs the learning rate."""
 
-    def init(params: Params) -> _Averaging:
-        return _Averaging(jnp.int32(0), jnp.float32(0), jax.tree.map(lambda p: jnp.zeros(p.shape, "float32"), params))
+    def init(params: Params) -> _AveragingState:
+        return _AveragingState(
+            jnp.int32(0), jnp.float32(0), jax.tree.map(lambda p: jnp.zeros(p.shape, "float32"), params)
+        )
 
-    def update(gradient: Params, state: _Averaging, _params: Params) -> tuple[Any, _Averaging]:
+    def update(gradient: Params, state: _AveragingState, _params: Params) -> tuple[Any, _AveragingState]:
         factor = jnp.minimum((state.step + 1) / warmup_steps, 1.0)
         weight = state.weight + factor**2
         share = factor**2 / weight
         ahead = jax.tree.map(lambda lead, g: lead - factor * g, state.lead, gradient)
         moves = jax.tree.map(lambda lead, g: b1 * share * lead - (1 - b1) * factor * g, ahead, gradient)
-        return moves, _Averaging(state.step + 1, weight, jax.tree.map(lambda lead: (1 - share) * lead, ahead))
+        return moves, _AveragingState(state.step + 1, weight, jax.tree.map(lambda lead: (1 - share) * lead, ahead))
 
     return optax.GradientTransformation(init, update)

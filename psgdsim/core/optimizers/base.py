@@ -15,10 +15,10 @@ from pydantic import Field
 
 from psgdsim.base.layout import Layout
 from psgdsim.base.lazy import jax, optax
-from psgdsim.base.registry import Family
-from psgdsim.base.types import Descent, Params, PyTree
+from psgdsim.base.registry import PartRegistry
+from psgdsim.base.types import Params, PyTree, SgdSettings
 from psgdsim.core.optimizers.arrays import Arrays, Group, PerArray
-from psgdsim.core.optimizers.other_names import OPTIMIZER_NAMES, SCHEDULE_NAMES
+from psgdsim.core.optimizers.other_names import OPTIMIZER_ALIASES, SCHEDULE_ALIASES
 
 LearningRate = Annotated[float, Field(gt=0)]
 
@@ -67,7 +67,7 @@ class Optimizer:
     clip_norm: float | None = None
 
     @property
-    def descent(self) -> Descent | None:
+    def descent(self) -> SgdSettings | None:
         """The settings if the optimizer is SGD alone, so that PyTorch can make its steps."""
         return None if self.groups else getattr(self.transform, "descent", None)
 
@@ -108,14 +108,16 @@ def with_groups(optimizer: Optimizer, groups: tuple[Group, ...] = ()) -> Optimiz
     return replace(optimizer, groups=tuple(groups), is_structured=True, to_average=at_rates)
 
 
-optimizers = Family("optimizer", product=Optimizer, finish=with_groups, names=OPTIMIZER_NAMES)
+optimizers = PartRegistry("optimizer", product=Optimizer, finish=with_groups, names=OPTIMIZER_ALIASES)
 register_optimizer = optimizers.register
 
-schedules = Family("schedule", product=LearningRateSchedule, names=SCHEDULE_NAMES)
+schedules = PartRegistry("schedule", product=LearningRateSchedule, names=SCHEDULE_ALIASES)
 register_schedule = schedules.register
 
 
-def chained(direction: Callable[[Arrays], Any], clip_norm: float | None, weight_decay: float | None = None) -> PerArray:
+def with_clip_and_decay(
+    direction: Callable[[Arrays], Any], clip_norm: float | None, weight_decay: float | None = None
+) -> PerArray:
     """Return a transformation that clips the gradient, adds the L2 term, and applies `direction` at rate 1.
 
     `weight_decay` is None if the direction has the weight decay.

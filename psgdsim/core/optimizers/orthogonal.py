@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 from pydantic import Field
 
 from psgdsim.base import trees
-from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.errors import ScenarioError, name_hint
 from psgdsim.base.layout import Layout, from_matrix, to_matrix
 from psgdsim.base.lazy import jax, jnp, optax
 from psgdsim.base.settings import Decay, NonNegative, Positive
@@ -21,15 +21,15 @@ from psgdsim.core.optimizers.base import (
     LearningRate,
     LearningRateSchedule,
     Optimizer,
-    chained,
     in_float32,
     register_optimizer,
+    with_clip_and_decay,
 )
 
 NEWTON_SCHULZ: Final = (3.4445, -4.7750, 2.0315)
 """An iteration of Muon turns each singular value s into a s + b s^3 + c s^5."""
 
-EMBEDDINGS: Final = ("tokens", "positions", "*[Ee]mbed*")
+EMBEDDING_PATTERNS: Final = ("tokens", "positions", "*[Ee]mbed*")
 
 
 @register_optimizer("muon")
@@ -73,7 +73,7 @@ def muon(
     # optax's Muon applies bias correction to the momentum, unlike the authors' version, and varies between releases.
     def direction(arrays: Arrays) -> optax.GradientTransformation:
         def orthogonalised(name: str, update: Array) -> Any:
-            return _orthogonalised(update, iterations, arrays.layout.axis(name))
+            return _orthogonalise(update, iterations, arrays.layout.axis(name))
 
         def at_adam_rate(name: str, update: Array) -> Any:
             has_own_rate = arrays.value("learning_rate", name, update, math.inf) < math.inf
@@ -81,19 +81,21 @@ def muon(
 
         decay, adam = arrays.decay(weight_decay), optax.scale_by_adam(b2=0.95, eps=1e-10)
         parts = {
-            "muon": optax.chain(optax.trace(momentum, nesterov), _by_name(orthogonalised), decay, optax.scale(-1.0)),
-            "adam": optax.chain(adam, decay, _by_name(at_adam_rate)),
+            "muon": optax.chain(
+                optax.trace(momentum, nesterov), _per_array_transform(orthogonalised), decay, optax.scale(-1.0)
+            ),
+            "adam": optax.chain(adam, decay, _per_array_transform(at_adam_rate)),
         }
         return optax.partition(parts, lambda params: _muon_or_adam(params, adam_for, arrays.layout))
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule, is_structured=True)
+    return Optimizer(learning_rate, in_float32(with_clip_and_decay(direction, clip_norm)), schedule, is_structured=True)
 
 
-def _by_name(function: Callable[[str, Array], Any]) -> optax.GradientTransformation:
+def _per_array_transform(function: Callable[[str, Array], Any]) -> optax.GradientTransformation:
     return optax.stateless(lambda updates, _params: trees.map_named(function, updates))
 
 
-def _orthogonalised(update: jax.Array, iterations: int, axis: int) -> Any:
+def _orthogonalise(update: jax.Array, iterations: int, axis: int) -> Any:
     matrix = to_matrix(update, axis).astype(jnp.float32)
     inputs, outputs = matrix.shape
     wide = matrix.T if inputs > outputs else matrix
@@ -112,8 +114,10 @@ def _muon_or_adam(params: Params, adam_for: tuple[str, ...] | None, layout: Layo
     names = [name for name, _ in leaves]
     for pattern in adam_for or ():
         if not fnmatch.filter(names, pattern):
-            raise ScenarioError(f"optimizer muon: adam_for: no array matches {pattern!r}; {nearest(pattern, names)}")
-    named = {name for each in (EMBEDDINGS if adam_for is None else adam_for) for name in fnmatch.filter(names, each)}
+            raise ScenarioError(f"optimizer muon: adam_for: no array matches {pattern!r}; {name_hint(pattern, names)}")
+    named = {
+        name for glob in (EMBEDDING_PATTERNS if adam_for is None else adam_for) for name in fnmatch.filter(names, glob)
+    }
     named |= {name for name in names if adam_for is None and layout.is_embedding(name)}
     labels = ["adam" if name in named or sum(side > 1 for side in leaf.shape) < 2 else "muon" for name, leaf in leaves]
     return jax.tree.unflatten(jax.tree.structure(params), labels)

@@ -7,21 +7,21 @@ from dataclasses import replace
 from psgdsim.base.lazy import optax
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import Decay, NonNegative, Positive
-from psgdsim.base.types import Descent
+from psgdsim.base.types import SgdSettings
 from psgdsim.core.optimizers.arrays import Arrays
 from psgdsim.core.optimizers.base import (
     LearningRate,
     LearningRateSchedule,
     Optimizer,
-    chained,
     in_float32,
     register_optimizer,
+    with_clip_and_decay,
 )
-from psgdsim.core.optimizers.other_names import OF_SGD
+from psgdsim.core.optimizers.other_names import SGD_ALIASES
 
 
 @register_optimizer("sgd")
-@also_called(keys=OF_SGD)
+@also_called(keys=SGD_ALIASES)
 def sgd(
     learning_rate: LearningRate,
     *,
@@ -37,8 +37,8 @@ def sgd(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = chained(lambda _: optax.sgd(1.0), clip_norm, weight_decay)
-    descent = None if clip_norm else Descent(weight_decay=weight_decay)
+    transform = with_clip_and_decay(lambda _: optax.sgd(1.0), clip_norm, weight_decay)
+    descent = None if clip_norm else SgdSettings(weight_decay=weight_decay)
     return Optimizer(learning_rate, replace(transform, descent=descent), schedule, is_plain_sgd=True)
 
 
@@ -65,8 +65,10 @@ def momentum(
         clip_norm: gradients with a larger norm are scaled down to it; null for no limit.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    transform = chained(lambda _: optax.sgd(1.0, momentum=momentum, nesterov=nesterov), clip_norm, weight_decay)
-    descent = None if clip_norm or not momentum else Descent(momentum, nesterov, weight_decay)
+    transform = with_clip_and_decay(
+        lambda _: optax.sgd(1.0, momentum=momentum, nesterov=nesterov), clip_norm, weight_decay
+    )
+    descent = None if clip_norm or not momentum else SgdSettings(momentum, nesterov, weight_decay)
     return Optimizer(learning_rate, replace(transform, descent=descent), schedule)
 
 
@@ -94,7 +96,7 @@ def signum(
         steps = [optax.trace(momentum)] if momentum else []
         return optax.chain(*steps, optax.scale_by_sign(), optax.scale(-1.0))
 
-    return Optimizer(learning_rate, chained(direction, None, 0.0), schedule)
+    return Optimizer(learning_rate, with_clip_and_decay(direction, None, 0.0), schedule)
 
 
 @register_optimizer("lion")
@@ -125,4 +127,4 @@ def lion(
     def direction(arrays: Arrays) -> optax.GradientTransformation:
         return optax.chain(optax.scale_by_lion(b1, b2), arrays.decay(weight_decay), optax.scale(-1.0))
 
-    return Optimizer(learning_rate, in_float32(chained(direction, clip_norm)), schedule, is_like_adam=True)
+    return Optimizer(learning_rate, in_float32(with_clip_and_decay(direction, clip_norm)), schedule, is_like_adam=True)

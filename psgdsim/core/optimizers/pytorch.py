@@ -13,19 +13,21 @@ from psgdsim.base.log import warn
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.optimizers.adaptive import adadelta, adagrad, adam, adamw, rmsprop
 from psgdsim.core.optimizers.arrays import Arrays, PerArray
-from psgdsim.core.optimizers.base import LearningRateSchedule, Optimizer, chained
+from psgdsim.core.optimizers.base import LearningRateSchedule, Optimizer, with_clip_and_decay
 from psgdsim.core.optimizers.plain import momentum, sgd
 
 ParamGroup = Mapping[str, Any]
 
-UNSUPPORTED: Final = ("amsgrad", "dampening", "differentiable", "maximize")
+UNSUPPORTED_OPTIONS: Final = ("amsgrad", "dampening", "differentiable", "maximize")
 """Options that must be off."""
 
-STAYS: Final = -1
+FROZEN_GROUP: Final = -1
 """The group of parameters that the optimizer does not hold."""
 
 
-def translated(optimizer: Any, scheduler: Any, names: Mapping[int, str], clip_norm: float | None = None) -> Optimizer:
+def translate_optimizer(
+    optimizer: Any, scheduler: Any, names: Mapping[int, str], clip_norm: float | None = None
+) -> Optimizer:
     """Return the psgdsim optimizer that makes the same steps as a PyTorch optimizer.
 
     Note:
@@ -41,46 +43,51 @@ def translated(optimizer: Any, scheduler: Any, names: Mapping[int, str], clip_no
     Raises:
         ValueError: the class, an option or the scheduler has no exact translation.
     """
-    found = _without_clipping(optimizer, scheduler, names)
+    result = _translate_unclipped(optimizer, scheduler, names)
     if clip_norm is None:
-        return found
-    assert isinstance(found.transform, PerArray)
-    return replace(found, transform=chained(found.transform.make, clip_norm))
+        return result
+    assert isinstance(result.transform, PerArray)
+    return replace(result, transform=with_clip_and_decay(result.transform.make, clip_norm))
 
 
-def _without_clipping(optimizer: Any, scheduler: Any, names: Mapping[int, str]) -> Optimizer:
+def _translate_unclipped(optimizer: Any, scheduler: Any, names: Mapping[int, str]) -> Optimizer:
     groups = optimizer.param_groups
-    rules = [_rule(optimizer, group) for group in groups]
-    places = _places(groups, names)
+    rules = [_translate_group(optimizer, group) for group in groups]
+    group_of = _group_indices(groups, names)
     rates = [float(group.get("initial_lr", group["lr"]) if scheduler else group["lr"]) for group in groups]
     rate = max(rates) or 1.0
-    schedule = None if scheduler is None else _schedule(_Rates(optimizer, scheduler), rate, places)
-    if len(groups) == 1 and STAYS not in places.values() and (scheduler or rates[0]):
+    schedule = (
+        None if scheduler is None else _schedule_from_table(_LearningRateTable(optimizer, scheduler), rate, group_of)
+    )
+    if len(groups) == 1 and FROZEN_GROUP not in group_of.values() and (scheduler or rates[0]):
         return replace(rules[0], learning_rate=rate, schedule=schedule)
-    shares = [1.0 if scheduler else each / rate for each in rates]
-    transform = PerArray(partial(_by_group, rules, shares, places))
+    shares = [1.0 if scheduler else lr / rate for lr in rates]
+    transform = PerArray(partial(_per_group_transform, rules, shares, group_of))
     is_plain, is_like_adam = all(rule.is_plain_sgd for rule in rules), rules[0].is_like_adam
     return Optimizer(rate, transform, schedule, is_structured=True, is_plain_sgd=is_plain, is_like_adam=is_like_adam)
 
 
 def _sgd(group: ParamGroup) -> Optimizer:
     if not group["momentum"]:
-        return sgd(1.0, **_numbers(group, "weight_decay"))
-    return momentum(1.0, nesterov=group["nesterov"], **_numbers(group, "momentum", "weight_decay"))
+        return sgd(1.0, **_float_options(group, "weight_decay"))
+    return momentum(1.0, nesterov=group["nesterov"], **_float_options(group, "momentum", "weight_decay"))
 
 
 def _adam(group: ParamGroup, *, is_decoupled: bool = False) -> Optimizer:
     factory: Callable[..., Optimizer] = adamw if is_decoupled or group.get("decoupled_weight_decay") else adam
     b1, b2 = map(float, group["betas"])
-    return factory(b1=b1, b2=b2, **_numbers(group, "eps", "weight_decay"))
+    return factory(b1=b1, b2=b2, **_float_options(group, "eps", "weight_decay"))
 
 
 def _rmsprop(group: ParamGroup) -> Optimizer:
-    return rmsprop(centered=group["centered"], **_numbers(group, "alpha", "eps", "momentum", "weight_decay"))
+    return rmsprop(centered=group["centered"], **_float_options(group, "alpha", "eps", "momentum", "weight_decay"))
 
 
 def _adagrad(group: ParamGroup) -> Optimizer:
-    plain, decay = adagrad(**_numbers(group, "initial_accumulator_value", "eps", "weight_decay")), group["lr_decay"]
+    plain, decay = (
+        adagrad(**_float_options(group, "initial_accumulator_value", "eps", "weight_decay")),
+        group["lr_decay"],
+    )
 
     def decaying(arrays: Arrays) -> optax.GradientTransformation:
         return optax.chain(plain.for_layout(arrays.layout), optax.scale_by_schedule(lambda n: 1 / (1 + n * decay)))
@@ -89,10 +96,10 @@ def _adagrad(group: ParamGroup) -> Optimizer:
 
 
 def _adadelta(group: ParamGroup) -> Optimizer:
-    return adadelta(**_numbers(group, "rho", "eps", "weight_decay"))
+    return adadelta(**_float_options(group, "rho", "eps", "weight_decay"))
 
 
-RULES: Final[dict[str, Callable[[ParamGroup], Optimizer]]] = {
+TRANSLATORS: Final[dict[str, Callable[[ParamGroup], Optimizer]]] = {
     "SGD": _sgd,
     "Adam": _adam,
     "AdamW": partial(_adam, is_decoupled=True),
@@ -103,20 +110,20 @@ RULES: Final[dict[str, Callable[[ParamGroup], Optimizer]]] = {
 """The classes of `torch.optim` that have a translation. Its Adafactor and Muon make other steps than psgdsim's."""
 
 
-def _numbers(group: ParamGroup, *keys: str) -> dict[str, Any]:
+def _float_options(group: ParamGroup, *keys: str) -> dict[str, Any]:
     return {key: float(group[key]) for key in keys}
 
 
-def _rule(optimizer: Any, group: ParamGroup) -> Optimizer:
+def _translate_group(optimizer: Any, group: ParamGroup) -> Optimizer:
     """Return the optimizer of one group, whose learning rate is yet to be set."""
     import torch
 
     kind = type(optimizer)
     name = kind.__name__
-    if name not in RULES or kind is not getattr(torch.optim, name):
-        known = ", ".join(RULES)
+    if name not in TRANSLATORS or kind is not getattr(torch.optim, name):
+        known = ", ".join(TRANSLATORS)
         raise ValueError(f"expected one of torch.optim's {known}, and no subclass; got {kind.__module__}.{name}")
-    for option in UNSUPPORTED:
+    for option in UNSUPPORTED_OPTIONS:
         if group.get(option):
             raise ValueError(f"{name}: expected no {option}, which has no translation; got {option}={group[option]}")
     if optimizer._optimizer_step_pre_hooks or optimizer._optimizer_step_post_hooks:  # noqa: SLF001
@@ -126,39 +133,39 @@ def _rule(optimizer: Any, group: ParamGroup) -> Optimizer:
     if name == "Adagrad":
         # PyTorch fills the sums of all groups from the constructor's argument.
         group = {**group, "initial_accumulator_value": optimizer.defaults["initial_accumulator_value"]}
-    return RULES[name](group)
+    return TRANSLATORS[name](group)
 
 
-def _places(groups: Sequence[ParamGroup], names: Mapping[int, str]) -> dict[str, int]:
+def _group_indices(groups: Sequence[ParamGroup], names: Mapping[int, str]) -> dict[str, int]:
     """Return the index of each parameter's group, by its key."""
-    places = dict.fromkeys(names.values(), STAYS)
+    group_of = dict.fromkeys(names.values(), FROZEN_GROUP)
     for index, group in enumerate(groups):
         for parameter in group["params"]:
             if id(parameter) in names:
-                places[names[id(parameter)]] = index
+                group_of[names[id(parameter)]] = index
             elif parameter.requires_grad:
                 raise ValueError(
                     f"param_groups[{index}]: expected parameters of the module that the function is given; "
                     f"got another tensor, of shape {list(parameter.shape)}"
                 )
-    return places
+    return group_of
 
 
-def _groups_of(places: Mapping[str, int], tree: PyTree) -> Any:
+def _label_groups(group_of: Mapping[str, int], tree: PyTree) -> Any:
     """Label each array with its group. Arrays of another model, as with `timed_as`, belong to the first."""
-    return trees.map_named(lambda name, _leaf: places.get(name, 0), tree)
+    return trees.map_named(lambda name, _leaf: group_of.get(name, 0), tree)
 
 
-def _by_group(
-    rules: Sequence[Optimizer], shares: Sequence[float], places: Mapping[str, int], arrays: Arrays
+def _per_group_transform(
+    rules: Sequence[Optimizer], shares: Sequence[float], group_of: Mapping[str, int], arrays: Arrays
 ) -> optax.GradientTransformation:
-    parts = {str(STAYS): optax.set_to_zero()}
+    parts = {str(FROZEN_GROUP): optax.set_to_zero()}
     for index, (rule, share) in enumerate(zip(rules, shares, strict=True)):
         parts[str(index)] = optax.chain(rule.for_layout(arrays.layout), optax.scale(share))
-    return optax.partition(parts, lambda tree: jax.tree.map(str, _groups_of(places, tree)))
+    return optax.partition(parts, lambda tree: jax.tree.map(str, _label_groups(group_of, tree)))
 
 
-class _Rates:
+class _LearningRateTable:
     """The learning rates that a scheduler gives to each group, tabulated as far as they are asked for.
 
     No length is known in advance: a run may end by time, be extended, or count a worker's local steps.
@@ -168,7 +175,7 @@ class _Rates:
         _check_scheduler(scheduler, optimizer)
         self._groups, self._scheduler = optimizer.param_groups, scheduler
         self._options = self._read_options()
-        self._table = [self._read()]
+        self._table = [self._read_rates()]
         self._has_ended = False
         self.num_groups = len(self._groups)
         optimizer._opt_called = True  # noqa: SLF001 - or the scheduler warns that it steps before the optimizer
@@ -198,9 +205,9 @@ class _Rates:
         for before, now in zip(self._options, self._read_options(), strict=True):
             if changed := [key for key in before if now[key] != before[key]]:
                 raise ValueError(f"{name}: expected it to set only learning rates; it also sets {changed[0]}")
-        self._table.append(self._read())
+        self._table.append(self._read_rates())
 
-    def _read(self) -> list[float]:
+    def _read_rates(self) -> list[float]:
         return [float(group["lr"]) for group in self._groups]
 
     def _read_options(self) -> list[dict[str, str]]:
@@ -221,7 +228,7 @@ def _check_scheduler(scheduler: Any, optimizer: Any) -> None:
         _check_scheduler(inner, optimizer)
 
 
-def _schedule(table: _Rates, rate: float, places: Mapping[str, int]) -> LearningRateSchedule:
+def _schedule_from_table(table: _LearningRateTable, rate: float, group_of: Mapping[str, int]) -> LearningRateSchedule:
     """Return the schedule of the largest learning rate; `per_array` scales each group down to its own."""
 
     def rates_at(step: jax.Array | int) -> Any:
@@ -231,6 +238,6 @@ def _schedule(table: _Rates, rate: float, places: Mapping[str, int]) -> Learning
     def per_array(step: jax.Array | int, direction: PyTree) -> Any:
         rates = rates_at(step)
         shares = jnp.where(rates.max() > 0, rates / rates.max(), 0.0)
-        return jax.tree.map(lambda group, leaf: shares[group] * leaf, _groups_of(places, direction), direction)
+        return jax.tree.map(lambda group, leaf: shares[group] * leaf, _label_groups(group_of, direction), direction)
 
     return LearningRateSchedule(lambda step: rates_at(step).max() / rate, per_array if table.num_groups > 1 else None)

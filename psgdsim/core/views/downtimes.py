@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 
-class Downtime(NamedTuple):
+class WorkerDowntime(NamedTuple):
     """A worker's absence in training time [s]; `end` is infinite unless the worker has come back."""
 
     rank: int
@@ -15,28 +15,28 @@ class Downtime(NamedTuple):
     end: float = math.inf
 
 
-class Downtimes:
+class DowntimeLog:
     """The downtimes of a run, which a driver records as they begin and end."""
 
-    def __init__(self, earlier: Iterable[Downtime] = ()) -> None:
+    def __init__(self, earlier: Iterable[WorkerDowntime] = ()) -> None:
         self._recorded = list(earlier)
         self._lost_at: dict[int, float] = {}
 
-    def __iter__(self) -> Iterator[Downtime]:
+    def __iter__(self) -> Iterator[WorkerDowntime]:
         """Yield all downtimes, including those that have not ended."""
         yield from self._recorded
-        yield from (Downtime(rank, start) for rank, start in self._lost_at.items())
+        yield from (WorkerDowntime(rank, start) for rank, start in self._lost_at.items())
 
-    def lose(self, rank: int, since: float) -> None:
+    def record_loss(self, rank: int, since: float) -> None:
         """Record that a worker has been away since a time [s], unless it is lost already."""
         self._lost_at.setdefault(rank, max(0.0, since))
 
-    def take_back(self, rank: int, now: float) -> None:
+    def record_return(self, rank: int, now: float) -> None:
         """Record that a worker is ready to train."""
         if rank in self._lost_at:
-            self._recorded.append(Downtime(rank, self._lost_at.pop(rank), now))
+            self._recorded.append(WorkerDowntime(rank, self._lost_at.pop(rank), now))
 
-    def restart(self, now: float) -> None:
+    def record_restart(self, now: float) -> None:
         """Record that all workers start at a time [s]; a resumed run sets its clock back to the checkpoint."""
         self._recorded = [downtime._replace(end=min(downtime.end, now)) for downtime in self if downtime.start < now]
         self._lost_at = {}

@@ -7,36 +7,36 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 
-class Groups(NamedTuple):
+class RankGroups(NamedTuple):
     """The division of all ranks into groups of `size`; with 1, each rank leaves and joins by itself.
 
     Example:
-        >>> pairs = Groups(2)
+        >>> pairs = RankGroups(2)
         >>> pairs.whole({0, 2, 3}), pairs.around({0}), pairs.num_lacking({0, 2}, least=3)
         ({2, 3}, {0, 1}, 2)
     """
 
     size: int = 1
 
-    def of(self, rank: int) -> range:
+    def group_of(self, rank: int) -> range:
         """Return the group of a rank."""
         first = rank - rank % self.size
         return range(first, first + self.size)
 
-    def around(self, ranks: Iterable[int]) -> set[int]:
+    def expand_to_groups(self, ranks: Iterable[int]) -> set[int]:
         """Return all ranks of every group that contains one of `ranks`."""
-        return {rank for group in set(map(self.of, ranks)) for rank in group}
+        return {rank for group in set(map(self.group_of, ranks)) for rank in group}
 
-    def whole(self, ranks: Collection[int]) -> set[int]:
+    def in_complete_groups(self, ranks: Collection[int]) -> set[int]:
         """Return the members of `ranks` whose whole group is in `ranks`."""
         counts = self.counts(ranks)
-        return {rank for rank in ranks if counts[self.of(rank)] == self.size}
+        return {rank for rank in ranks if counts[self.group_of(rank)] == self.size}
 
     def counts(self, ranks: Iterable[int]) -> Counter[range]:
         """Return the number of `ranks` in each group."""
-        return Counter(map(self.of, ranks))
+        return Counter(map(self.group_of, ranks))
 
-    def num_lacking(self, ranks: Iterable[int], least: int) -> int:
+    def num_missing(self, ranks: Iterable[int], least: int) -> int:
         """Return the fewest ranks that must join these, so that whole groups have at least `least` ranks."""
         num_groups = -(-least // self.size)
         fullest = self.counts(ranks).most_common(num_groups)

@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim.core.views.protocol import View
 
-MAX_PACES: Final = 50_000
+MAX_STEP_TIMES: Final = 50_000
 """The median time per step is that of the latest commits, at most this many."""
 
 
 @dataclass
-class Change:
+class ViewChange:
     """The beginning of a view.
 
     Attributes:
@@ -38,7 +38,7 @@ class Change:
     lost: tuple[int, ...] = ()
 
 
-class Gap(NamedTuple):
+class MissedSteps(NamedTuple):
     """The steps that the lost workers `ranks` have missed together: those after `before`, up to `last`."""
 
     before: int
@@ -48,7 +48,7 @@ class Gap(NamedTuple):
 
 
 @dataclass
-class _Span:
+class _CommittedSpan:
     """The committed steps of one view: those after `before`, up to `last`."""
 
     before: int
@@ -56,7 +56,7 @@ class _Span:
     members: tuple[int, ...]
 
 
-class History:
+class ViewHistory:
     """The views and commits of a run with `size` workers at most, from the end of `step` on.
 
     Attributes:
@@ -67,20 +67,20 @@ class History:
     """
 
     def __init__(self, size: int, step: int) -> None:
-        self.changes: list[Change] = []
+        self.changes: list[ViewChange] = []
         self.members: tuple[int, ...] = ()
         self.step_seconds: float | None = None
         self.end: float | None = None
         self._size = size
         self._step = step
-        self._first = step
-        self._spans: list[_Span] = []
+        self._first_step = step
+        self._spans: list[_CommittedSpan] = []
         self._committed_at = 0.0
         self._stopped_at: float | None = None
-        self._paces: deque[float] = deque(maxlen=MAX_PACES)
+        self._step_times: deque[float] = deque(maxlen=MAX_STEP_TIMES)
 
     @classmethod
-    def resumed(cls, size: int, step: int, changes: Sequence[Change], members: Sequence[int]) -> History:
+    def resumed(cls, size: int, step: int, changes: Sequence[ViewChange], members: Sequence[int]) -> ViewHistory:
         """Return the history of a run that resumes after a step.
 
         Args:
@@ -97,7 +97,7 @@ class History:
         # A later view may begin at an earlier step, after a restart.
         ends = list(accumulate((change.step for change in reversed(changes)), min, initial=step))[::-1]
         history._spans = [
-            _Span(first, end, ranks) for (first, ranks), end in zip(views, ends, strict=True) if first < end
+            _CommittedSpan(first, end, ranks) for (first, ranks), end in zip(views, ends, strict=True) if first < end
         ]
         return history
 
@@ -111,10 +111,10 @@ class History:
         # Members that have asked may still wait for the timeout of a second silent one.
         detect = min((wasted or 0.0) + max(0.0, stopped - asked) for wasted, asked in requests)
         recover, is_repeat = now - stopped, any(wasted is not None for wasted, _ in requests)
-        self.changes.append(Change(now, view.step, view.members, is_repeat, detect, recover, self._lost()))
+        self.changes.append(ViewChange(now, view.step, view.members, is_repeat, detect, recover, self._lost_members()))
         self.members, self._stopped_at = view.members, now if view.copies else None
 
-    def _lost(self) -> tuple[int, ...]:
+    def _lost_members(self) -> tuple[int, ...]:
         """Return the members of the latest view that have since been removed."""
         before = self.changes[-1].members if self.changes else ()
         return tuple(sorted(set(before).difference(self.members)))
@@ -126,37 +126,39 @@ class History:
             change.recover_s += now - self._stopped_at
             change.time, self._stopped_at = now, None
         elif num and self._step >= change.step:
-            self._paces.append((now - max(self._committed_at, change.time)) / num)
+            self._step_times.append((now - max(self._committed_at, change.time)) / num)
         if self._spans and self._spans[-1].members is change.members:
             self._spans[-1].last = step
         else:
-            self._spans.append(_Span(self._step, step, change.members))
+            self._spans.append(_CommittedSpan(self._step, step, change.members))
         self._step, self._committed_at = step, now
 
     def rewind(self, step: int, now: float) -> None:
         """Record that all members are lost, and with them the steps after a checkpoint."""
         self._spans = [
-            _Span(span.before, min(span.last, step), span.members) for span in self._spans if span.before < step
+            _CommittedSpan(span.before, min(span.last, step), span.members)
+            for span in self._spans
+            if span.before < step
         ]
-        lost = self._lost()
+        lost = self._lost_members()
         self._step, self.members = min(self._step, step), ()
         if self.changes and self.changes[-1].members:
             waited = 0.0 if self._stopped_at is None else now - self._stopped_at
-            self.changes.append(Change(now, step, (), is_repeat=False, detect_s=0.0, recover_s=waited, lost=lost))
+            self.changes.append(ViewChange(now, step, (), is_repeat=False, detect_s=0.0, recover_s=waited, lost=lost))
             self._stopped_at = None
         self.stop(now)
 
     @property
     def num_steps(self) -> int:
         """The steps up to the last commit."""
-        return self._step - self._first
+        return self._step - self._first_step
 
     @property
     def last_commit(self) -> int:
         """The last step that was committed."""
         return self._step
 
-    def gaps(self) -> list[Gap]:
+    def gaps(self) -> list[MissedSteps]:
         """Return the absences of former members in order; steps that a restart has undone do not count."""
         # A later view may begin at an earlier step, after a restart.
         starts = list(accumulate((change.step for change in reversed(self.changes)), min, initial=self._step))
@@ -173,9 +175,9 @@ class History:
                 lost_after.setdefault(rank, step)
             for rank in members.intersection(lost_after):
                 groups[lost_after.pop(rank), step, True].add(rank)
-        for rank in {*lost_after, *self._lost()}:
+        for rank in {*lost_after, *self._lost_members()}:
             groups[lost_after.get(rank, self._step), self._step, False].add(rank)
-        return sorted(Gap(*span, tuple(sorted(ranks))) for span, ranks in groups.items())
+        return sorted(MissedSteps(*span, tuple(sorted(ranks))) for span, ranks in groups.items())
 
     def samples(self, rows: Sequence[int]) -> int:
         """Return the samples in committed steps, given each worker's samples per step."""
@@ -186,9 +188,11 @@ class History:
 
         Unless that run was simulated, its time per step is taken to be the median between two commits of one view.
         """
-        pace = self.step_seconds or (median(self._paces) if self._paces else 0.0)
-        seconds = (self.end or self._committed_at) - (self.changes[0].time if self._first and self.changes else 0.0)
-        return self.samples(rows) / sum(rows) * pace / seconds if pace and seconds > 0 else None
+        step_time = self.step_seconds or (median(self._step_times) if self._step_times else 0.0)
+        seconds = (self.end or self._committed_at) - (
+            self.changes[0].time if self._first_step and self.changes else 0.0
+        )
+        return self.samples(rows) / sum(rows) * step_time / seconds if step_time and seconds > 0 else None
 
     def absences(self, end: float) -> Iterator[tuple[float, float, list[int]]]:
         """Yield the start [s], end [s] and missing ranks of each view that lacks some, given the run's end [s]."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from typing import Any, Final, Literal, NamedTuple
 
-Kind = Literal["regroup", "commit", "watch", "watch_group"]
+RequestKind = Literal["regroup", "commit", "watch", "watch_group"]
 
 FAILED: Final = "failed"
 COMMITTED: Final = "committed"
@@ -39,7 +39,7 @@ class View(NamedTuple):
         return cls(number, tuple(members), step, tuple((donor, receiver) for donor, receiver in copies))
 
 
-class Request(NamedTuple):
+class MembershipRequest(NamedTuple):
     """A worker's request to the coordinator.
 
     Attributes:
@@ -52,7 +52,7 @@ class Request(NamedTuple):
         lost: the peers that the worker cannot reach; the driver fills this in.
     """
 
-    kind: Kind
+    kind: RequestKind
     view: int
     step: int = 0
     wasted: float | None = None
@@ -64,17 +64,17 @@ class Request(NamedTuple):
         return self.kind in ("watch", "watch_group")
 
 
-def tag_in(view: int, tag: str, spare: int = 0) -> str:
+def tag_with_view(view: int, tag: str, spare: int = 0) -> str:
     """Return a tag that no message of another view has, with room for `spare` more bytes.
 
     Example:
-        >>> tag_in(3, "gradient 7")
+        >>> tag_with_view(3, "gradient 7")
         'gradient 7.3'
     """
-    whole = f"{tag}.{view}"
-    return whole if len(whole.encode()) + spare <= _TAG_NBYTES else f"{zlib.crc32(tag.encode()):08x}.{view}"
+    full = f"{tag}.{view}"
+    return full if len(full.encode()) + spare <= _TAG_NBYTES else f"{zlib.crc32(tag.encode()):08x}.{view}"
 
 
-def is_older(view: int, tag: str) -> bool:
-    """Return whether a result of `tag_in` belongs to a view before this one."""
+def is_from_older_view(view: int, tag: str) -> bool:
+    """Return whether a result of `tag_with_view` belongs to a view before this one."""
     return int(tag.rpartition(".")[2]) < view

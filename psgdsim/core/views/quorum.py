@@ -7,44 +7,46 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from psgdsim.base.errors import RankFailed
-from psgdsim.core.views.history import History
-from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, Request, View
-from psgdsim.core.views.rules import Commit, Evict, Fail, Pause, QuorumState, commit, decide
+from psgdsim.core.views.history import ViewHistory
+from psgdsim.core.views.protocol import CHANGING, COMMITTED, FAILED, MembershipRequest, View
+from psgdsim.core.views.rules import CommitStep, EvictMember, FailRun, PauseTraining, QuorumState, decide, decide_commit
 
 
-class Answer(NamedTuple):
+class QuorumAnswer(NamedTuple):
     """The answer to a worker's request."""
 
     rank: int
-    request: Request
+    request: MembershipRequest
     value: Any
 
 
 class Quorum:
-    """The membership of one run. A driver reports each event, and then acts on the result of `settle`.
+    """The membership of one run. A driver reports each event, and then acts on the result of `resolve_requests`.
 
     Only a loss, and the last request before a commit or a view, iterate over all members.
 
     Attributes:
         state: the members, votes and requests on which `decide` works.
         history: the views so far.
-        paused_until: during a pause, when `settle` must be called even without an event [s]; otherwise None.
+        paused_until: during a pause, when `resolve_requests` must be called even without an event [s]; otherwise None.
         is_over: whether the run has ended, so that no further view begins.
     """
 
     def __init__(self, state: QuorumState) -> None:
-        self.state, self.history = state, History(state.size, state.committed)
+        self.state, self.history = state, ViewHistory(state.size, state.committed)
         self.paused_until: float | None = None
         self.is_over = False
-        self._watching: dict[int, Request] = {}
-        self._watching_group: dict[int, Request] = {}
-        self._just_asked: list[int] = []  # the members that have asked for the next view since the last `settle`
+        self._watching: dict[int, MembershipRequest] = {}
+        self._watching_group: dict[int, MembershipRequest] = {}
+        self._just_asked: list[
+            int
+        ] = []  # the members that have asked for the next view since the last `resolve_requests`
         self._num_lacking = 0  # the fewest further requests that can end the pause
-        self._answers: list[Answer] = []
+        self._answers: list[QuorumAnswer] = []
         self._asked_at: dict[int, float] = {}  # when members asked for the next view [s]
         self._last_loss = "the workers", "too few are there"
 
-    def on_request(self, rank: int, request: Request) -> None:
+    def on_request(self, rank: int, request: MembershipRequest) -> None:
         """Record a worker's request."""
         state = self.state
         if request.kind == "regroup":
@@ -54,11 +56,11 @@ class Quorum:
             if rank not in state.members:
                 self._end_group_watch(rank)
         elif state.is_revoked or request.view != state.view.number:
-            self._answers.append(Answer(rank, request, FAILED if request.kind == "commit" else None))
+            self._answers.append(QuorumAnswer(rank, request, FAILED if request.kind == "commit" else None))
         else:
             (state.votes if request.kind == "commit" else self._watching)[rank] = request
 
-    def _on_regroup(self, rank: int, request: Request) -> None:
+    def _on_regroup(self, rank: int, request: MembershipRequest) -> None:
         state = self.state
         state.waiting[rank] = request
         state.stranded.discard(rank)
@@ -68,15 +70,15 @@ class Quorum:
         if rank not in state.members:
             return
         self._just_asked.append(rank)
-        self._revoke()
+        self._revoke_view()
         # A cut within a group cannot wait for the next vote, which the group's local steps would never reach.
-        group = state.groups.of(rank)
+        group = state.groups.group_of(rank)
         peer = next(filter(group.__contains__, request.lost), None)
         if peer is not None and not self.is_over:
             self._last_loss = f"rank {peer}", f"rank {rank} of its group cannot reach it"
-            self._take_out(group)
+            self._remove_members(group)
 
-    def lose(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
+    def record_loss(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
         """Record that a worker was lost, and its state with it.
 
         Args:
@@ -87,7 +89,7 @@ class Quorum:
         """
         state = self.state
         self._last_loss = f"rank {rank}", cause
-        self._remove(rank)
+        self._remove_worker(rank)
         state.awaited.discard(rank)
         if not returns:
             state.gone.add(rank)
@@ -99,9 +101,9 @@ class Quorum:
         """Commit all steps up to `step` without votes, at time `now` [s]; return whether a new view follows."""
         self.state.committed = step
         self.history.commit(step, now)
-        return commit(self.state, step, now).is_changing
+        return decide_commit(self.state, step, now).is_changing
 
-    def rewound(self, step: int, now: float) -> Quorum:
+    def rewind_to(self, step: int, now: float) -> Quorum:
         """Return the quorum without members and requests, for a run that goes back to the end of a step."""
         state = self.state
         self.history.rewind(step, now)
@@ -132,7 +134,7 @@ class Quorum:
         """Record that the last step has ended."""
         self.is_over, self.paused_until = True, None
 
-    def settle(self, now: float) -> list[Answer | Evict]:
+    def resolve_requests(self, now: float) -> list[QuorumAnswer | EvictMember]:
         """Decide all that can be decided at time `now` [s]; return the answers to send and the workers to stop.
 
         Raises:
@@ -141,8 +143,8 @@ class Quorum:
         for rank in self.state.members.intersection(self._just_asked):
             self._asked_at.setdefault(rank, now)
         self._just_asked = []
-        evictions: list[Evict] = []
-        while self._may_decide(now) and isinstance(decision := self._apply(now), Evict):
+        evictions: list[EvictMember] = []
+        while self._may_decide(now) and isinstance(decision := self._apply_decision(now), EvictMember):
             evictions.append(decision)
         if self.is_over:
             self._answer(self.state.waiting, None)
@@ -157,29 +159,29 @@ class Quorum:
             return self._num_lacking <= 0 or now >= self.paused_until
         return not self.state.is_revoked or len(self._asked_at) >= len(self.state.members)
 
-    def _apply(self, now: float) -> object:
+    def _apply_decision(self, now: float) -> object:
         state, decision = self.state, decide(self.state, now)
-        self.paused_until = decision.until if isinstance(decision, Pause) else None
+        self.paused_until = decision.until if isinstance(decision, PauseTraining) else None
         match decision:
             case View():
-                self._begin(decision, now)
-            case Commit(step, is_changing):
+                self._begin_view(decision, now)
+            case CommitStep(step, is_changing):
                 state.committed = step
                 self.history.commit(step, now)
                 self._answer(state.votes, CHANGING if is_changing else COMMITTED)
-            case Evict(rank, peer):
+            case EvictMember(rank, peer):
                 self._last_loss = f"rank {rank}", f"it cannot reach rank {peer}"
-                self._remove(rank)
-            case Pause(_, num_lacking):
+                self._remove_worker(rank)
+            case PauseTraining(_, num_lacking):
                 self._num_lacking = num_lacking
                 state.paused_since = now if state.paused_since is None else state.paused_since
                 self.history.stop(now)
-            case Fail(cause):
+            case FailRun(cause):
                 who, why = self._last_loss
                 raise RankFailed(who, f"after step {max(state.committed, state.view.step)}", f"{why}; {cause}")
         return decision
 
-    def _begin(self, view: View, now: float) -> None:
+    def _begin_view(self, view: View, now: float) -> None:
         state = self.state
         self.history.begin(view, [(state.waiting[rank].wasted, self._asked_at[rank]) for rank in state.members], now)
         self._asked_at = {}
@@ -188,23 +190,23 @@ class Quorum:
         state.awaited -= state.members
         self._answer({rank: state.waiting.pop(rank) for rank in view.members}, view)
 
-    def _remove(self, rank: int) -> None:
+    def _remove_worker(self, rank: int) -> None:
         state = self.state
         for requests in (state.votes, state.waiting, self._watching, self._watching_group):
             requests.pop(rank, None)
         if rank in state.members:
             # After the last step, the rest of its group has the final model like any member.
-            self._take_out([rank] if self.is_over else state.groups.of(rank))
+            self._remove_members([rank] if self.is_over else state.groups.group_of(rank))
         state.stranded.discard(rank)
         state.down.add(rank)
         self._num_lacking = 0
 
-    def _take_out(self, ranks: Sequence[int]) -> None:
+    def _remove_members(self, ranks: Sequence[int]) -> None:
         """End the membership of the given ranks, and revoke the view."""
         state = self.state
         state.members.difference_update(ranks)
         self.history.members = tuple(sorted(state.members))
-        self._revoke()
+        self._revoke_view()
         for rank in ranks:
             self._asked_at.pop(rank, None)
             self._end_group_watch(rank)
@@ -213,14 +215,14 @@ class Quorum:
 
     def _end_group_watch(self, rank: int) -> None:
         if (request := self._watching_group.pop(rank, None)) is not None:
-            self._answers.append(Answer(rank, request, None))
+            self._answers.append(QuorumAnswer(rank, request, None))
 
-    def _revoke(self) -> None:
+    def _revoke_view(self) -> None:
         self.state.is_revoked = True
         self._answer(self.state.votes, FAILED)
         self._answer(self._watching, None)
 
-    def _answer(self, requests: dict[int, Request], value: Any) -> None:
+    def _answer(self, requests: dict[int, MembershipRequest], value: Any) -> None:
         """Answer requests in the order of the ranks, and forget them."""
-        self._answers += [Answer(rank, requests[rank], value) for rank in sorted(requests)]
+        self._answers += [QuorumAnswer(rank, requests[rank], value) for rank in sorted(requests)]
         requests.clear()

@@ -8,8 +8,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from psgdsim.core.views.groups import Groups
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.groups import RankGroups
+from psgdsim.core.views.protocol import MembershipRequest, View
 
 MAX_LISTED: Final = 16
 MAX_SPANS: Final = 6
@@ -27,7 +27,7 @@ class Elasticity(NamedTuple):
 
     min_workers: int = 1
     waits: bool = False
-    groups: Groups = Groups()
+    groups: RankGroups = RankGroups()
 
 
 @dataclass
@@ -61,8 +61,8 @@ class QuorumState:
     members: set[int]
     is_revoked: bool = True
     committed: int = 0
-    votes: dict[int, Request] = field(default_factory=dict)
-    waiting: dict[int, Request] = field(default_factory=dict)
+    votes: dict[int, MembershipRequest] = field(default_factory=dict)
+    waiting: dict[int, MembershipRequest] = field(default_factory=dict)
     former: set[int] = field(default_factory=set)
     gone: set[int] = field(default_factory=set)
     from_step: dict[int, int] = field(default_factory=dict)
@@ -73,7 +73,7 @@ class QuorumState:
     down: set[int] = field(default_factory=set)
 
     @property
-    def groups(self) -> Groups:
+    def groups(self) -> RankGroups:
         """The ranks that leave and join together."""
         return self.elasticity.groups
 
@@ -90,14 +90,14 @@ class QuorumState:
         if self.is_revoked:
             return 0, 0.0
         later = {rank: step - 1 for rank, step in self.from_step.items() if step > self.committed + 1}
-        outside = self.groups.whole({*self.waiting, *self.awaited}.difference(later))
-        groups = set(map(self.groups.of, outside))
+        outside = self.groups.in_complete_groups({*self.waiting, *self.awaited}.difference(later))
+        groups = set(map(self.groups.group_of, outside))
         times = [max(self.from_time.get(rank, 0.0) for rank in group) for group in groups]
         return min(later.values(), default=math.inf), min(times, default=math.inf)
 
     def eligible(self, ranks: set[int], now: float) -> set[int]:
         """Return the workers among `ranks` that may take part in the next step, at time `now` [s]."""
-        return self.groups.whole([rank for rank in ranks if self.may_join(rank, self.committed, now)])
+        return self.groups.in_complete_groups([rank for rank in ranks if self.may_join(rank, self.committed, now)])
 
     def are_enough(self, ranks: set[int]) -> bool:
         """Return whether these workers may train without the others."""
@@ -110,82 +110,86 @@ class QuorumState:
         self.gone = set(gone)
 
 
-class Commit(NamedTuple):
+class CommitStep(NamedTuple):
     """A step counts; `is_changing` if a new view follows."""
 
     step: int
     is_changing: bool
 
 
-class Evict(NamedTuple):
+class EvictMember(NamedTuple):
     """A member must leave, because it cannot reach `peer`."""
 
     rank: int
     peer: int
 
 
-class Pause(NamedTuple):
+class PauseTraining(NamedTuple):
     """Too few workers are present. Barring a loss, training pauses to `until` [s] or `num_lacking` requests."""
 
     until: float
     num_lacking: int = 0
 
 
-class Fail(NamedTuple):
+class FailRun(NamedTuple):
     """The run cannot continue."""
 
     cause: str
 
 
-Decision = View | Commit | Evict | Pause | Fail | None
+QuorumDecision = View | CommitStep | EvictMember | PauseTraining | FailRun | None
 
 
-def decide(state: QuorumState, now: float) -> Decision:
+def decide(state: QuorumState, now: float) -> QuorumDecision:
     """Return the next decision at time `now` [s]; None while a member has yet to vote or to ask for a view.
 
     Example:
-        >>> waiting = {0: Request("regroup", 1, step=8), 2: Request("regroup", 0)}
+        >>> waiting = {0: MembershipRequest("regroup", 1, step=8), 2: MembershipRequest("regroup", 0)}
         >>> state = QuorumState(3, Elasticity(), 60.0, View(1, (0, 1)), {0}, committed=8, waiting=waiting)
         >>> decide(state, now=5.0)
         View(number=2, members=(0, 2), step=8, copies=((0, 2),))
     """
     if not state.members:
-        return Fail(_no_state(state))
+        return FailRun(_state_lost_message(state))
     if state.is_revoked:
         have_all_asked = not state.stranded and state.members <= state.waiting.keys()
-        return _regroup(state, now) if have_all_asked else None
+        return _decide_next_view(state, now) if have_all_asked else None
     if len(state.votes) < len(state.members):
         return None
-    return commit(state, min(vote.step for vote in state.votes.values()), now)
+    return decide_commit(state, min(vote.step for vote in state.votes.values()), now)
 
 
-def commit(state: QuorumState, step: int, now: float) -> Commit:
+def decide_commit(state: QuorumState, step: int, now: float) -> CommitStep:
     """Return the decision once all members have voted for a step, at time `now` [s]."""
-    return Commit(step, is_changing=bool(_ready(state, step, now) or _due(state, step, now)))
+    return CommitStep(
+        step, is_changing=bool(_admissible_workers(state, step, now) or _required_workers(state, step, now))
+    )
 
 
-def _no_state(state: QuorumState) -> str:
+def _state_lost_message(state: QuorumState) -> str:
     holder = "worker" if state.groups.size == 1 else f"whole group of {state.groups.size} ranks"
     return f"no {holder} is left that has the model of step {max(state.committed, state.view.step)}"
 
 
-def _regroup(state: QuorumState, now: float) -> Decision:
+def _decide_next_view(state: QuorumState, now: float) -> QuorumDecision:
     steps = {rank: request.step for rank, request in state.waiting.items()}
     step = max(steps[rank] for rank in state.members)
-    holders = state.groups.whole([rank for rank in state.members if steps[rank] == step])
+    holders = state.groups.in_complete_groups([rank for rank in state.members if steps[rank] == step])
     if not holders or step < max(state.committed, state.view.step):  # the last donor was lost during a copy
-        return Fail(_no_state(state))
-    if (eviction := _eviction(state, holders)) is not None:
+        return FailRun(_state_lost_message(state))
+    if (eviction := _choose_eviction(state, holders)) is not None:
         return eviction
     # Between two votes the members' models differ, so newcomers wait for the next one unless they are needed now.
     is_open = step == state.committed or not state.are_enough(state.members)
-    members = state.members | (_ready(state, step, now) if is_open else set())
-    if not state.are_enough(members) or (is_open and not _due(state, step, now) <= members):
-        return _pause(state, members, step, now)
-    return View(state.view.number + 1, tuple(sorted(members)), step, _copies(state, holders, members - holders, step))
+    members = state.members | (_admissible_workers(state, step, now) if is_open else set())
+    if not state.are_enough(members) or (is_open and not _required_workers(state, step, now) <= members):
+        return _pause_or_fail(state, members, step, now)
+    return View(
+        state.view.number + 1, tuple(sorted(members)), step, _assign_donors(state, holders, members - holders, step)
+    )
 
 
-def _copies(state: QuorumState, holders: set[int], others: set[int], step: int) -> tuple[tuple[int, int], ...]:
+def _assign_donors(state: QuorumState, holders: set[int], others: set[int], step: int) -> tuple[tuple[int, int], ...]:
     """Return a donor for each of the other members that needs the state after a step."""
     # A group takes all its state from one other group. What its survivors have kept would not match that.
     is_replaced = state.groups.size > 1 and step > 0
@@ -199,19 +203,19 @@ def _applicants(state: QuorumState, step: int, now: float) -> set[int]:
     return {rank for rank in state.waiting if rank not in state.members and state.may_join(rank, step, now)}
 
 
-def _ready(state: QuorumState, step: int, now: float) -> set[int]:
+def _admissible_workers(state: QuorumState, step: int, now: float) -> set[int]:
     """Return the workers that can be admitted after a step."""
-    return state.groups.whole(_applicants(state, step, now))
+    return state.groups.in_complete_groups(_applicants(state, step, now))
 
 
-def _due(state: QuorumState, step: int, now: float) -> set[int]:
+def _required_workers(state: QuorumState, step: int, now: float) -> set[int]:
     """Return the workers that must be admitted after a step; no rank is awaited whose group would lack another."""
     due = {rank for rank in state.awaited if state.from_step[rank] <= step + 1}
-    alive = state.groups.around(due) - state.down
-    return state.groups.whole(due.union(rank for rank in alive if state.may_join(rank, step, now)))
+    alive = state.groups.expand_to_groups(due) - state.down
+    return state.groups.in_complete_groups(due.union(rank for rank in alive if state.may_join(rank, step, now)))
 
 
-def _eviction(state: QuorumState, holders: set[int]) -> Evict | None:
+def _choose_eviction(state: QuorumState, holders: set[int]) -> EvictMember | None:
     """Choose a member to evict while some cannot reach each other; repeated, this leaves the larger side of a cut."""
     # The ranks of broken groups count too, or they would return with their lost connections.
     ranks = state.members.union(rank for rank in state.view.members if _has_left_view(state, rank))
@@ -225,7 +229,7 @@ def _eviction(state: QuorumState, holders: set[int]) -> Evict | None:
         return rank not in holders, len(apart[rank]), sum((peer, rank) in accused for peer in apart[rank]), rank
 
     worst = max(apart, key=blame, default=None)
-    return None if worst is None else Evict(worst, min(apart[worst]))
+    return None if worst is None else EvictMember(worst, min(apart[worst]))
 
 
 def _has_left_view(state: QuorumState, rank: int) -> bool:
@@ -233,43 +237,45 @@ def _has_left_view(state: QuorumState, rank: int) -> bool:
     return rank in state.waiting and state.waiting[rank].view == state.view.number
 
 
-def _pause(state: QuorumState, members: set[int], step: int, now: float) -> Pause | Fail:
+def _pause_or_fail(state: QuorumState, members: set[int], step: int, now: float) -> PauseTraining | FailRun:
     everyone, least = set(range(state.size)), state.elasticity.min_workers
-    absent = named(everyone - members - _applicants(state, step, now))
+    absent = describe_ranks(everyone - members - _applicants(state, step, now))
     later = {rank for rank, first in state.from_step.items() if first > step + 1}
-    if not state.are_enough(state.groups.whole(everyone - state.gone - later)):
+    if not state.are_enough(state.groups.in_complete_groups(everyone - state.gone - later)):
         needs = "on_peer_loss: wait needs all workers" if state.elasticity.waits else f"min_workers is {least}"
         why = (
-            f"{named(state.gone)} will not come back" if state.gone else f"{named(later)} may only join at a later step"
+            f"{describe_ranks(state.gone)} will not come back"
+            if state.gone
+            else f"{describe_ranks(later)} may only join at a later step"
         )
-        return Fail(f"{needs}, and {why}")
+        return FailRun(f"{needs}, and {why}")
     deadline = (now if state.paused_since is None else state.paused_since) + state.timeout
     if now >= deadline:
-        return Fail(f"training has paused for {state.timeout:g} s (real.join_timeout) without {absent}")
+        return FailRun(f"training has paused for {state.timeout:g} s (real.join_timeout) without {absent}")
     until = min([deadline, *(time for time in state.from_time.values() if time > now)])
-    return Pause(until, _num_lacking(state, step, now))
+    return PauseTraining(until, _num_lacking(state, step, now))
 
 
 def _num_lacking(state: QuorumState, step: int, now: float) -> int:
     """Return the fewest further requests that can end a pause."""
-    there = state.members | _applicants(state, step, now)
-    needed = _due(state, step, now)
+    present = state.members | _applicants(state, step, now)
+    needed = _required_workers(state, step, now)
     if state.elasticity.waits:
         needed |= state.former
-    return max(len(needed - there), state.groups.num_lacking(there, state.elasticity.min_workers))
+    return max(len(needed - present), state.groups.num_missing(present, state.elasticity.min_workers))
 
 
-def named(ranks: Collection[int]) -> str:
+def describe_ranks(ranks: Collection[int]) -> str:
     """Return ranks as they are named in messages."""
     noun = "ranks" if len(ranks) > 1 else "rank"
-    return f"{noun} {listed(ranks)}"
+    return f"{noun} {format_rank_list(ranks)}"
 
 
-def listed(ranks: Collection[int]) -> str:
+def format_rank_list(ranks: Collection[int]) -> str:
     """Return the ranks as a short text, with ranges if there are many.
 
     Example:
-        >>> listed({3, 1, 2}), listed([*range(8, 4096), 5000]), listed(range(0, 100, 2))
+        >>> format_rank_list({3, 1, 2}), format_rank_list([*range(8, 4096), 5000]), format_rank_list(range(0, 100, 2))
         ('1, 2, 3', '8 to 4095, 5000', '0, 2, 4, 6, 8, 10 and 44 more')
     """
     if len(ranks) <= MAX_LISTED:

@@ -9,10 +9,10 @@ adds the header. To receive, `parse_header` and `unpack` check the frame, and `d
 
 from psgdsim.core.wire.encode import nbytes as nbytes
 from psgdsim.core.wire.encode import tensor_nbytes as tensor_nbytes
-from psgdsim.core.wire.frame import ALIVE as ALIVE
 from psgdsim.core.wire.frame import GROUP as GROUP
+from psgdsim.core.wire.frame import HEARTBEAT as HEARTBEAT
 from psgdsim.core.wire.frame import MESSAGE as MESSAGE
-from psgdsim.core.wire.frame import Header as Header
+from psgdsim.core.wire.frame import FrameHeader as FrameHeader
 from psgdsim.core.wire.frame import check_tag as check_tag
 from psgdsim.core.wire.frame import pack as pack
 from psgdsim.core.wire.frame import pack_parts as pack_parts

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
-from psgdsim.base.copies import sent_tensor
+from psgdsim.base.copies import sent_tensor_class
 from psgdsim.base.errors import ProtocolError
 from psgdsim.base.lazy import np
 from psgdsim.core.wire.layout import (
@@ -23,8 +23,8 @@ from psgdsim.core.wire.layout import (
     MAX_DEPTH,
     MAX_DIMENSIONS,
     MAX_TEXT_BYTES,
-    Mark,
-    dtype_of,
+    TypeMarker,
+    dtype_from_code,
 )
 
 
@@ -34,13 +34,13 @@ def decode(spec: memoryview, body: memoryview) -> Any:
     Raises:
         ProtocolError: the spec and body do not form a valid payload.
     """
-    reader = _Reader(spec, body)
+    reader = _PayloadReader(spec, body)
     payload = reader.read(0)
     reader.finish()
     return payload
 
 
-class _Reader:
+class _PayloadReader:
     """Reads a tree from the front of a spec and a body."""
 
     def __init__(self, spec: memoryview, body: memoryview) -> None:
@@ -48,12 +48,12 @@ class _Reader:
 
     def read(self, depth: int) -> Any:
         """Read one tree."""
-        mark = self._take(1)[0]
-        if mark in (Mark.TUPLE, Mark.LIST, Mark.DICT):
+        mark = self._take_spec(1)[0]
+        if mark in (TypeMarker.TUPLE, TypeMarker.LIST, TypeMarker.DICT):
             return self._read_container(mark, depth)
-        if mark not in _LEAVES:
+        if mark not in _LEAF_READERS:
             raise ProtocolError(f"frame: its spec holds the unknown mark {mark}")
-        return _LEAVES[mark](self)
+        return _LEAF_READERS[mark](self)
 
     def finish(self) -> None:
         """Check that only the spec's padding remains."""
@@ -61,7 +61,7 @@ class _Reader:
             left = f"{len(self._spec)} bytes of spec and {len(self._body)} of body"
             raise ProtocolError(f"frame: {left} are left over")
 
-    def _take(self, count: int) -> memoryview:
+    def _take_spec(self, count: int) -> memoryview:
         if count > len(self._spec):
             raise ProtocolError("frame: its spec ends too early")
         taken, self._spec = self._spec[:count], self._spec[count:]
@@ -74,7 +74,7 @@ class _Reader:
         return taken
 
     def _read_length(self, limit: int) -> int:
-        length = int(LENGTH.unpack(self._take(LENGTH.size))[0])
+        length = int(LENGTH.unpack(self._take_spec(LENGTH.size))[0])
         if length > limit:
             raise ProtocolError(f"frame: its spec holds the length {length}; at most {limit} is possible")
         return length
@@ -83,9 +83,9 @@ class _Reader:
         if depth >= MAX_DEPTH:
             raise ProtocolError(f"frame: more than {MAX_DEPTH} levels of nested containers")
         count = self._read_length(len(self._spec))
-        if mark != Mark.DICT:
+        if mark != TypeMarker.DICT:
             items = [self.read(depth + 1) for _ in range(count)]
-            return tuple(items) if mark == Mark.TUPLE else items
+            return tuple(items) if mark == TypeMarker.TUPLE else items
         entries: dict[str, Any] = {}
         for _ in range(count):
             key = self.read_text()
@@ -96,7 +96,7 @@ class _Reader:
 
     def read_text(self) -> str:
         """Read a string."""
-        data = self._take(self._read_length(MAX_TEXT_BYTES))
+        data = self._take_spec(self._read_length(MAX_TEXT_BYTES))
         try:
             return str(data, "utf-8")
         except UnicodeDecodeError:
@@ -119,11 +119,11 @@ class _Reader:
 
     def read_array(self) -> Any:
         """Read an array as a view of the body."""
-        code, dimensions = self._take(2)
+        code, dimensions = self._take_spec(2)
         if code >= len(DTYPES) or dimensions > MAX_DIMENSIONS:
             raise ProtocolError(f"frame: no array has {dimensions} dimensions and the dtype code {code}")
-        shape = struct.unpack(f"<{dimensions}Q", self._take(8 * dimensions))
-        dtype = dtype_of(code)
+        shape = struct.unpack(f"<{dimensions}Q", self._take_spec(8 * dimensions))
+        dtype = dtype_from_code(code)
         data = np.frombuffer(self._take_body(math.prod(shape) * dtype.itemsize), dtype=np.uint8)
         try:
             array = data.view(dtype).reshape(shape)
@@ -132,12 +132,12 @@ class _Reader:
         return array if array.flags.aligned else array.copy()
 
 
-_LEAVES: Final[dict[int, Callable[[_Reader], Any]]] = {
-    Mark.NONE: lambda _: None,
-    Mark.BOOL: _Reader.read_bool,
-    Mark.INT: _Reader.read_int,
-    Mark.FLOAT: _Reader.read_float,
-    Mark.TEXT: _Reader.read_text,
-    Mark.ARRAY: _Reader.read_array,
-    Mark.TENSOR: lambda reader: reader.read_array().view(sent_tensor()),
+_LEAF_READERS: Final[dict[int, Callable[[_PayloadReader], Any]]] = {
+    TypeMarker.NONE: lambda _: None,
+    TypeMarker.BOOL: _PayloadReader.read_bool,
+    TypeMarker.INT: _PayloadReader.read_int,
+    TypeMarker.FLOAT: _PayloadReader.read_float,
+    TypeMarker.TEXT: _PayloadReader.read_text,
+    TypeMarker.ARRAY: _PayloadReader.read_array,
+    TypeMarker.TENSOR: lambda reader: reader.read_array().view(sent_tensor_class()),
 }

@@ -27,29 +27,29 @@ MESSAGE: Final = 1
 GROUP: Final = 2
 """Kind of a frame that announces a multicast group to the relay; its payload is the list of receivers."""
 
-ALIVE: Final = 3
+HEARTBEAT: Final = 3
 """Kind of a heartbeat frame."""
 
-MAX_WHOLE_NBYTES: Final = 8 * ROW_NBYTES
+MAX_FULL_CRC_NBYTES: Final = 8 * ROW_NBYTES
 """Longer contents are checksummed via `sum_of_rows`, because a crc32 of every byte takes as long as sending them."""
 
-_KINDS = frozenset({MESSAGE, GROUP, ALIVE})
-_LAYOUT = struct.Struct(f"<4sBBBBIIIQI{MAX_TAG_BYTES}s")
+_KINDS = frozenset({MESSAGE, GROUP, HEARTBEAT})
+_HEADER_STRUCT = struct.Struct(f"<4sBBBBIIIQI{MAX_TAG_BYTES}s")
 
 
 @dataclass(frozen=True)
-class Header:
+class FrameHeader:
     """The fields of a frame's 64-byte header.
 
     Attributes:
-        kind: `MESSAGE`, `GROUP` or `ALIVE`.
+        kind: `MESSAGE`, `GROUP` or `HEARTBEAT`.
         phase: the run of the program that the frame belongs to: 0 for the warm-up, 1 for training, 2 for neither.
         src: the sender's rank.
         group: a multicast group announced earlier, 0 for a frame to one rank.
         spec_nbytes: length of the spec [byte].
         body_nbytes: length of the buffers [byte].
         checksum: crc32 of the header without this field and of the rest of the frame. If the rest is longer than
-            `MAX_WHOLE_NBYTES`, its `sum_of_rows` is used instead.
+            `MAX_FULL_CRC_NBYTES`, its `sum_of_rows` is used instead.
         tag: the message's tag.
     """
 
@@ -75,12 +75,12 @@ class Header:
     def pack(self, checksum: int) -> bytes:
         """Return the header's bytes with the given checksum."""
         start = (MAGIC, VERSION, self.kind, self.phase, 0, self.src, self.group)
-        return _LAYOUT.pack(*start, self.spec_nbytes, self.body_nbytes, checksum, self.tag.encode())
+        return _HEADER_STRUCT.pack(*start, self.spec_nbytes, self.body_nbytes, checksum, self.tag.encode())
 
     def compute_checksum(self, *parts: Buffer) -> int:
         """Return the crc32 of this header, with its checksum field set to zero, and of the rest of the frame."""
         checksum = zlib.crc32(self.pack(0))
-        for part in parts if self.rest_nbytes <= MAX_WHOLE_NBYTES else [sum_of_rows(parts)]:
+        for part in parts if self.rest_nbytes <= MAX_FULL_CRC_NBYTES else [sum_of_rows(parts)]:
             checksum = zlib.crc32(part, checksum)
         return checksum
 
@@ -95,16 +95,16 @@ def sum_of_rows(parts: Iterable[Buffer]) -> bytes:
         >>> list(sum_of_rows([bytes([3] * ROW_NBYTES), bytes([1, 2])])[:3])
         [4, 5, 3]
     """
-    total, begun = np.zeros(ROW_NBYTES // 8, "<u8"), bytearray()
-    for part in (memoryview(each) for each in parts):
-        first = min(-len(begun) % ROW_NBYTES, len(part))  # the bytes that complete a partial row
+    total, leftover = np.zeros(ROW_NBYTES // 8, "<u8"), bytearray()
+    for part in (memoryview(buffer) for buffer in parts):
+        first = min(-len(leftover) % ROW_NBYTES, len(part))  # the bytes that complete a partial row
         last = first + (len(part) - first) // ROW_NBYTES * ROW_NBYTES
-        begun += part[:first]
-        begun += part[last:]
+        leftover += part[:first]
+        leftover += part[last:]
         if last > first:
             total += np.frombuffer(part[first:last], "<u8").reshape(-1, len(total)).sum(axis=0)
-    begun += bytes(-len(begun) % ROW_NBYTES)
-    total += np.frombuffer(begun, "<u8").reshape(-1, len(total)).sum(axis=0)
+    leftover += bytes(-len(leftover) % ROW_NBYTES)
+    total += np.frombuffer(leftover, "<u8").reshape(-1, len(total)).sum(axis=0)
     return total.tobytes()
 
 
@@ -125,7 +125,7 @@ def pack_parts(
         tag: the message's tag, at most `MAX_TAG_BYTES` bytes.
         group: the multicast group, or 0.
         phase: 0 in the warm-up, 1 in training.
-        kind: `MESSAGE`, `GROUP` or `ALIVE`.
+        kind: `MESSAGE`, `GROUP` or `HEARTBEAT`.
 
     Returns:
         The header and spec, then the buffers; the arrays must not change until everything has been sent.
@@ -135,7 +135,7 @@ def pack_parts(
     """
     check_tag(tag)
     spec, body = encode(payload)
-    header = Header(kind, phase, src, group, len(spec), sum(map(len, body)), 0, tag)
+    header = FrameHeader(kind, phase, src, group, len(spec), sum(map(len, body)), 0, tag)
     return [header.pack(header.compute_checksum(spec, *body)) + spec, *body]
 
 
@@ -146,7 +146,7 @@ def pack(
     return b"".join(pack_parts(payload, src=src, tag=tag, group=group, phase=phase, kind=kind))
 
 
-def parse_header(data: Buffer, limit: int) -> Header:
+def parse_header(data: Buffer, limit: int) -> FrameHeader:
     """Read the first 64 bytes of a frame, before anything is allocated for the rest.
 
     Args:
@@ -158,14 +158,14 @@ def parse_header(data: Buffer, limit: int) -> Header:
     """
     if len(data) != HEADER_NBYTES:
         raise ProtocolError(f"frame header: expected {HEADER_NBYTES} bytes; got {len(data)}")
-    magic, version, kind, phase, flags, src, group, spec, body, checksum, tag = _LAYOUT.unpack(data)
+    magic, version, kind, phase, flags, src, group, spec, body, checksum, tag = _HEADER_STRUCT.unpack(data)
     if magic != MAGIC:
         raise ProtocolError(f"frame header: expected it to begin with {MAGIC!r}; got {magic!r}")
     if version != VERSION:
         raise ProtocolError(f"frame header: expected version {VERSION}; got {version}: update the older side")
     if kind not in _KINDS or phase > 2 or flags:
         raise ProtocolError(f"frame header: unknown kind {kind}, phase {phase} or flags {flags}")
-    header = Header(kind, phase, src, group, spec, body, checksum, _parse_tag(tag))
+    header = FrameHeader(kind, phase, src, group, spec, body, checksum, _parse_tag(tag))
     if spec > MAX_SPEC_BYTES or header.nbytes > limit:
         sizes = f"{header.nbytes} bytes, {spec} of them spec"
         raise ProtocolError(f"frame of {sizes}; at most {limit}, {MAX_SPEC_BYTES} of them spec, are accepted")
@@ -182,7 +182,7 @@ def _parse_tag(field: bytes) -> str:
     return tag
 
 
-def unpack(header: Header, rest: Buffer) -> Any:
+def unpack(header: FrameHeader, rest: Buffer) -> Any:
     """Read the payload from what follows a frame's header: spec and buffers.
 
     Returns:
@@ -195,7 +195,7 @@ def unpack(header: Header, rest: Buffer) -> Any:
     return unpack_parts(header, view[: header.spec_nbytes], view[header.spec_nbytes :])
 
 
-def unpack_parts(header: Header, spec: Buffer, body: Buffer) -> Any:
+def unpack_parts(header: FrameHeader, spec: Buffer, body: Buffer) -> Any:
     """Read the payload of a frame whose spec and body are in separate buffers (see `unpack`)."""
     frame, nbytes = f"frame {header.tag!r} of rank {header.src}", len(spec) + len(body)
     if nbytes != header.rest_nbytes:
@@ -205,7 +205,7 @@ def unpack_parts(header: Header, spec: Buffer, body: Buffer) -> Any:
     return decode(memoryview(spec).toreadonly(), memoryview(body).toreadonly())
 
 
-def unpack_frame(data: Buffer, limit: int = 2**40) -> tuple[Header, Any]:
+def unpack_frame(data: Buffer, limit: int = 2**40) -> tuple[FrameHeader, Any]:
     """Read a whole frame from memory (see `parse_header` and `unpack`)."""
     view = memoryview(data).cast("B")
     header = parse_header(view[:HEADER_NBYTES], limit)

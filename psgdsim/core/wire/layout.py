@@ -1,6 +1,6 @@
 """The layout of a payload in a frame: limits, marks and codes that the encoder and the decoder share.
 
-The spec identifies each node of the tree by one byte (`Mark`), followed by
+The spec identifies each node of the tree by one byte (`TypeMarker`), followed by
 
 - a container's number of children, u32, and its children; a dict's children each follow their key;
 - an array's or a tensor's dtype code u8, number of dimensions u8 and dimensions u64;
@@ -55,7 +55,7 @@ DTYPES: Final = (
 """A dtype's code is its index in this tuple: append only, never reorder."""
 
 
-class Mark:
+class TypeMarker:
     """The bytes that identify the node types of a tree."""
 
     NONE: Final = ord("N")
@@ -78,7 +78,7 @@ def dtype_code(dtype: Any) -> int | None:
 
 
 @lru_cache(maxsize=64)
-def dtype_of(code: int) -> np.dtype[Any]:
+def dtype_from_code(code: int) -> np.dtype[Any]:
     """Return the little-endian dtype that a code stands for."""
     import ml_dtypes
 
@@ -86,6 +86,6 @@ def dtype_of(code: int) -> np.dtype[Any]:
     return np.dtype(getattr(ml_dtypes, name, name)).newbyteorder("<")
 
 
-def aligned(length: int) -> int:
+def aligned_length(length: int) -> int:
     """Round a length up to a multiple of `ALIGNMENT`."""
     return -(-length // ALIGNMENT) * ALIGNMENT

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Any, Final, Literal
 
-from psgdsim.base.errors import nearest
+from psgdsim.base.errors import name_hint
 from psgdsim.base.matrix_parts import MatrixPart, matrix_spec
-from psgdsim.base.names import FamilyNames
-from psgdsim.base.per_rank import Parted, PerRank, per_rank, pick
-from psgdsim.base.registry import Family, Part
+from psgdsim.base.names import FamilyAliases
+from psgdsim.base.per_rank import EngineNotApplicable, PerRank, per_rank, pick
+from psgdsim.base.registry import PartRegistry, RegisteredPart
 from psgdsim.base.settings import Count
 
 AssignmentName = Literal["subsets", "duplicate", "cyclic"]
@@ -54,11 +54,11 @@ class Assignment:
             rank: a rank; or a `PerRank` of ranks, in which case each entry of the result is a `PerRank` of blocks.
         """
         if type(rank) is PerRank:
-            held = [self.blocks_of(each) for each in rank.items]
+            held = [self.blocks_of(member) for member in rank.items]
             if len(set(map(len, held))) > 1:
-                raise Parted("ranks hold different numbers of blocks")
+                raise EngineNotApplicable("ranks hold different numbers of blocks")
             return tuple(per_rank(blocks) for blocks in zip(*held, strict=True))
-        return self._blocks.get(rank, ())
+        return self._blocks_by_rank.get(rank, ())
 
     def owner(self, block: Any) -> Any:
         """Return the smallest rank that holds a block; for a `PerRank` of blocks, each block's owner."""
@@ -66,7 +66,7 @@ class Assignment:
 
     def owned_rows(self, rows: Sequence[int], world_size: int) -> Sequence[int]:
         """Return the number of samples that each rank owns, given the number in each block."""
-        if self._is_one_each and self.num_blocks == world_size:
+        if self._is_owner_identity and self.num_blocks == world_size:
             return rows
         owned = [0] * world_size
         for ranks, num in zip(self.holders, rows, strict=True):
@@ -74,11 +74,11 @@ class Assignment:
         return owned
 
     @cached_property
-    def _is_one_each(self) -> bool:
+    def _is_owner_identity(self) -> bool:
         return all(ranks[0] == block for block, ranks in enumerate(self.holders))
 
     @cached_property
-    def _blocks(self) -> dict[int, tuple[int, ...]]:
+    def _blocks_by_rank(self) -> dict[int, tuple[int, ...]]:
         blocks: dict[int, list[int]] = {}
         for block, ranks in enumerate(self.holders):
             for rank in ranks:
@@ -91,7 +91,7 @@ class AssignmentPart(MatrixPart):
     """A block assignment that a scenario names, before the number of workers is known."""
 
     key = "assignment"
-    about_randomness = "draw from `np.random.default_rng(seed)`, with a parameter `seed: int = 0`"
+    randomness_advice = "draw from `np.random.default_rng(seed)`, with a parameter `seed: int = 0`"
 
     def build(self, world_size: int, redundancy: int) -> Assignment:
         """Return the assignment for a number of workers.
@@ -99,7 +99,7 @@ class AssignmentPart(MatrixPart):
         Raises:
             ValueError: it is impossible, or its matrix does not put each block on `redundancy` workers.
         """
-        _check(world_size, redundancy)
+        _check_redundancy(world_size, redundancy)
         if isinstance(assignment := self.call(world_size=world_size, redundancy=redundancy), Assignment):
             return assignment
         holds = self.matrix(world_size=world_size, redundancy=redundancy)
@@ -117,11 +117,12 @@ class AssignmentPart(MatrixPart):
         return Assignment(holders)
 
 
-_NAMES: Final = FamilyNames(
-    bare=matrix_spec, line="strategy: {kind: coded_shuffle, code: linear, redundancy: 2, assignment: $value}"
+_NAMES: Final = FamilyAliases(
+    parse_shorthand=matrix_spec,
+    usage_line="strategy: {kind: coded_shuffle, code: linear, redundancy: 2, assignment: $value}",
 )
 
-assignments = Family("assignment", product=AssignmentPart, names=_NAMES, supplied=("world_size", "redundancy"))
+assignments = PartRegistry("assignment", product=AssignmentPart, names=_NAMES, supplied=("world_size", "redundancy"))
 register_assignment = assignments.register
 
 
@@ -136,7 +137,7 @@ def subsets(world_size: int, redundancy: int) -> Assignment:
     Raises:
         ValueError: redundancy is not within 1..world_size, or there are too many blocks.
     """
-    _check(world_size, redundancy)
+    _check_redundancy(world_size, redundancy)
     # Below r = K there are at least K blocks: too many ranks are too many blocks, and comb() would take long.
     is_countable = redundancy == world_size or world_size <= MAX_BLOCKS
     _check_size("subsets", math.comb(world_size, redundancy) if is_countable else world_size, redundancy)
@@ -152,7 +153,7 @@ def duplicate(world_size: int, redundancy: int) -> Assignment:
     Raises:
         ValueError: redundancy does not divide world_size, or is not within 1..world_size.
     """
-    _check(world_size, redundancy)
+    _check_redundancy(world_size, redundancy)
     if world_size % redundancy:
         divisors = [str(r) for r in range(1, min(world_size, 1000) + 1) if world_size % r == 0]
         raise ValueError(
@@ -173,7 +174,7 @@ def cyclic(world_size: int, redundancy: int) -> Assignment:
     Raises:
         ValueError: redundancy is not within 1..world_size, or there are too many blocks.
     """
-    _check(world_size, redundancy)
+    _check_redundancy(world_size, redundancy)
     _check_size("cyclic", world_size, redundancy)
     return Assignment(
         tuple(tuple(sorted((block + i) % world_size for i in range(redundancy))) for block in range(world_size))
@@ -199,13 +200,13 @@ def assign(name: str | AssignmentPart, world_size: int, redundancy: Redundancy) 
     part = assignments.get(name) if isinstance(name, str) else name
     if part is None:
         valid = (known.name for known in assignments if not known.parameters)
-        raise ValueError(f"no block assignment is called {name!r}; {nearest(name, valid)}")
-    return _assign(part, world_size, num_holders(redundancy, world_size))
+        raise ValueError(f"no block assignment is called {name!r}; {name_hint(name, valid)}")
+    return _build_cached(part, world_size, num_holders(redundancy, world_size))
 
 
 @lru_cache(maxsize=4)  # each rank of a simulation asks for the same one
-def _assign(part: Part | AssignmentPart, world_size: int, redundancy: int) -> Assignment:
-    built: AssignmentPart = part.build() if isinstance(part, Part) else part
+def _build_cached(part: RegisteredPart | AssignmentPart, world_size: int, redundancy: int) -> Assignment:
+    built: AssignmentPart = part.build() if isinstance(part, RegisteredPart) else part
     return built.build(world_size, redundancy)
 
 
@@ -219,7 +220,7 @@ def num_holders(redundancy: Redundancy, world_size: int) -> int:
     return max(1, world_size - 1) if redundancy == "all but one" else redundancy
 
 
-def _check(world_size: int, redundancy: int) -> None:
+def _check_redundancy(world_size: int, redundancy: int) -> None:
     if world_size < 1:
         raise ValueError(f"world_size: expected at least 1 rank; got {world_size}")
     if not 1 <= redundancy <= world_size:

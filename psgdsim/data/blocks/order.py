@@ -50,7 +50,7 @@ class SampleOrder:
         self._seed = seed
         self._num_passes = [max(1, IDS_PER_DRAW // max(1, len(shard))) for shard in shards]
         self._draws: list[dict[int, np.ndarray]] = [{} for _ in shards]
-        self._last: dict[int, tuple[int, np.ndarray]] = {}
+        self._last_ids: dict[int, tuple[int, np.ndarray]] = {}
         # Per block: the index of the draw cached in each slot, and the draws, padded to one length.
         self._joint_draws: dict[tuple[int, ...], tuple[np.ndarray, np.ndarray]] = {}
 
@@ -86,11 +86,11 @@ class SampleOrder:
             ValueError: there is no such step or block.
         """
         if type(block) is PerRank:
-            return self._ids_of_all(step, block)
-        if self._last.get(block, (None,))[0] == step:
-            return self._last[block][1]
+            return self._ids_per_rank(step, block)
+        if self._last_ids.get(block, (None,))[0] == step:
+            return self._last_ids[block][1]
         [ids] = self.span(step, 1, block)
-        self._last[block] = step, ids
+        self._last_ids[block] = step, ids
         return ids
 
     def span(self, step: int, num: int, block: int) -> np.ndarray:
@@ -106,14 +106,14 @@ class SampleOrder:
         position, end = (step - 1) * count, (step - 1 + num) * count
         while position < end:
             number, offset = divmod(position, length)
-            part = self._draw(block, number)[offset : offset + end - position]
+            part = self._cached_draw(block, number)[offset : offset + end - position]
             parts.append(part)
             position += len(part)
         ids = np.concatenate(parts).reshape(num, count)
         ids.flags.writeable = False
         return ids
 
-    def _ids_of_all(self, step: int, blocks: PerRank) -> PerRank:
+    def _ids_per_rank(self, step: int, blocks: PerRank) -> PerRank:
         """Return the sample ids of the blocks of several ranks, in one array where draws are about equally long."""
         numbers = tuple(blocks.items)
         if step < 1 or not all(0 <= block < len(self._shards) for block in numbers):
@@ -122,46 +122,46 @@ class SampleOrder:
         count = min(counts)
         if len(counts) > 1 or not count <= min(lengths) or max(lengths) > 2 * min(lengths):
             return PerRank([self.ids(step, block) for block in numbers])
-        which, places = np.divmod(np.arange((step - 1) * count, step * count), np.array(lengths)[:, None])
+        draw_ids, offsets = np.divmod(np.arange((step - 1) * count, step * count), np.array(lengths)[:, None])
         if count:
-            for number in (which[:, 0], which[:, -1]):
-                self._hold_draws(numbers, number)
-            ids = self._joint_draws[numbers][1][which % CACHED_DRAWS, np.arange(len(numbers))[:, None], places]
+            for number in (draw_ids[:, 0], draw_ids[:, -1]):
+                self._cache_joint_draws(numbers, number)
+            ids = self._joint_draws[numbers][1][draw_ids % CACHED_DRAWS, np.arange(len(numbers))[:, None], offsets]
         else:
-            ids = np.empty(which.shape, np.int32)
+            ids = np.empty(draw_ids.shape, np.int32)
         ids.flags.writeable = False
         return PerRank(ids)
 
-    def _hold_draws(self, blocks: tuple[int, ...], number: np.ndarray) -> None:
+    def _cache_joint_draws(self, blocks: tuple[int, ...], number: np.ndarray) -> None:
         """Cache one draw of each block; `number` has the index of each block's draw, shape `(blocks,)`."""
         if blocks not in self._joint_draws:
             longest = max(self._draw_length(block) for block in blocks)
-            held = np.full((CACHED_DRAWS, len(blocks)), -1)
-            self._joint_draws[blocks] = held, np.zeros((CACHED_DRAWS, len(blocks), longest), np.int32)
-        held, draws = self._joint_draws[blocks]
+            cached = np.full((CACHED_DRAWS, len(blocks)), -1)
+            self._joint_draws[blocks] = cached, np.zeros((CACHED_DRAWS, len(blocks), longest), np.int32)
+        cached, draws = self._joint_draws[blocks]
         slots = number % CACHED_DRAWS
-        due = np.flatnonzero(held[slots, np.arange(len(blocks))] != number)
-        for i, slot, each in zip(due.tolist(), slots[due].tolist(), number[due].tolist(), strict=True):
-            order = self._draw_anew(blocks[i], each)
+        stale = np.flatnonzero(cached[slots, np.arange(len(blocks))] != number)
+        for i, slot, draw_id in zip(stale.tolist(), slots[stale].tolist(), number[stale].tolist(), strict=True):
+            order = self._generate_draw(blocks[i], draw_id)
             draws[slot, i, : len(order)] = order
-        held[slots[due], due] = number[due]
+        cached[slots[stale], stale] = number[stale]
 
     def _draw_length(self, block: int) -> int:
         """Return how many ids one draw of a block has."""
         return self._num_passes[block] * len(self._shards[block])
 
-    def _draw_anew(self, block: int, number: int) -> np.ndarray:
+    def _generate_draw(self, block: int, number: int) -> np.ndarray:
         """Return one draw of a block: consecutive passes over its shard."""
         passes = self._shards[block][None].repeat(self._num_passes[block], axis=0)
         return rng.stream(self._seed, "order", block, number).permuted(passes, axis=1).ravel()
 
-    def _draw(self, block: int, number: int) -> np.ndarray:
+    def _cached_draw(self, block: int, number: int) -> np.ndarray:
         """Return one draw of a block, and keep it."""
         cache = self._draws[block]
         if number not in cache:
             if len(cache) >= CACHED_DRAWS:
                 del cache[next(iter(cache))]
-            cache[number] = self._draw_anew(block, number)
+            cache[number] = self._generate_draw(block, number)
         return cache[number]
 
 
@@ -180,15 +180,15 @@ def split_rows(total: int, parts: int) -> tuple[int, ...]:
     """
     if total < 0 or parts < 1:
         raise ValueError(f"expected a total of at least 0 and at least 1 part; got {total} and {parts}")
-    each, extra = divmod(total, parts)
-    return (each + 1,) * extra + (each,) * (parts - extra)
+    size, extra = divmod(total, parts)
+    return (size + 1,) * extra + (size,) * (parts - extra)
 
 
-def share_rows(total: int, sizes: Sequence[int]) -> tuple[int, ...]:
+def apportion_rows(total: int, sizes: Sequence[int]) -> tuple[int, ...]:
     """Split a number of rows in proportion to sizes, at least one for each.
 
     Example:
-        >>> share_rows(10, [1, 100, 299]), share_rows(400, [1, 100, 299])
+        >>> apportion_rows(10, [1, 100, 299]), apportion_rows(400, [1, 100, 299])
         ((1, 2, 7), (1, 100, 299))
     """
     exact = [total * size / sum(sizes) for size in sizes]

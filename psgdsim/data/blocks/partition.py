@@ -9,12 +9,12 @@ from pydantic import Field
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.settings import Count
 from psgdsim.data.base import Partition, register_partition
 from psgdsim.data.blocks.order import split_rows
 
-NUM_RANGES: Final = 10
+NUM_PSEUDO_CLASSES: Final = 10
 """The number of pseudo-classes for data without classes: ranges of its targets, or segments of a text."""
 
 
@@ -24,8 +24,8 @@ def iid() -> Partition:
     """Shuffle the samples and divide them evenly; block sizes differ by at most one."""
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
-        check_rows(targets, num_blocks)
-        return _cut(generator.permutation(len(targets)), num_blocks)
+        check_enough_rows(targets, num_blocks)
+        return _split_evenly(generator.permutation(len(targets)), num_blocks)
 
     return Partition(split, needs_labels=False)
 
@@ -35,8 +35,8 @@ def contiguous() -> Partition:
     """Divide the samples evenly in order: each block is a segment of a text, or a period of a time series."""
 
     def split(targets: np.ndarray, num_blocks: int, _generator: np.random.Generator) -> list[np.ndarray]:
-        check_rows(targets, num_blocks)
-        return _cut(np.arange(len(targets)), num_blocks)
+        check_enough_rows(targets, num_blocks)
+        return _split_evenly(np.arange(len(targets)), num_blocks)
 
     return Partition(split, needs_labels=False)
 
@@ -50,7 +50,7 @@ def by_group() -> Partition:
     """
 
     def split(targets: np.ndarray, num_blocks: int, _generator: np.random.Generator) -> list[np.ndarray]:
-        _, groups, sizes = np.unique(_classes(targets, "by_group"), return_inverse=True, return_counts=True)
+        _, groups, sizes = np.unique(_class_labels(targets, "by_group"), return_inverse=True, return_counts=True)
         if len(sizes) < num_blocks:
             raise ScenarioError(
                 f"data partition 'by_group': expected at least {num_blocks} groups (one per block); the training rows "
@@ -60,7 +60,7 @@ def by_group() -> Partition:
         for group in np.argsort(-sizes, kind="stable"):
             owners[group] = loads.argmin()
             loads[owners[group]] += sizes[group]
-        return _by_owner(owners[groups], num_blocks)
+        return _ids_by_block(owners[groups], num_blocks)
 
     return Partition(split, keeps_groups=True)
 
@@ -74,7 +74,7 @@ def per_worker() -> Partition:
                 f"data: expected {num_blocks} Datasets, one per worker; got {num}. Change world_size, give several "
                 "to a worker with partition by_group, or pool them with ConcatDataset"
             )
-        return _by_owner(groups, num_blocks)
+        return _ids_by_block(groups, num_blocks)
 
     return Partition(split)
 
@@ -83,7 +83,7 @@ def per_worker() -> Partition:
 @also_called(
     "shards ShardPartitioner",
     {
-        "classes_per_client classes_per_worker num_classes_per_partition": Differs(
+        "classes_per_client classes_per_worker num_classes_per_partition": RejectedAlias(
             "a shard may span two classes; for about as many classes,", "shards_per_block: $value"
         )
     },
@@ -101,11 +101,11 @@ def label_shards(shards_per_block: Annotated[int, Field(ge=1, le=1_000_000)] = 2
     """
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
-        targets = _classes(targets, "label_shards")
+        targets = _class_labels(targets, "label_shards")
         num_shards = num_blocks * shards_per_block
-        check_rows(targets, num_shards, f" ({num_blocks} blocks of {shards_per_block} shards)")
+        check_enough_rows(targets, num_shards, f" ({num_blocks} blocks of {shards_per_block} shards)")
         shuffled = generator.permutation(len(targets))
-        shards = _cut(shuffled[np.argsort(targets[shuffled], kind="stable")], num_shards)
+        shards = _split_evenly(shuffled[np.argsort(targets[shuffled], kind="stable")], num_shards)
         dealt = generator.permutation(num_shards).reshape(num_blocks, shards_per_block)
         return [np.sort(np.concatenate([shards[shard] for shard in hand])) for hand in dealt]
 
@@ -133,8 +133,8 @@ def dirichlet(alpha: Annotated[float, Field(ge=1e-6, le=1e6)]) -> Partition:
     """
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
-        targets = _classes(targets, "dirichlet")
-        check_rows(targets, num_blocks)
+        targets = _class_labels(targets, "dirichlet")
+        check_enough_rows(targets, num_blocks)
         _, labels = np.unique(targets, return_inverse=True)
         prior = np.bincount(labels) / len(labels)
         pools = [generator.permutation(np.flatnonzero(labels == label)) for label in range(len(prior))]
@@ -173,19 +173,19 @@ def dirichlet_per_class(alpha: Annotated[float, Field(ge=1e-6, le=1e6)], *, bala
     """
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
-        targets = _classes(targets, "dirichlet_per_class")
-        check_rows(targets, num_blocks)
+        targets = _class_labels(targets, "dirichlet_per_class")
+        check_enough_rows(targets, num_blocks)
         owners, sizes = np.empty(len(targets), int), np.zeros(num_blocks, int)
         for label in np.unique(targets):
             ids = generator.permutation(np.flatnonzero(targets == label))
-            takers = np.flatnonzero(sizes * num_blocks < len(targets)) if balanced else np.arange(num_blocks)
-            counts = _in_shares(len(ids), generator.dirichlet(np.full(len(takers), alpha)))
-            owners[ids] = takers.repeat(counts)
-            sizes[takers] += counts
+            recipients = np.flatnonzero(sizes * num_blocks < len(targets)) if balanced else np.arange(num_blocks)
+            counts = _proportional_counts(len(ids), generator.dirichlet(np.full(len(recipients), alpha)))
+            owners[ids] = recipients.repeat(counts)
+            sizes[recipients] += counts
         for block in np.flatnonzero(sizes == 0):
             owners[generator.choice(np.flatnonzero(owners == sizes.argmax()))] = block
             sizes[[sizes.argmax(), block]] += [-1, 1]
-        return _by_owner(owners, num_blocks)
+        return _ids_by_block(owners, num_blocks)
 
     return Partition(split)
 
@@ -214,21 +214,25 @@ def power_law(
     """
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
-        classes = np.zeros(len(targets), int) if classes_per_block is None else _classes(targets, "power_law")
+        classes = np.zeros(len(targets), int) if classes_per_block is None else _class_labels(targets, "power_law")
         labels, owners = np.unique(classes), np.empty(len(targets), int)
         for place, label in enumerate(labels):
             ids = generator.permutation(np.flatnonzero(classes == label))
-            takers = np.flatnonzero((place - np.arange(num_blocks)) % len(labels) < (classes_per_block or 1))
-            if not len(takers):
+            recipients = np.flatnonzero((place - np.arange(num_blocks)) % len(labels) < (classes_per_block or 1))
+            if not len(recipients):
                 raise ScenarioError(
                     f"data partition 'power_law': {num_blocks} blocks leave out some of the {len(labels)} classes; "
                     f"expected classes_per_block of at least {len(labels) - num_blocks + 1}; got {classes_per_block}"
                 )
-            which = "" if classes_per_block is None else f" of class {label}"
-            check_rows(ids, len(takers) * min_samples, f"{which} (min_samples for each of {len(takers)} blocks)")
-            shares = generator.lognormal(0, sigma, len(takers))
-            owners[ids] = takers.repeat(min_samples + _in_shares(len(ids) - len(takers) * min_samples, shares))
-        return _by_owner(owners, num_blocks)
+            detail = "" if classes_per_block is None else f" of class {label}"
+            check_enough_rows(
+                ids, len(recipients) * min_samples, f"{detail} (min_samples for each of {len(recipients)} blocks)"
+            )
+            shares = generator.lognormal(0, sigma, len(recipients))
+            owners[ids] = recipients.repeat(
+                min_samples + _proportional_counts(len(ids) - len(recipients) * min_samples, shares)
+            )
+        return _ids_by_block(owners, num_blocks)
 
     return Partition(split, needs_labels=classes_per_block is not None)
 
@@ -253,14 +257,14 @@ def repeated(distinct: Count, inner: Partition | None = None) -> Partition:
     return replace(chosen, split=split)
 
 
-def _in_shares(total: int, shares: np.ndarray) -> np.ndarray:
+def _proportional_counts(total: int, shares: np.ndarray) -> np.ndarray:
     """Return whole numbers in proportion to the shares that add up to `total`."""
     ends = np.cumsum(shares)
     counts: np.ndarray = np.diff(np.rint(ends / ends[-1] * total).astype(int), prepend=0)
     return counts
 
 
-def _by_owner(owners: np.ndarray, num_blocks: int) -> list[np.ndarray]:
+def _ids_by_block(owners: np.ndarray, num_blocks: int) -> list[np.ndarray]:
     """Return the sample ids of each block, sorted, int32, given the block of each sample."""
     ends = np.cumsum(np.bincount(owners, minlength=num_blocks))
     return np.split(np.argsort(owners, kind="stable").astype(np.int32), ends[:-1])
@@ -280,27 +284,27 @@ def _draw_counts(size: int, left: np.ndarray, concentration: np.ndarray, generat
     return counts
 
 
-def _cut(ids: np.ndarray, num_parts: int) -> list[np.ndarray]:
+def _split_evenly(ids: np.ndarray, num_parts: int) -> list[np.ndarray]:
     """Cut ids into parts as equal as possible, each sorted, int32."""
     ends = np.cumsum(split_rows(len(ids), num_parts))
     return [np.sort(part).astype(np.int32) for part in np.split(ids, ends[:-1])]
 
 
-def check_rows(targets: np.ndarray, num_parts: int, which: str = " (one per block)") -> None:
+def check_enough_rows(targets: np.ndarray, num_parts: int, detail: str = " (one per block)") -> None:
     """Raise `ScenarioError` if there are fewer samples than parts."""
     if len(targets) < num_parts:
         raise ScenarioError(
-            f"data partition: expected at least {num_parts} training rows{which}; the data has "
+            f"data partition: expected at least {num_parts} training rows{detail}; the data has "
             f"{len(targets)}; use more data or fewer blocks"
         )
 
 
-def _classes(targets: np.ndarray, name: str) -> np.ndarray:
+def _class_labels(targets: np.ndarray, name: str) -> np.ndarray:
     """Return the class of each sample; a numeric target's class is its decile."""
     values = targets[:].reshape(-1)
     if len(values) == len(targets):
         if values.dtype.kind in "iu":
             return values
         if np.any(values != values[:1]):
-            return np.searchsorted(np.quantile(values, np.arange(1, NUM_RANGES) / NUM_RANGES), values)
+            return np.searchsorted(np.quantile(values, np.arange(1, NUM_PSEUDO_CLASSES) / NUM_PSEUDO_CLASSES), values)
     raise ScenarioError(f"data partition {name!r} deals rows out by class, but this data has no classes; use 'iid'")

@@ -8,7 +8,7 @@ from pydantic import Field
 
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Partition, register_partition
-from psgdsim.data.blocks.partition import check_rows
+from psgdsim.data.blocks.partition import check_enough_rows
 
 
 @register_partition("quantity_skew")
@@ -31,7 +31,7 @@ def quantity_skew(
 
     def split(targets: np.ndarray, num_blocks: int, generator: np.random.Generator) -> list[np.ndarray]:
         num_rows = len(targets)
-        check_rows(targets, num_blocks)
+        check_enough_rows(targets, num_blocks)
         shares = generator.dirichlet(np.full(num_blocks, alpha))
         ends = np.rint(np.cumsum(shares) * (num_rows - num_blocks)).astype(int) + np.arange(1, num_blocks + 1)
         parts = np.split(generator.permutation(num_rows), ends[:-1])

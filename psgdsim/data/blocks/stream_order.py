@@ -17,18 +17,18 @@ from psgdsim.base.per_rank import PerRank
 from psgdsim.data.base import Dataset
 from psgdsim.data.blocks.order import SampleOrder
 
-FIRST_ID: Final = 2**27
+FIRST_TRAIN_ID: Final = 2**27
 """The first id of a training batch; those below it belong to the batches of evaluations."""
 
-WHOLE_SHARD: Final = 2**31 - 1
+WHOLE_SHARD_ID: Final = 2**31 - 1
 """The id that fills a worker's shard, which has a length but cannot be read."""
 
 
-class Length(NamedTuple):
+class StreamLength(NamedTuple):
     """One pass over a stream: its number of batches, the size of the last one, and its number of samples."""
 
     batches: int
-    last: int
+    last_batch_size: int
     samples: int
 
 
@@ -46,7 +46,7 @@ class StreamOrder(SampleOrder):
         (1, 2)
     """
 
-    def __init__(self, lengths: Sequence[Length | None], batch_size: int, accumulation: int = 1) -> None:
+    def __init__(self, lengths: Sequence[StreamLength | None], batch_size: int, accumulation: int = 1) -> None:
         self.lengths = tuple(lengths)
         self.batch_size = batch_size
         self._accumulation = accumulation
@@ -55,26 +55,26 @@ class StreamOrder(SampleOrder):
     @functools.cached_property
     def num_samples(self) -> int | None:
         """The number of samples in one pass over all streams, if it is known."""
-        return None if None in self.lengths else sum(each.samples for each in self.lengths if each)
+        return None if None in self.lengths else sum(length.samples for length in self.lengths if length)
 
     def shard(self, block: int) -> np.ndarray:
         """Return a placeholder array as long as a stream, or as one batch if the length is unknown."""
         length = self.lengths[block]
-        return np.broadcast_to(np.int32(WHOLE_SHARD), self.batch_size if length is None else length.samples)
+        return np.broadcast_to(np.int32(WHOLE_SHARD_ID), self.batch_size if length is None else length.samples)
 
     def ids(self, step: int, block: Any) -> Any:
         """Return the ids of one step, as in `SampleOrder`; a batch that is not full has as many as the others."""
         if type(block) is PerRank:
-            return PerRank(self._ids(np.full(len(block.items), step), np.array(block.items)))
+            return PerRank(self._step_ids(np.full(len(block.items), step), np.array(block.items)))
         return self.span(step, 1, block)[0]
 
     def span(self, step: int, num: int, block: int) -> Any:
         """Return the ids of `num` steps, as in `SampleOrder`."""
-        return self._ids(np.arange(step, step + num), np.full(num, block))
+        return self._step_ids(np.arange(step, step + num), np.full(num, block))
 
     def batch(self, worker: int, position: int) -> np.ndarray:
         """Return the ids of the batch at a position, from 0; one for each sample, if its size is known."""
-        return self._of_batches(np.array(position), np.array(worker))[: self._size(worker, position)]
+        return self._full_batch_ids(np.array(position), np.array(worker))[: self._batch_size_at(worker, position)]
 
     def locate(self, ids: np.ndarray) -> tuple[int, int]:
         """Return the worker and the position of a training batch.
@@ -82,33 +82,35 @@ class StreamOrder(SampleOrder):
         Raises:
             DatasetError: the ids are not those of one whole batch.
         """
-        if ids[0] == WHOLE_SHARD:
+        if ids[0] == WHOLE_SHARD_ID:
             raise DatasetError("data: the strategy takes all samples of a worker at once: expected a map-style Dataset")
-        number, place = divmod(int(ids[0]) - FIRST_ID, self.batch_size)
+        number, place = divmod(int(ids[0]) - FIRST_TRAIN_ID, self.batch_size)
         position, worker = divmod(number, len(self.lengths))
-        is_whole = place == 0 and len(ids) in (self.batch_size, self._size(worker, position))
+        is_whole = place == 0 and len(ids) in (self.batch_size, self._batch_size_at(worker, position))
         if not is_whole or (np.diff(ids) != 1).any():
             raise DatasetError("data: the strategy cuts or joins a stream's batches: expected a map-style Dataset")
         return worker, position
 
-    def _size(self, worker: int, position: int) -> int:
+    def _batch_size_at(self, worker: int, position: int) -> int:
         length = self.lengths[worker]
         if length and length.batches and (position + 1) % length.batches == 0:
-            return length.last
+            return length.last_batch_size
         return self.batch_size
 
-    def _ids(self, steps: np.ndarray, workers: np.ndarray) -> Any:
+    def _step_ids(self, steps: np.ndarray, workers: np.ndarray) -> Any:
         if ((steps < 1) | (workers < 0) | (workers >= len(self.lengths))).any():
             raise ValueError(f"expected step >= 1 and block in 0..{len(self.lengths) - 1}; got {steps} and {workers}")
         positions = (steps[:, None] - 1) * self._accumulation + np.arange(self._accumulation)
-        return self._of_batches(positions, workers[:, None]).reshape(len(steps), self._rows[0])
+        return self._full_batch_ids(positions, workers[:, None]).reshape(len(steps), self._rows[0])
 
-    def _of_batches(self, positions: np.ndarray, workers: np.ndarray) -> np.ndarray:
-        firsts = FIRST_ID + (positions * len(self.lengths) + workers) * self.batch_size
+    def _full_batch_ids(self, positions: np.ndarray, workers: np.ndarray) -> np.ndarray:
+        firsts = FIRST_TRAIN_ID + (positions * len(self.lengths) + workers) * self.batch_size
         ids: np.ndarray = firsts[..., None] + np.arange(self.batch_size)
-        if ids.max(initial=0) >= WHOLE_SHARD:
-            most = (WHOLE_SHARD - FIRST_ID) // (len(self.lengths) * self.batch_size)
-            raise DatasetError(f"data: expected at most {most:,} batches of each stream, about 2 billion samples")
+        if ids.max(initial=0) >= WHOLE_SHARD_ID:
+            max_batches = (WHOLE_SHARD_ID - FIRST_TRAIN_ID) // (len(self.lengths) * self.batch_size)
+            raise DatasetError(
+                f"data: expected at most {max_batches:,} batches of each stream, about 2 billion samples"
+            )
         ids = ids.astype(np.int32)
         ids.flags.writeable = False
         return ids
@@ -129,4 +131,4 @@ class StreamDataset(Dataset):
         """The samples of an epoch; for streams without a length, those that an evaluation uses."""
         if self.order.num_samples is None:
             return max(len(self.train_inputs), sum(self.order.rows))
-        return sum(each.batches for each in self.order.lengths if each) * self.order.batch_size
+        return sum(length.batches for length in self.order.lengths if length) * self.order.batch_size

@@ -11,13 +11,13 @@ from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
 from psgdsim.base.settings import DataPath
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
-from psgdsim.data.language.chat_reading import Chats, Request, read_chats
+from psgdsim.data.language.chat_reading import Request, TokenizedChats, read_chats
 from psgdsim.data.language.chat_rows import Columns
 from psgdsim.data.memory import within_memory
 from psgdsim.data.splits import fixed_permutation
 from psgdsim.data.streams import some_rows
 
-MAX_LOADED: Final = 2**28
+MAX_LOADED_NBYTES: Final = 2**28
 """Padded inputs above this size are streamed; the targets take as much again, and jax copies both [byte]."""
 
 
@@ -73,8 +73,8 @@ def chat(
             chats = read_chats(request)
         except ValueError as error:
             raise DatasetError(f"data chat: {error}") from None
-        train, test = _split(chats, path, test_share)
-        data = _dataset(chats, train, test, stream=stream)
+        train, test = _split_train_test(chats, path, test_share)
+        data = _build_dataset(chats, train, test, stream=stream)
         num = int(chats.store.num_learnt[train].sum())
         source = chats.source
         source.target = (
@@ -90,37 +90,37 @@ def chat(
     return DatasetPart(load)
 
 
-def _split(chats: Chats, path: str, test_share: float) -> tuple[np.ndarray, np.ndarray]:
+def _split_train_test(chats: TokenizedChats, path: str, test_share: float) -> tuple[np.ndarray, np.ndarray]:
     """Return the samples to train on, and those to test with; the samples of a row stay together."""
-    rows, tested = chats.store.rows, chats.source.files.get("test")
-    if tested:
+    rows, test_files = chats.store.rows, chats.source.files.get("test")
+    if test_files:
         order, num_train = np.arange(len(rows)), chats.num_train
     else:
         rows = np.argsort(fixed_permutation(chats.num_train))[rows]
         order, num_train = np.argsort(rows, kind="stable"), chats.num_train - round(test_share * chats.num_train)
     train, test = np.split(order, [np.count_nonzero(rows < num_train)])
-    if not len(train) or (tested and not len(test)):
+    if not len(train) or (test_files and not len(test)):
         dropped = "".join(f"; {num:,} have {reason}" for reason, num in chats.source.dropped.items())
-        name = tested[0] if tested and len(train) else path
+        name = test_files[0] if test_files and len(train) else path
         raise DatasetError(f"data chat: {name}: expected samples with an answer{dropped}")
     return train, test
 
 
-def _dataset(chats: Chats, train: np.ndarray, test: np.ndarray, *, stream: bool | None) -> Dataset:
+def _build_dataset(chats: TokenizedChats, train: np.ndarray, test: np.ndarray, *, stream: bool | None) -> Dataset:
     store = chats.store
-    if stream is None and len(train) * store.inputs(train[:1]).nbytes > MAX_LOADED:
+    if stream is None and len(train) * store.inputs(train[:1]).nbytes > MAX_LOADED_NBYTES:
         stream = True
-    first, second = (
+    train_arrays, test_arrays = (
         [some_rows(read, ids, stream=stream) for read in (store.inputs, store.targets)] for ids in (train, test)
     )
-    arrays = first[0], first[1], second[0], second[1]
+    arrays = train_arrays[0], train_arrays[1], test_arrays[0], test_arrays[1]
     return Dataset(*arrays, chats.num_tokens, source=chats.source, has_masks=True, stop_tokens=tuple(chats.stops))
 
 
-def _with_groups(data: Dataset, chats: Chats, train: np.ndarray, test: np.ndarray) -> Dataset:
+def _with_groups(data: Dataset, chats: TokenizedChats, train: np.ndarray, test: np.ndarray) -> Dataset:
     """Give the data its groups, numbered by their first sample."""
     groups = chats.store.groups[np.concatenate([train, test])]
     in_order = np.argsort(np.unique(groups, return_index=True)[1])
-    chats.source.groups = [chats.source.groups[each] for each in in_order]
+    chats.source.groups = [chats.source.groups[group] for group in in_order]
     numbers = np.argsort(in_order)[groups]
     return replace(data, train_groups=numbers[: len(train)], test_groups=numbers[len(train) :])

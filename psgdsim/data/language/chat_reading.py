@@ -9,17 +9,17 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.log import log_progress
-from psgdsim.base.tables.lines import in_pieces
-from psgdsim.data.language.chat_review import Review
-from psgdsim.data.language.chat_rows import Columns, chosen, conversations
-from psgdsim.data.language.chat_store import Store, packed
-from psgdsim.data.language.chat_tokens import Draft, Encoder, Sample
-from psgdsim.data.language.tokenizer_files import identity_of
+from psgdsim.base.tables.lines import chunk_rows
+from psgdsim.data.language.chat_review import ChatDiagnostics
+from psgdsim.data.language.chat_rows import Columns, choose_columns, read_conversations
+from psgdsim.data.language.chat_store import ChatSampleStore, pack_samples
+from psgdsim.data.language.chat_tokens import ChatEncoder, ChatSample, SampleDraft
+from psgdsim.data.language.tokenizer_files import tokenizer_fingerprint
 from psgdsim.data.reading import cache
 from psgdsim.data.reading.table_files import TableFile, find_tables
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 
-MIN_CACHED: Final = 2**18
+MIN_CACHED_NBYTES: Final = 2**18
 """Smaller files are tokenized anew each time [byte]."""
 
 PROGRESS_ROWS: Final = 20_000
@@ -41,7 +41,7 @@ class Request:
     text_to_text: bool | None
 
 
-class Chats(NamedTuple):
+class TokenizedChats(NamedTuple):
     """The tokenized samples of a `chat` data set.
 
     Attributes:
@@ -52,45 +52,49 @@ class Chats(NamedTuple):
         stops: the tokens that end an answer.
     """
 
-    store: Store
-    source: Source
+    store: ChatSampleStore
+    source: DataProvenance
     num_train: int
     num_tokens: int
     stops: list[int]
 
 
-def read_chats(request: Request) -> Chats:
+def read_chats(request: Request) -> TokenizedChats:
     """Return the samples that a scenario asks for.
 
     Raises:
         ValueError: the files or the tokenizer cannot be read.
     """
-    source = Source()
+    source = DataProvenance()
     splits = find_tables(request.path, request.test_path, source)
-    files = splits.train, splits.test(source)
+    files = splits.train, splits.choose_test_files(source)
     entry = _cache_entry(request, files, source)
     if entry is not None and (cached := cache.load(entry)) is not None:
-        return _restored(*cached)
-    reader = _Reader(request, files[0][0], source)
+        return _restore_chats(*cached)
+    reader = _ChatReader(request, files[0][0], source)
     chats = reader.read(*files)
     if entry is not None and not reader.depends_on_date:
-        cache.save(entry, chats.store.vector, _facts(chats))
+        cache.save(entry, chats.store.vector, _cache_metadata(chats))
     return chats
 
 
-def _cache_entry(request: Request, files: Sequence[Sequence[TableFile]], source: Source) -> Path | None:
+def _cache_entry(request: Request, files: Sequence[Sequence[TableFile]], source: DataProvenance) -> Path | None:
     try:
-        paths = [each.path for each in itertools.chain(*files)]
-        if sum(path.stat().st_size for path in paths) < MIN_CACHED:
+        paths = [file.path for file in itertools.chain(*files)]
+        if sum(path.stat().st_size for path in paths) < MIN_CACHED_NBYTES:
             return None
-        tokenizer = identity_of(request.tokenizer)
+        tokenizer = tokenizer_fingerprint(request.tokenizer)
         code = [file.read_bytes() for file in sorted(Path(__file__).parent.glob("*.py"))]
-        return None if tokenizer is None else cache.entry_of(paths, (request, files, source, tokenizer, code), least=0)
+        return (
+            None
+            if tokenizer is None
+            else cache.entry_path(paths, (request, files, source, tokenizer, code), min_nbytes=0)
+        )
     except OSError:  # the reader reports it
         return None
 
 
-def _facts(chats: Chats) -> dict[str, Any]:
+def _cache_metadata(chats: TokenizedChats) -> dict[str, Any]:
     """Return all fields except the token vector, as plain data."""
     return chats._asdict() | {
         "store": [chats.store.num_samples, chats.store.is_text_to_text],
@@ -98,25 +102,25 @@ def _facts(chats: Chats) -> dict[str, Any]:
     }
 
 
-def _restored(vector: Any, facts: dict[str, Any]) -> Chats:
-    store, source = Store(vector, *facts["store"]), Source(**facts["source"])
-    return Chats(store, source, facts["num_train"], facts["num_tokens"], facts["stops"])
+def _restore_chats(vector: Any, metadata: dict[str, Any]) -> TokenizedChats:
+    store, source = ChatSampleStore(vector, *metadata["store"]), DataProvenance(**metadata["source"])
+    return TokenizedChats(store, source, metadata["num_train"], metadata["num_tokens"], metadata["stops"])
 
 
-class _Row(NamedTuple):
-    drafts: list[Draft]
+class _DraftRow(NamedTuple):
+    drafts: list[SampleDraft]
     group: str
 
 
-class _Reader:
-    def __init__(self, request: Request, first: TableFile, source: Source) -> None:
+class _ChatReader:
+    def __init__(self, request: Request, first: TableFile, source: DataProvenance) -> None:
         self._length = request.length
         self._source = source
-        self._columns = chosen(first, request.columns, source)
-        self._encoder = Encoder(
+        self._columns = choose_columns(first, request.columns, source)
+        self._encoder = ChatEncoder(
             request.tokenizer, request.length, source, template=request.template, text_to_text=request.text_to_text
         )
-        self._review = Review(self._encoder)
+        self._review = ChatDiagnostics(self._encoder)
         self._groups: dict[str, int] = {}
         self._num_rows = self._num_train = 0
 
@@ -124,38 +128,41 @@ class _Reader:
     def depends_on_date(self) -> bool:
         return self._encoder.template is not None and "strftime_now" in self._encoder.template.text
 
-    def read(self, train: Sequence[TableFile], test: Sequence[TableFile]) -> Chats:
-        def samples() -> Iterator[tuple[Sample, int, int]]:
-            yield from self._samples(train)
+    def read(self, train: Sequence[TableFile], test: Sequence[TableFile]) -> TokenizedChats:
+        def samples() -> Iterator[tuple[ChatSample, int, int]]:
+            yield from self._read_samples(train)
             self._num_train = self._num_rows
-            yield from self._samples(test)
+            yield from self._read_samples(test)
 
         encoder = self._encoder
-        store = Store(*packed(samples()), encoder.is_text_to_text)
+        store = ChatSampleStore(*pack_samples(samples()), encoder.is_text_to_text)
         self._review.record(self._source, self._length)
         source = replace(self._source, inputs=self._columns.inputs, groups=[*self._groups])
-        return Chats(store, source, self._num_train, encoder.size, encoder.stops)
+        return TokenizedChats(store, source, self._num_train, encoder.size, encoder.stops)
 
-    def _samples(self, files: Sequence[TableFile]) -> Iterator[tuple[Sample, int, int]]:
+    def _read_samples(self, files: Sequence[TableFile]) -> Iterator[tuple[ChatSample, int, int]]:
         """Yield the samples that have something to learn, each with the numbers of its row and its group."""
-        for rows in in_pieces(row for file in files for row in self._rows(file)):
-            found = iter(self._encoder.samples([draft for row in rows for draft in row.drafts]))
+        for rows in chunk_rows(row for file in files for row in self._read_rows(file)):
+            samples = iter(self._encoder.tokenize([draft for row in rows for draft in row.drafts]))
             for row in rows:
-                kept = [each for each in itertools.islice(found, len(row.drafts)) if each.is_learnt.any()]
-                self._source.drop("no token of an answer within length", len(row.drafts) - len(kept))
-                for sample in kept:
+                usable = [sample for sample in itertools.islice(samples, len(row.drafts)) if sample.is_learnt.any()]
+                self._source.drop("no token of an answer within length", len(row.drafts) - len(usable))
+                for sample in usable:
                     self._review.add_sample(sample)
                     yield sample, self._num_rows, self._groups.setdefault(row.group, len(self._groups))
-                self._num_rows += bool(kept)
+                self._num_rows += bool(usable)
 
-    def _rows(self, file: TableFile) -> Iterator[tuple[_Row, int]]:
+    def _read_rows(self, file: TableFile) -> Iterator[tuple[_DraftRow, int]]:
         """Yield each row with its weight in a batch."""
-        for number, conversation, group in conversations(file, self._columns, self._source):
+        for number, conversation, group in read_conversations(file, self._columns, self._source):
             if number % PROGRESS_ROWS == 0:
                 log_progress(f"data: {file}: {number:,} rows are tokenized")
             self._review.add_conversation(conversation)
             try:
-                drafts = self._encoder.drafts(conversation)
+                drafts = self._encoder.make_drafts(conversation)
             except ValueError as error:
                 raise ValueError(f"{file}: row {number}: {error}") from None
-            yield _Row(drafts, group), _CHARACTER_NBYTES * sum(len(part.text) for each in drafts for part in each.parts)
+            yield (
+                _DraftRow(drafts, group),
+                _CHARACTER_NBYTES * sum(len(part.text) for draft in drafts for part in draft.parts),
+            )

@@ -8,31 +8,50 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import listed, shown
-from psgdsim.base.tables.cells import Options, as_texts
-from psgdsim.base.tables.formats import format_of
-from psgdsim.base.tables.reading import check_column, read_pieces
+from psgdsim.base.errors import format_list, format_value
+from psgdsim.base.tables.cells import TableReadOptions, as_texts
+from psgdsim.base.tables.formats import detect_format
+from psgdsim.base.tables.reading import check_column, read_chunks
 from psgdsim.data.language.messages import (
-    ANY_LIST,
+    LIST_START,
+    ChatMessage,
     Conversation,
-    Message,
     are_messages,
+    content_to_text,
     is_learnt,
-    messages_in,
-    parsed,
-    text_of,
+    parse_list_cell,
+    parse_messages,
     without_nulls,
 )
 from psgdsim.data.reading.table_files import TableFile
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 
-_MESSAGES: Final = ("messages", "conversations", "conversation")
-_PROMPTS: Final = ("instruction", "prompt", "question", "query", "input", "inputs", "source", "article", "document")
-_CONTEXTS: Final = ("input", "context")
-_COMPLETIONS: Final = ("completion", "response", "output", "answer", "target", "targets", "summary", "highlights")
-_RATINGS: Final = ("chosen", "label")
-_SYSTEMS: Final = ("system", "system_prompt")
-_IDS: Final = re.compile(r"(.*[ _.])?(id|idx|index|uuid)|unnamed: 0", re.IGNORECASE)
+_MESSAGE_COLUMNS: Final = ("messages", "conversations", "conversation")
+_PROMPT_COLUMNS: Final = (
+    "instruction",
+    "prompt",
+    "question",
+    "query",
+    "input",
+    "inputs",
+    "source",
+    "article",
+    "document",
+)
+_CONTEXT_COLUMNS: Final = ("input", "context")
+_COMPLETION_COLUMNS: Final = (
+    "completion",
+    "response",
+    "output",
+    "answer",
+    "target",
+    "targets",
+    "summary",
+    "highlights",
+)
+_RATING_COLUMNS: Final = ("chosen", "label")
+_SYSTEM_COLUMNS: Final = ("system", "system_prompt")
+_ID_COLUMNS: Final = re.compile(r"(.*[ _.])?(id|idx|index|uuid)|unnamed: 0", re.IGNORECASE)
 
 Record = dict[str, Any]
 
@@ -54,64 +73,74 @@ class Columns(NamedTuple):
         return [*filter(None, (self.system, self.history, *self.prompt, self.completion))]
 
 
-def chosen(file: TableFile, given: Columns, source: Source) -> Columns:
+def choose_columns(file: TableFile, requested: Columns, source: DataProvenance) -> Columns:
     """Complete the requested columns by looking for the usual column names.
 
     Raises:
         ValueError: the file has neither messages, nor prompts and completions.
     """
-    options = Options(header=True, parts=file.parts, quoting=given.quoting, keeps_values=True)
-    cells = next(read_pieces(file.path, lambda name: name.lower() == "history", options)).columns
-    free = {name.lower(): name for name in cells if name not in (*given.prompt, given.completion, given.group)}
+    options = TableReadOptions(header=True, parts=file.parts, quoting=requested.quoting, keeps_values=True)
+    cells = next(read_chunks(file.path, lambda name: name.lower() == "history", options)).columns
+    unused = {
+        name.lower(): name for name in cells if name not in (*requested.prompt, requested.completion, requested.group)
+    }
 
-    def first(usual: Collection[str]) -> tuple[str, ...]:
-        return next(((free.pop(name),) for name in usual if name in free), ())
+    def take_first(candidates: Collection[str]) -> tuple[str, ...]:
+        return next(((unused.pop(name),) for name in candidates if name in unused), ())
 
-    prompt, completion = given.prompt, given.completion
-    if not prompt and not completion and (found := first(_MESSAGES)):
-        completion = found[0]
+    prompt, completion = requested.prompt, requested.completion
+    if not prompt and not completion and (match := take_first(_MESSAGE_COLUMNS)):
+        completion = match[0]
         source.guess(f"messages: {completion}")
-    elif not given.has_messages:
-        if not prompt and (prompt := first(_PROMPTS) + first(_CONTEXTS) or first(["text"])):
+    elif not requested.has_messages:
+        if not prompt and (
+            prompt := take_first(_PROMPT_COLUMNS) + take_first(_CONTEXT_COLUMNS) or take_first(["text"])
+        ):
             source.guess(f"prompt: [{', '.join(prompt)}]")
-        if not completion and (completion := "".join(first(_COMPLETIONS))):
+        if not completion and (completion := "".join(take_first(_COMPLETION_COLUMNS))):
             source.guess(f"completion: {completion}")
         if not prompt or not completion:
             raise ValueError(
                 f"{file}: expected a column of messages, or of prompts and of completions; got "
-                f"{listed([*cells])}: set messages, or prompt and completion"
+                f"{format_list([*cells])}: set messages, or prompt and completion"
             )
-    has_history = "history" in free and all(
-        not each or isinstance(parsed(each, ANY_LIST), list) for each in cells[free["history"]]
+    has_history = "history" in unused and all(
+        not cell or isinstance(parse_list_cell(cell, LIST_START), list) for cell in cells[unused["history"]]
     )
-    history = "".join(first(["history"])) if has_history else ""
-    system = "".join(first(_SYSTEMS))
-    _warn_of_others(free, source)
-    return given._replace(prompt=prompt, completion=completion, system=system or None, history=history or None)
+    history = "".join(take_first(["history"])) if has_history else ""
+    system = "".join(take_first(_SYSTEM_COLUMNS))
+    _warn_of_unused_columns(unused, source)
+    return requested._replace(prompt=prompt, completion=completion, system=system or None, history=history or None)
 
 
-def _warn_of_others(free: dict[str, str], source: Source) -> None:
-    if ratings := [name for name in _RATINGS if name in free]:
+def _warn_of_unused_columns(unused: dict[str, str], source: DataProvenance) -> None:
+    if ratings := [name for name in _RATING_COLUMNS if name in unused]:
         source.warn(
             "unused-columns",
             f"every answer is learnt, whatever the column {ratings[0]} says; for pairs of preferences, set prompt, and "
             "completion: chosen",
         )
-    others = [name for key, name in free.items() if name != "tools" and key not in ratings and not _IDS.fullmatch(key)]
+    others = [
+        name
+        for key, name in unused.items()
+        if name != "tools" and key not in ratings and not _ID_COLUMNS.fullmatch(key)
+    ]
     if others:
-        source.warn("unused-columns", f"columns that are not used: {listed(others)}; prompt may name several")
+        source.warn("unused-columns", f"columns that are not used: {format_list(others)}; prompt may name several")
 
 
-def conversations(file: TableFile, columns: Columns, source: Source) -> Iterator[tuple[int, Conversation, str]]:
+def read_conversations(
+    file: TableFile, columns: Columns, source: DataProvenance
+) -> Iterator[tuple[int, Conversation, str]]:
     """Yield the number, the conversation and the group of each row that has a prompt and an answer.
 
     Raises:
         ValueError: a row is no conversation.
     """
-    has_lists = format_of(file.path) in ("json", "arrow")
-    for number, record in enumerate(_records(file, columns, source), start=1):
+    has_lists = detect_format(file.path) in ("json", "arrow")
+    for number, record in enumerate(_read_records(file, columns, source), start=1):
         try:
-            conversation = _conversation(record, columns, has_lists=has_lists)
+            conversation = _build_conversation(record, columns, has_lists=has_lists)
         except ValueError as error:
             raise ValueError(f"{file}: row {number}: {error}") from None
         if isinstance(cell := record[str(columns.completion)], list) and cell[1:] and isinstance(cell[0], str):
@@ -125,79 +154,87 @@ def conversations(file: TableFile, columns: Columns, source: Source) -> Iterator
 
 
 def _lacks_prompt(conversation: Conversation, columns: Columns) -> bool:
-    roles = [each["role"] for each in conversation.messages[-2:]]
+    roles = [message["role"] for message in conversation.messages[-2:]]
     return roles == ["assistant"] if conversation.is_pair else bool(columns.history) and roles == ["assistant"] * 2
 
 
-def _records(file: TableFile, columns: Columns, source: Source) -> Iterator[Record]:
-    options = Options(header=True, parts=file.parts, guess=source.guess, drop=source.drop, keeps_values=True)
+def _read_records(file: TableFile, columns: Columns, source: DataProvenance) -> Iterator[Record]:
+    options = TableReadOptions(
+        header=True, parts=file.parts, guess=source.guess, on_drop=source.drop, keeps_values=True
+    )
     options = replace(options, quoting=columns.quoting, text=columns.completion, keeps_blanks=True)
     # Of several columns of a prompt, only the first must be there: Alpaca's `input` may be absent from a whole file.
     needed = [*filter(None, (*columns.prompt[:1], columns.completion, columns.group))]
     wanted = {*needed, *columns.inputs, "tools"}
-    for piece in read_pieces(file.path, wanted.__contains__, options):
+    for piece in read_chunks(file.path, wanted.__contains__, options):
         is_first_file = str(file) == source.files["train"][0]
         for name in [*needed, *columns.prompt] if is_first_file else needed:
             check_column(file.path, piece, name)
-        cells = {name: as_texts(each) for name, each in piece.columns.items() if name in wanted}
+        cells = {name: as_texts(column) for name, column in piece.columns.items() if name in wanted}
         yield from (dict(zip(cells, values, strict=True)) for values in zip(*cells.values(), strict=True))
 
 
-def _conversation(record: Record, columns: Columns, *, has_lists: bool) -> Conversation:
+def _build_conversation(record: Record, columns: Columns, *, has_lists: bool) -> Conversation:
     prompts = [record.get(name) for name in columns.prompt]
-    before = [message for cell in prompts if are_messages(cell) for message in messages_in(cell) or []]
-    turns = _turns(record, columns, may_be_written=bool(before) or not has_lists)
-    history = _history(record, columns)
+    before = [message for cell in prompts if are_messages(cell) for message in parse_messages(cell) or []]
+    turns = _completion_turns(record, columns, may_be_serialized=bool(before) or not has_lists)
+    history = _history_turns(record, columns)
     is_pair = turns is None and not before and not history
-    texts = [text for cell in prompts if not are_messages(cell) and (text := _written(cell)).strip()]
+    texts = [text for cell in prompts if not are_messages(cell) and (text := _cell_to_text(cell)).strip()]
     before += [{"role": "user", "content": "\n\n".join(texts)}] if texts else []
     if turns is None:
-        turns = [{"role": "assistant", "content": _written(record[str(columns.completion)])}]
+        turns = [{"role": "assistant", "content": _cell_to_text(record[str(columns.completion)])}]
     if turns[: len(before)] == before:  # some data sets repeat the prompt in the completion
         turns = turns[len(before) :]
-    system = text_of(record.get(columns.system or ""))
-    has_system = not system.strip() or any(each["role"] == "system" for each in before + turns)
-    top: list[Message] = [] if has_system else [{"role": "system", "content": system}]
+    system = content_to_text(record.get(columns.system or ""))
+    has_system = not system.strip() or any(turn["role"] == "system" for turn in before + turns)
+    top: list[ChatMessage] = [] if has_system else [{"role": "system", "content": system}]
     messages = top + history + before + turns
-    given = range(len(top + history), len(messages) - len(turns))
-    answers = [place for place, message in enumerate(messages) if place not in given and is_learnt(message)]
-    tools = without_nulls(parsed(record.get("tools"), ANY_LIST))
+    prompt_indices = range(len(top + history), len(messages) - len(turns))
+    answers = [index for index, message in enumerate(messages) if index not in prompt_indices and is_learnt(message)]
+    tools = without_nulls(parse_list_cell(record.get("tools"), LIST_START))
     has_tools = tools.strip() if isinstance(tools, str) else tools
     return Conversation(messages, answers, tools if has_tools else None, is_pair)
 
 
-def _turns(record: Record, columns: Columns, *, may_be_written: bool) -> list[Message] | None:
+def _completion_turns(record: Record, columns: Columns, *, may_be_serialized: bool) -> list[ChatMessage] | None:
     """Return the messages in the column of the answers; None if it has a text, which may well be JSON."""
     cell = record[str(columns.completion)]
     if columns.prompt:
-        return messages_in(cell) if are_messages(cell) and (may_be_written or not isinstance(cell, str)) else None
-    turns = messages_in(cell)
+        return parse_messages(cell) if are_messages(cell) and (may_be_serialized or not isinstance(cell, str)) else None
+    turns = parse_messages(cell)
     if turns is None and cell and str(cell).strip():
-        raise ValueError(f"{columns.completion}: expected messages with role and content; got {shown(str(cell))}")
+        raise ValueError(
+            f"{columns.completion}: expected messages with role and content; got {format_value(str(cell))}"
+        )
     return turns
 
 
-def _history(record: Record, columns: Columns) -> list[Message]:
+def _history_turns(record: Record, columns: Columns) -> list[ChatMessage]:
     """Return the earlier turns, which Alpaca's format has as pairs of a prompt and an answer."""
-    cell = parsed(record.get(columns.history or ""), ANY_LIST) or []
-    if (messages := messages_in(cell)) is not None:
+    cell = parse_list_cell(record.get(columns.history or ""), LIST_START) or []
+    if (messages := parse_messages(cell)) is not None:
         return messages
     if not isinstance(cell, list) or not all(isinstance(pair, list | tuple) and len(pair) == 2 for pair in cell):
-        raise ValueError(f"{columns.history}: expected pairs [prompt, answer], or messages; got {shown(str(cell))}")
+        raise ValueError(
+            f"{columns.history}: expected pairs [prompt, answer], or messages; got {format_value(str(cell))}"
+        )
     roles = "user", "assistant"
-    return [{"role": role, "content": _written(text)} for pair in cell for role, text in zip(roles, pair, strict=True)]
+    return [
+        {"role": role, "content": _cell_to_text(text)} for pair in cell for role, text in zip(roles, pair, strict=True)
+    ]
 
 
-def _written(cell: Any) -> str:
+def _cell_to_text(cell: Any) -> str:
     """Return a prompt or completion as text; a list or dict that holds more than text parts becomes JSON."""
 
-    def is_part(each: Any) -> bool:
-        if not isinstance(each, dict):
-            return isinstance(each, str)
+    def is_part(item: Any) -> bool:
+        if not isinstance(item, dict):
+            return isinstance(item, str)
         return (
-            isinstance(each.get("text"), str) and each.keys() <= {"type", "text"} and each.get("type") in (None, "text")
+            isinstance(item.get("text"), str) and item.keys() <= {"type", "text"} and item.get("type") in (None, "text")
         )
 
     if not isinstance(cell, list | dict) or all(map(is_part, cell if isinstance(cell, list) else [cell])):
-        return text_of(cell)
-    return text_of(json.dumps(cell, ensure_ascii=False, default=str))
+        return content_to_text(cell)
+    return content_to_text(json.dumps(cell, ensure_ascii=False, default=str))

@@ -9,26 +9,28 @@ from functools import cached_property
 from typing import Any, Final
 
 from psgdsim.base.lazy import np
-from psgdsim.data.language.chat_tokens import Sample
+from psgdsim.data.language.chat_tokens import ChatSample
 from psgdsim.data.language.tokens import PADDING
 
-_NUM_FACTS: Final = 4
+_NUM_INDEX_FIELDS: Final = 4
 
 
-def packed(samples: Iterable[tuple[Sample, int, int]]) -> tuple[np.ndarray, int]:
+def pack_samples(samples: Iterable[tuple[ChatSample, int, int]]) -> tuple[np.ndarray, int]:
     """Pack `(sample, row, group)` triples; return the vector of a `ChatSampleStore` and its number of samples."""
-    with tempfile.TemporaryFile() as file, tempfile.TemporaryFile() as facts:
+    with tempfile.TemporaryFile() as file, tempfile.TemporaryFile() as index_file:
         for sample, row, group in samples:
             file.write((2 * sample.tokens + sample.is_learnt).data)
-            facts.write(np.array([len(sample.tokens), np.count_nonzero(sample.is_learnt), row, group], np.int32).data)
-        facts.seek(0)
-        num_samples = file.write(facts.read()) // (4 * _NUM_FACTS)
+            index_file.write(
+                np.array([len(sample.tokens), np.count_nonzero(sample.is_learnt), row, group], np.int32).data
+            )
+        index_file.seek(0)
+        num_samples = file.write(index_file.read()) // (4 * _NUM_INDEX_FIELDS)
         file.flush()
         return np.asarray(np.memmap(file, np.int32, "r") if num_samples else np.zeros(0, np.int32)), num_samples
 
 
 @dataclass(frozen=True, eq=False)
-class Store:
+class ChatSampleStore:
     """Samples without padding.
 
     Args:
@@ -42,28 +44,32 @@ class Store:
     is_text_to_text: bool
 
     @cached_property
-    def _facts(self) -> np.ndarray:
-        return self.vector[len(self.vector) - _NUM_FACTS * self.num_samples :].reshape(-1, _NUM_FACTS).T.copy()
+    def _sample_index(self) -> np.ndarray:
+        return (
+            self.vector[len(self.vector) - _NUM_INDEX_FIELDS * self.num_samples :]
+            .reshape(-1, _NUM_INDEX_FIELDS)
+            .T.copy()
+        )
 
     @property
     def sizes(self) -> Any:
         """The number of tokens of each sample."""
-        return self._facts[0]
+        return self._sample_index[0]
 
     @property
     def num_learnt(self) -> Any:
         """The number of targets of each sample."""
-        return self._facts[1]
+        return self._sample_index[1]
 
     @property
     def rows(self) -> Any:
         """The row of each sample, ascending; rows without a sample have no number."""
-        return self._facts[2]
+        return self._sample_index[2]
 
     @property
     def groups(self) -> Any:
         """The group of each sample."""
-        return self._facts[3]
+        return self._sample_index[3]
 
     @cached_property
     def _starts(self) -> Any:
@@ -82,22 +88,22 @@ class Store:
         sizes = self.sizes[ids]
         width = self.widths[0]
         if not self.is_text_to_text:
-            return self._padded(starts, sizes - 1, width) >> 1
-        prompts = self._padded(starts, sizes - self.num_learnt[ids], width)
-        return np.stack([prompts, self._answers(ids, width)], axis=-1) >> 1
+            return self._read_padded(starts, sizes - 1, width) >> 1
+        prompts = self._read_padded(starts, sizes - self.num_learnt[ids], width)
+        return np.stack([prompts, self._read_answers(ids, width)], axis=-1) >> 1
 
     def targets(self, ids: np.ndarray) -> Any:
         """Return the padded targets of the samples `ids`."""
         if self.is_text_to_text:
-            return self._answers(ids, self.widths[1]) >> 1
-        codes = self._padded(self._starts[ids] + 1, self.sizes[ids] - 1, self.widths[1])
+            return self._read_answers(ids, self.widths[1]) >> 1
+        codes = self._read_padded(self._starts[ids] + 1, self.sizes[ids] - 1, self.widths[1])
         return np.where(codes & 1, codes >> 1, PADDING)
 
-    def _answers(self, ids: np.ndarray, width: int) -> np.ndarray:
+    def _read_answers(self, ids: np.ndarray, width: int) -> np.ndarray:
         sizes = self.num_learnt[ids]
-        return self._padded(self._starts[ids] + self.sizes[ids] - sizes, sizes, width)
+        return self._read_padded(self._starts[ids] + self.sizes[ids] - sizes, sizes, width)
 
-    def _padded(self, starts: np.ndarray, sizes: np.ndarray, width: int) -> np.ndarray:
+    def _read_padded(self, starts: np.ndarray, sizes: np.ndarray, width: int) -> np.ndarray:
         """Return slices of the vector as padded rows; a right shift leaves the padding as it is."""
         padded = np.full((len(starts), width), PADDING, np.int32)
         for row, start, size in zip(padded, starts.tolist(), sizes.tolist(), strict=True):

@@ -9,9 +9,9 @@ import math
 import re
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import nearest, shown
+from psgdsim.base.errors import format_value, name_hint
 
-Message = dict[str, Any]
+ChatMessage = dict[str, Any]
 
 _ROLES: Final = {
     **dict.fromkeys(("system", "developer"), "system"),
@@ -19,13 +19,13 @@ _ROLES: Final = {
     **dict.fromkeys(("assistant", "gpt", "chatgpt", "model", "bot", "function_call"), "assistant"),
     **dict.fromkeys(("tool", "function", "observation", "function_response", "ipython"), "tool"),
 }
-_OBJECTS: Final = re.compile(r"""\s*\[\s*\{\s*["']""")
-ANY_LIST: Final = re.compile(r"\s*\[")
-_CONTENTS: Final = ("content", "value", "text", "parts")
-_SWITCHES: Final = ("train", "training", "loss", "weight", "loss_weight")
+_OBJECT_LIST_START: Final = re.compile(r"""\s*\[\s*\{\s*["']""")
+LIST_START: Final = re.compile(r"\s*\[")
+_CONTENT_KEYS: Final = ("content", "value", "text", "parts")
+_LOSS_KEYS: Final = ("train", "training", "loss", "weight", "loss_weight")
 """The keys with which OpenAI, Axolotl, ms-swift and LLaMA-Factory say that a turn is not to be learnt."""
 
-READ_KEYS: Final = frozenset({"role", "content", "tool_calls", "tool_call_id", *_SWITCHES})
+HANDLED_KEYS: Final = frozenset({"role", "content", "tool_calls", "tool_call_id", *_LOSS_KEYS})
 """The keys of a message that need no chat template to have their effect."""
 
 
@@ -39,13 +39,13 @@ class Conversation(NamedTuple):
         is_pair: whether the file has two plain texts, without roles.
     """
 
-    messages: list[Message]
+    messages: list[ChatMessage]
     answers: list[int]
     tools: Any = None
     is_pair: bool = False
 
 
-def parsed(cell: Any, start: re.Pattern[str] = _OBJECTS) -> Any:
+def parse_list_cell(cell: Any, start: re.Pattern[str] = _OBJECT_LIST_START) -> Any:
     """Parse a cell that matches `start` as JSON or a Python literal; otherwise return the cell unchanged."""
     if isinstance(cell, str) and start.match(cell):
         for parse in (json.loads, ast.literal_eval):
@@ -62,88 +62,92 @@ def are_messages(cell: Any) -> bool:
         (True, False)
     """
 
-    def is_message(each: Any) -> bool:
-        if not isinstance(each, dict) or not {*_CONTENTS, "tool_calls", "function_call"} & each.keys():
+    def is_message(item: Any) -> bool:
+        if not isinstance(item, dict) or not {*_CONTENT_KEYS, "tool_calls", "function_call"} & item.keys():
             return False
-        is_known = str(each.get("role") or each.get("from")).strip().lower() in _ROLES
-        return is_known or (not isinstance(cell, str) and {"role", "content"} <= each.keys())
+        is_known = str(item.get("role") or item.get("from")).strip().lower() in _ROLES
+        return is_known or (not isinstance(cell, str) and {"role", "content"} <= item.keys())
 
-    found = [cell] if isinstance(cell, dict) else parsed(cell)
-    return isinstance(found, list) and bool(found or cell == []) and all(map(is_message, found))
+    items = [cell] if isinstance(cell, dict) else parse_list_cell(cell)
+    return isinstance(items, list) and bool(items or cell == []) and all(map(is_message, items))
 
 
-def is_learnt(message: Message) -> bool:
+def is_learnt(message: ChatMessage) -> bool:
     """Return whether a message is an answer, and none of its keys excludes it."""
     is_empty = not message["content"].strip() and "tool_calls" not in message
-    is_off = any(str(message[key]).strip().lower() in ("0", "0.0", "false", "no") for key in message.keys() & _SWITCHES)
+    is_off = any(
+        str(message[key]).strip().lower() in ("0", "0.0", "false", "no") for key in message.keys() & _LOSS_KEYS
+    )
     return message["role"] == "assistant" and not (is_empty or is_off)
 
 
-def has_weight(message: Message) -> bool:
+def has_weight(message: ChatMessage) -> bool:
     """Return whether a message is to count more or less than others."""
-    return any(isinstance(weight := message.get(key), int | float) and weight not in (0, 1) for key in _SWITCHES)
+    return any(isinstance(weight := message.get(key), int | float) and weight not in (0, 1) for key in _LOSS_KEYS)
 
 
-def messages_in(cell: Any) -> list[Message] | None:
+def parse_messages(cell: Any) -> list[ChatMessage] | None:
     """Return the messages in a cell; None if it holds something else.
 
     Raises:
         ValueError: a message has an unknown role, or no text.
 
     Example:
-        >>> messages_in([{"from": "gpt", "value": "Hello."}])
+        >>> parse_messages([{"from": "gpt", "value": "Hello."}])
         [{'role': 'assistant', 'content': 'Hello.'}]
     """
-    found = [cell] if isinstance(cell, dict) else parsed(cell)
-    if isinstance(found, list) and all(isinstance(each, dict) and {"role", "from"} & each.keys() for each in found):
-        return [_message(without_nulls(each)) for each in found]
+    items = [cell] if isinstance(cell, dict) else parse_list_cell(cell)
+    if isinstance(items, list) and all(isinstance(item, dict) and {"role", "from"} & item.keys() for item in items):
+        return [_normalize_message(without_nulls(item)) for item in items]
     return None
 
 
 def without_nulls(value: Any) -> Any:
     """Remove the keys without a value; Parquet gives each object the keys of all others."""
     if isinstance(value, dict):
-        return {key: without_nulls(each) for key, each in value.items() if each is not None}
+        return {key: without_nulls(item) for key, item in value.items() if item is not None}
     return [*map(without_nulls, value)] if isinstance(value, list) else value
 
 
-def _message(given: Message) -> Message:
-    role = str(given.pop("role", None) or given.pop("from", None)).strip()
+def _normalize_message(raw: ChatMessage) -> ChatMessage:
+    role = str(raw.pop("role", None) or raw.pop("from", None)).strip()
     if role.lower() not in _ROLES:
-        raise ValueError(f"unknown role {shown(role)}; {nearest(role, sorted({*_ROLES.values()}))}")
-    calls = given.pop("tool_calls", None) or _calls_in(given, role)
-    key = next((key for key in _CONTENTS if key in given), "")
-    if not key and not calls and given:
-        raise ValueError(f"expected a message with content; got the keys {', '.join(given)}")
-    content = text_of(given.pop(key, None))
+        raise ValueError(f"unknown role {format_value(role)}; {name_hint(role, sorted({*_ROLES.values()}))}")
+    calls = raw.pop("tool_calls", None) or _pop_legacy_calls(raw, role)
+    key = next((key for key in _CONTENT_KEYS if key in raw), "")
+    if not key and not calls and raw:
+        raise ValueError(f"expected a message with content; got the keys {', '.join(raw)}")
+    content = content_to_text(raw.pop(key, None))
     for call in calls if isinstance(calls, list) else ():  # OpenAI has the arguments as a text, templates as an object
         with contextlib.suppress(ValueError, LookupError, TypeError):
             call["function"]["arguments"] = json.loads(call["function"]["arguments"])
-    return {"role": _ROLES[role.lower()], "content": content, **given, **({"tool_calls": calls} if calls else {})}
+    return {"role": _ROLES[role.lower()], "content": content, **raw, **({"tool_calls": calls} if calls else {})}
 
 
-def _calls_in(given: Message, role: str) -> list[Any]:
+def _pop_legacy_calls(raw: ChatMessage, role: str) -> list[Any]:
     """Remove and return the tool calls in OpenAI's older `function_call`, or in ShareGPT's turn of that name."""
-    if "function_call" in given:
-        return [{"function": given.pop("function_call")}]
+    if "function_call" in raw:
+        return [{"function": raw.pop("function_call")}]
     with contextlib.suppress(ValueError, LookupError, TypeError):
-        found = json.loads(given["value"]) if role.lower() == "function_call" else []
-        functions = found if isinstance(found, list) else [found]
-        if functions and all(each["name"] for each in functions):
-            del given["value"]
-            return [{"type": "function", "function": each} for each in functions]
+        decoded = json.loads(raw["value"]) if role.lower() == "function_call" else []
+        functions = decoded if isinstance(decoded, list) else [decoded]
+        if functions and all(function["name"] for function in functions):
+            del raw["value"]
+            return [{"type": "function", "function": function} for function in functions]
     return []
 
 
-def text_of(value: Any) -> str:
+def content_to_text(value: Any) -> str:
     """Return a text, a number, or a list of parts as one text; raise `ValueError` for anything else."""
     if isinstance(value, list):
-        return "\n".join(map(text_of, value))
+        return "\n".join(map(content_to_text, value))
     if isinstance(value, dict) and isinstance(value.get("text"), str):
-        return text_of(value["text"])
+        return content_to_text(value["text"])
     if isinstance(value, dict) and value.get("type") == "text" and isinstance(value.get("value"), str):
-        return text_of(value["value"])
+        return content_to_text(value["value"])
     if isinstance(value, dict | bytes):
-        raise ValueError(f"expected a text; got {shown(str(value))}: images and other kinds of parts are not read")
+        raise ValueError(
+            f"expected a text; got {format_value(str(value))}: images and other kinds of parts are not read"
+        )
     is_missing = value is None or (isinstance(value, float) and math.isnan(value))
     return "" if is_missing else str(value).encode().decode()  # refuses half of a surrogate pair

@@ -17,19 +17,19 @@ from psgdsim.base.io.files import encoding_of
 from psgdsim.base.lazy import np
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import ColumnName, DataPath
-from psgdsim.base.tables.cells import Options, as_texts, of_values
-from psgdsim.base.tables.formats import binary_name
-from psgdsim.base.tables.lines import Lines, unpacked_begin
+from psgdsim.base.tables.cells import TableReadOptions, as_texts, columns_from_values
+from psgdsim.base.tables.formats import binary_format_name
+from psgdsim.base.tables.lines import TextFileLines, decompressed_head
 from psgdsim.base.tables.reading import read_texts
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
-from psgdsim.data.blocks.partition import NUM_RANGES
-from psgdsim.data.language.messages import messages_in, text_of
+from psgdsim.data.blocks.partition import NUM_PSEUDO_CLASSES
+from psgdsim.data.language.messages import content_to_text, parse_messages
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.memory import within_memory
-from psgdsim.data.reading.files import is_documentation, listed_files
-from psgdsim.data.reading.published import COMPRESSED, Splits, files_by_split, warn_of_test_file
+from psgdsim.data.reading.files import is_documentation, list_data_files
+from psgdsim.data.reading.published import COMPRESSION_SUFFIX, FileSplits, files_by_split, warn_of_test_file
 from psgdsim.data.reading.table_files import TableFile, find_tables
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 from psgdsim.data.streams import some_rows
 
 PIECE_NBYTES: Final = 2**22
@@ -89,56 +89,56 @@ def text(
 
     @within_memory(f"data text: {path}")
     def load(_seed: int) -> Dataset:
-        source = Source()
+        source = DataProvenance()
         try:
             vocabulary = Vocabulary(tokenizer, source)
             num_tokens, token = vocabulary.size, end_of_text if isinstance(end_of_text, str) else None
             end = None if end_of_text is False else vocabulary.end_of_text(token)
             train: _Texts
             if path is None:
-                train, test = [_story_documents(are_apart=end is not None)], _Texts()
+                train, test = [_story_documents(is_one_per_story=end is not None)], _Texts()
             elif column is None:
-                train, test = _in_files(path, test_path, tokenizer, source)
+                train, test = _texts_from_files(path, test_path, tokenizer, source)
             else:
-                options = Options(header=header, quoting=quoting, keeps_values=not raw_cells)
-                train, test = _in_column(path, test_path, column, source, options)
-            (tokens, ends), (held_out, _) = (_tokens(texts, vocabulary, end) for texts in (train, test))
+                options = TableReadOptions(header=header, quoting=quoting, keeps_values=not raw_cells)
+                train, test = _texts_from_column(path, test_path, column, source, options)
+            (tokens, ends), (held_out, _) = (_tokenize_texts(texts, vocabulary, end) for texts in (train, test))
         except ValueError as error:
             raise DatasetError(f"data text: {error}") from None
-        data = rows_of(tokens, context, 0 if test else test_share, num_tokens, path or "text", stream=stream)
+        data = cut_into_rows(tokens, context, 0 if test else test_share, num_tokens, path or "text", stream=stream)
         if test and len(held_out) <= context:
             name = source.files["test"][0]
             raise DatasetError(f"data text: {name}: expected more than {context} tokens to test; got {len(held_out)}")
         if test:
-            rows = rows_of(held_out, context, 0, num_tokens, "text", stream=stream)
+            rows = cut_into_rows(held_out, context, 0, num_tokens, "text", stream=stream)
             data = replace(data, test_inputs=rows.train_inputs, test_targets=rows.train_targets)
         source.inputs = [] if column is None else [column]
         source.target = f"the next of {num_tokens:,} tokens ({tokenizer or 'bytes'})"
-        groups = _groups(len(data.train_inputs), context, ends)
+        groups = _row_groups(len(data.train_inputs), context, ends)
         return replace(data, train_groups=groups, source=None if path is None else source, tokenizer=tokenizer)
 
     return DatasetPart(load)
 
 
-def _groups(num_rows: int, context: int, ends: list[int]) -> np.ndarray:
+def _row_groups(num_rows: int, context: int, ends: list[int]) -> np.ndarray:
     rows = np.arange(num_rows)
-    return np.searchsorted(ends, rows * context, "right") if len(ends) > 1 else rows * NUM_RANGES // num_rows
+    return np.searchsorted(ends, rows * context, "right") if len(ends) > 1 else rows * NUM_PSEUDO_CLASSES // num_rows
 
 
-def _tokens(texts: _Texts, vocabulary: Vocabulary, end: int | None) -> tuple[np.ndarray, list[int]]:
+def _tokenize_texts(texts: _Texts, vocabulary: Vocabulary, end: int | None) -> tuple[np.ndarray, list[int]]:
     """Return the tokens of texts, mapped from a temporary file, and where each text ends."""
     dtype = np.min_scalar_type(vocabulary.size - 1)
     ends: list[int] = []
     with tempfile.TemporaryFile() as file:
         for documents in texts:
-            encoded = _encoded(documents, vocabulary, end, is_first=not ends)
+            encoded = _encode_documents(documents, vocabulary, end, is_first=not ends)
             file.writelines(tokens.astype(dtype).tobytes() for tokens in encoded)
             ends.append(file.tell() // dtype.itemsize)
         file.flush()
         return np.memmap(file, dtype, "r") if file.tell() else np.zeros(0, dtype), ends
 
 
-def _encoded(
+def _encode_documents(
     documents: Iterable[Iterable[str]], vocabulary: Vocabulary, end: int | None, *, is_first: bool
 ) -> Iterator[np.ndarray]:
     """Yield the tokens of documents, with the token `end` after each, or else a line break between them."""
@@ -152,16 +152,16 @@ def _encoded(
         yield np.array([end])
 
 
-def _story_documents(*, are_apart: bool) -> list[list[str]]:
-    whole = stories(GENERATED_NBYTES)
-    return [[story] for story in whole.splitlines()] if are_apart else [[whole]]
+def _story_documents(*, is_one_per_story: bool) -> list[list[str]]:
+    whole = generate_stories(GENERATED_NBYTES)
+    return [[story] for story in whole.splitlines()] if is_one_per_story else [[whole]]
 
 
-def _in_column(
-    path: str, test_path: str | None, column: str, source: Source, options: Options
+def _texts_from_column(
+    path: str, test_path: str | None, column: str, source: DataProvenance, options: TableReadOptions
 ) -> tuple[_Texts, _Texts]:
     """Return the cells of a table's column as one text to train on, and one to test with if there is a split."""
-    options = replace(options, guess=source.guesses.append, drop=source.drop)
+    options = replace(options, guess=source.guesses.append, on_drop=source.drop)
     if options.header is None and not column.isdigit():  # the name of a column can only come from a header
         options = replace(options, header=True)
 
@@ -169,50 +169,58 @@ def _in_column(
         for file in files:
             cells = read_texts(file.path, column, replace(options, parts=file.parts))
             place = f"{file}: {column}"
-            yield from ([_contents(cell, place, source) if options.keeps_values else cell] for cell in cells)
+            yield from ([_cell_text(cell, place, source) if options.keeps_values else cell] for cell in cells)
 
     splits = find_tables(path, test_path, source)
-    test = splits.test(source)
+    test = splits.choose_test_files(source)
     return [documents(splits.train)], [documents(test)] if test else []
 
 
-def _contents(cell: Any, place: str, source: Source) -> str:
+def _cell_text(cell: Any, place: str, source: DataProvenance) -> str:
     """Return a cell as a text; of messages and of other lists, the texts in them."""
     try:
-        messages = messages_in(cell)
+        messages = parse_messages(cell)
         if messages is None and not isinstance(cell, list | dict):
-            return cell if isinstance(cell, str) else as_texts(dict(of_values("", [cell]))[""])[0]
-        whole = text_of(cell if messages is None else [each["content"] for each in messages])
+            return cell if isinstance(cell, str) else as_texts(dict(columns_from_values("", [cell]))[""])[0]
+        joined = content_to_text(cell if messages is None else [message["content"] for message in messages])
     except ValueError as error:
         raise ValueError(f"{place}: {error}; raw_cells: true reads it with its syntax") from None
     advice = "; data `chat` applies a chat template, and learns only the answers" if messages else ""
     if (guess := f"{place} has lists, whose texts are joined by line breaks{advice}") not in source.guesses:
         source.guesses.append(guess)
-    return whole
+    return joined
 
 
-def _in_files(path: str, test_path: str | None, tokenizer: str | None, source: Source) -> tuple[_Texts, _Texts]:
+def _texts_from_files(
+    path: str, test_path: str | None, tokenizer: str | None, source: DataProvenance
+) -> tuple[_Texts, _Texts]:
     """Return the text of each file to train on, and of each to test with."""
     splits = _text_files(Path(path), tokenizer, source)
     if test_path is not None:
-        splits = splits.tested_with(_text_files(Path(test_path), tokenizer, source), source)
+        splits = splits.with_test_files(_text_files(Path(test_path), tokenizer, source), source)
     elif Path(path).is_file():
         warn_of_test_file(Path(path), source)
-    return [[_pieces(file)] for file in splits.train], [[_pieces(file)] for file in splits.test(source)]
+    return [[_read_pieces(file)] for file in splits.train], [
+        [_read_pieces(file)] for file in splits.choose_test_files(source)
+    ]
 
 
-def _text_files(path: Path, tokenizer: str | None, source: Source) -> Splits[Path]:
-    files = listed_files(path, source) if path.is_dir() else [path]
-    suffixes = {file: Path(COMPRESSED.sub("", file.name)).suffix.lower() for file in files}
+def _text_files(path: Path, tokenizer: str | None, source: DataProvenance) -> FileSplits[Path]:
+    files = list_data_files(path, source) if path.is_dir() else [path]
+    suffixes = {file: Path(COMPRESSION_SUFFIX.sub("", file.name)).suffix.lower() for file in files}
     if _BINARY_TABLES & {*suffixes.values()}:
         raise ValueError(f"{path}: this is a table: expected a column, such as `column: text`")
     if not path.is_dir():
-        if name := _no_text(path):
+        if name := _binary_kind(path):
             raise ValueError(f"{path}: expected a text; got {name}")
-        splits = Splits(files)
+        splits = FileSplits(files)
     else:
-        own = None if tokenizer is None else Path(tokenizer).resolve()
-        texts = [file for file in files if not _no_text(file) and (own is None or file.resolve() != own)]
+        tokenizer_path = None if tokenizer is None else Path(tokenizer).resolve()
+        texts = [
+            file
+            for file in files
+            if not _binary_kind(file) and (tokenizer_path is None or file.resolve() != tokenizer_path)
+        ]
         source.skip("not a text", sorted(set(files) - set(texts)))
         if not texts:
             raise ValueError(f"{path}: expected a text file, or a folder with some; the folder has none")
@@ -225,16 +233,16 @@ def _text_files(path: Path, tokenizer: str | None, source: Source) -> Splits[Pat
     return splits
 
 
-def _no_text(file: Path) -> str | None:
+def _binary_kind(file: Path) -> str | None:
     """Describe the content of a binary file; return None for a text file."""
-    begin = unpacked_begin(file)
+    begin = decompressed_head(file)
     is_binary = b"\0" in begin[:512] and encoding_of(begin) == "utf-8"
-    return binary_name(begin) or ("binary data" if is_binary else None)
+    return binary_format_name(begin) or ("binary data" if is_binary else None)
 
 
-def _pieces(path: Path) -> Iterator[str]:
+def _read_pieces(path: Path) -> Iterator[str]:
     try:
-        with Lines(path, is_unicode=True).opened(newline="") as file:
+        with TextFileLines(path, is_unicode=True).open_text(newline="") as file:
             while piece := file.read(PIECE_NBYTES):
                 while piece.endswith("\r") and (more := file.read(1)):  # the two halves of a line end stay together
                     piece += more
@@ -243,7 +251,7 @@ def _pieces(path: Path) -> Iterator[str]:
         raise ValueError(f"{path}:{error}") from None
 
 
-def rows_of(
+def cut_into_rows(
     tokens: np.ndarray, context: int, test_share: float, num_tokens: int, name: str, *, stream: bool | None = None
 ) -> Dataset:
     """Cut a token sequence into rows of `context` tokens, with the following tokens as targets.
@@ -261,7 +269,7 @@ def rows_of(
 
     Example:
         >>> import numpy as np
-        >>> data = rows_of(np.arange(8), 3, 0.5, 8, "numbers")
+        >>> data = cut_into_rows(np.arange(8), 3, 0.5, 8, "numbers")
         >>> data.train_inputs.tolist(), data.train_targets.tolist(), data.test_inputs.tolist()
         ([[0, 1, 2]], [[1, 2, 3]], [[3, 4, 5]])
     """
@@ -272,7 +280,7 @@ def rows_of(
 
     def rows(first: int, last: int, shift: int) -> Any:
         cut = np.asarray(tokens[shift : shift + num_rows * context]).reshape(num_rows, context)
-        return some_rows(lambda places: cut[places].astype(np.int32), np.arange(first, last), stream=stream)
+        return some_rows(lambda ids: cut[ids].astype(np.int32), np.arange(first, last), stream=stream)
 
     train, test = (0, num_train), (num_train, num_rows)
     return Dataset(rows(*train, 0), rows(*train, 1), rows(*test, 0), rows(*test, 1), num_tokens)
@@ -286,11 +294,11 @@ COLOURS: Final = ("red", "green", "blue", "yellow", "white", "black")
 PLACES: Final = ("garden", "kitchen", "river", "market", "school", "forest", "harbour")
 
 
-def stories(nbytes: int) -> str:
+def generate_stories(nbytes: int) -> str:
     """Return at least `nbytes` of short stories about who has what, where each sentence follows from earlier ones.
 
     Example:
-        >>> stories(1).count("has")
+        >>> generate_stories(1).count("has")
         2
     """
     generator = rng.stream(0, "stories")

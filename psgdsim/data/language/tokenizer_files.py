@@ -12,16 +12,16 @@ from typing import Any, Final
 
 from psgdsim.base.extras import install_command
 from psgdsim.base.io.files import decode
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 
-FILE: Final = "tokenizer.json"
+TOKENIZER_FILE: Final = "tokenizer.json"
 
-_SETTINGS: Final = ("tokenizer_config.json", "config.json", "chat_template.jinja")
-_DEFINING: Final = ("*token*.json", "config.json", "vocab*", "merges.txt", "*.model", "*.jinja", "*/*.jinja")
+_CONFIG_FILES: Final = ("tokenizer_config.json", "config.json", "chat_template.jinja")
+_FINGERPRINT_GLOBS: Final = ("*token*.json", "config.json", "vocab*", "merges.txt", "*.model", "*.jinja", "*/*.jinja")
 _HUB_NAME: Final = re.compile(r"(\w[\w.-]*/)?\w[\w.-]*(?<!\.json)")
 
 
-def load_tokenizer(name: str, source: Source) -> Any:
+def load_tokenizer(name: str, source: DataProvenance) -> Any:
     """Return a `tokenizers.Tokenizer` that neither pads nor truncates, and has no random numbers.
 
     Args:
@@ -36,7 +36,7 @@ def load_tokenizer(name: str, source: Source) -> Any:
     except ImportError:
         raise ValueError(f"tokenizer: needs a library: {install_command('tokenizers')}") from None
     try:
-        tokenizer = _read(name)
+        tokenizer = _read_tokenizer(name)
     except Exception as error:  # the libraries have no common class for that
         reason = str(error).strip().partition("\n")[0]
         raise ValueError(f"tokenizer: {name}: cannot be read as a file, a folder or a hub name: {reason}") from None
@@ -49,7 +49,7 @@ def load_tokenizer(name: str, source: Source) -> Any:
     return tokenizer
 
 
-def load_with_settings(name: str | None, plain: Any) -> tuple[Any, bool]:
+def load_chat_tokenizer(name: str | None, plain: Any) -> tuple[Any, bool]:
     """Return a tokenizer of `transformers`, and whether the configuration beside it is that of an encoder-decoder.
 
     Args:
@@ -65,14 +65,14 @@ def load_with_settings(name: str | None, plain: Any) -> tuple[Any, bool]:
         import transformers
     except ImportError:
         raise ValueError(f"tokenizer: chat templates need transformers: {install_command('hugging-face')}") from None
-    path, folder = Path(name), _folder_of(name)
-    is_bare = path.exists() and not any((folder / each).is_file() for each in _SETTINGS)
+    path, folder = Path(name), _model_folder(name)
+    is_bare = path.exists() and not any((folder / filename).is_file() for filename in _CONFIG_FILES)
     if is_bare:
         return transformers.PreTrainedTokenizerFast(tokenizer_object=plain), False
-    place = str(folder) if path.exists() else name
+    location = str(folder) if path.exists() else name
     try:
-        tokenizer = transformers.AutoTokenizer.from_pretrained(place, trust_remote_code=False)
-        file = transformers.utils.cached_file(place, "config.json", _raise_exceptions_for_missing_entries=False)
+        tokenizer = transformers.AutoTokenizer.from_pretrained(location, trust_remote_code=False)
+        file = transformers.utils.cached_file(location, "config.json", _raise_exceptions_for_missing_entries=False)
         config = json.loads(Path(file).read_bytes()) if file else {}
     except Exception as error:  # the libraries have no common class for that
         raise ValueError(f"tokenizer: {name}: transformers cannot read it: {' '.join(str(error).split())}") from None
@@ -81,66 +81,76 @@ def load_with_settings(name: str | None, plain: Any) -> tuple[Any, bool]:
     return tokenizer, bool(config.get("is_encoder_decoder"))
 
 
-def _folder_of(name: str) -> Path:
+def _model_folder(name: str) -> Path:
     path = Path(name)
-    return path.parent if path.is_file() and path.name == FILE else path
+    return path.parent if path.is_file() and path.name == TOKENIZER_FILE else path
 
 
-def identity_of(name: str | None) -> list[object] | None:
+def tokenizer_fingerprint(name: str | None) -> list[object] | None:
     """Return the versions and checksums that identify a tokenizer, without loading it; None if unknown."""
     if name is None:
         return []
     try:
-        versions = [importlib.metadata.version(each) for each in ("tokenizers", "transformers")]
+        versions = [importlib.metadata.version(package) for package in ("tokenizers", "transformers")]
         if not Path(name).exists():
             from huggingface_hub import hf_hub_download
 
             return [*versions, Path(hf_hub_download(name, "config.json")).parent.name]  # the commit
-        place = _folder_of(name)
-        files = [place] if place.is_file() else sorted({file for each in _DEFINING for file in place.glob(each)})
+        path = _model_folder(name)
+        files = (
+            [path]
+            if path.is_file()
+            else sorted({file for pattern in _FINGERPRINT_GLOBS for file in path.glob(pattern)})
+        )
         return [*versions, *((file.name, zlib.crc32(file.read_bytes())) for file in files)]
     except Exception:  # loading it tells what is wrong
         return None
 
 
-def _read(name: str) -> Any:
+def _read_tokenizer(name: str) -> Any:
     from huggingface_hub import errors, hf_hub_download, try_to_load_from_cache
 
     path = Path(name)
     if path.is_dir():
-        return _from_file(path / FILE) if (path / FILE).exists() else _converted(name)
+        return (
+            _read_tokenizer_json(path / TOKENIZER_FILE)
+            if (path / TOKENIZER_FILE).exists()
+            else _convert_legacy_files(name)
+        )
     if path.exists() or not _HUB_NAME.fullmatch(name):
-        return _from_file(path)
+        return _read_tokenizer_json(path)
     try:
-        return _from_file(Path(hf_hub_download(name, FILE)))
+        return _read_tokenizer_json(Path(hf_hub_download(name, TOKENIZER_FILE)))
     except errors.LocalEntryNotFoundError:  # the hub cannot be reached, but the cache may have older files
         cached = (try_to_load_from_cache(name, file) for file in ("config.json", "tokenizer_config.json"))
-        folders = {str(Path(each).parent) for each in cached if isinstance(each, str)}
-        for place in (*folders, name):  # a mirror may answer so for a file that the model lacks
+        folders = {str(Path(file).parent) for file in cached if isinstance(file, str)}
+        for location in (*folders, name):  # a mirror may answer so for a file that the model lacks
             with contextlib.suppress(OSError, ValueError):
-                return _converted(place)
+                return _convert_legacy_files(location)
         raise
     except errors.EntryNotFoundError:
-        return _converted(name)
+        return _convert_legacy_files(name)
 
 
-def _from_file(path: Path) -> Any:
+def _read_tokenizer_json(path: Path) -> Any:
     """Read a `tokenizer.json`; the library's own reader refuses the encodings of Windows."""
     from tokenizers import Tokenizer
 
     return Tokenizer.from_str(decode(path.read_bytes()))
 
 
-def _converted(name: str) -> Any:
+def _convert_legacy_files(name: str) -> Any:
     """Return the tokenizer of a model that has only older files, such as `vocab.txt`."""
     try:
         from transformers import AutoTokenizer
     except ImportError:
-        raise ValueError(f"it has no {FILE}; other files need a library: {install_command('hugging-face')}") from None
+        raise ValueError(
+            f"it has no {TOKENIZER_FILE}; other files need a library: {install_command('hugging-face')}"
+        ) from None
     try:
         tokenizer = AutoTokenizer.from_pretrained(name, trust_remote_code=False)
     except ValueError as error:
-        raise ValueError(f"it has no {FILE}, and transformers says: {' '.join(str(error).split())}") from None
+        raise ValueError(f"it has no {TOKENIZER_FILE}, and transformers says: {' '.join(str(error).split())}") from None
     if not tokenizer.get_vocab().keys() - tokenizer.all_special_tokens:  # as made from a config.json alone
-        raise ValueError(f"it has no {FILE} and no other vocabulary; name the model that it was trained from")
+        raise ValueError(f"it has no {TOKENIZER_FILE} and no other vocabulary; name the model that it was trained from")
     return tokenizer.backend_tokenizer

@@ -6,23 +6,23 @@ import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
 from psgdsim.data.language.tokenizer_files import load_tokenizer
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 
 NUM_BYTES: Final = 256
 """The number of tokens without a tokenizer."""
 
-CHUNK: Final = 2**16
+CHUNK_CHARS: Final = 2**16
 """The length of text that is encoded at once; a tokenizer takes hundreds of bytes for each [character]."""
 
-OVERLAP: Final = 256
+OVERLAP_TOKENS: Final = 256
 """The tokens at the end of a chunk that are encoded again with the next."""
 
 _MAX_CHUNKS: Final = 16
 
-TOKEN_CHARACTERS: Final = 32
+CHARS_PER_TOKEN: Final = 32
 """A generous mean length of tokens; about 4 is usual [character]."""
 
 PADDING: Final = -1
@@ -32,9 +32,9 @@ END_OF_TEXT: Final = ("<|endoftext|>", "<|end_of_text|>", "</s>", "<eos>", "[SEP
 """The end-of-text tokens of GPT-2, Llama 3, Llama 2 and T5, Gemma, and BERT."""
 
 
-def most_characters(length: int) -> int:
+def max_characters(length: int) -> int:
     """Return where a text is cut before it is tokenized, if only its first tokens are needed."""
-    return TOKEN_CHARACTERS * (length + TOKEN_CHARACTERS)
+    return CHARS_PER_TOKEN * (length + CHARS_PER_TOKEN)
 
 
 class Vocabulary:
@@ -52,7 +52,7 @@ class Vocabulary:
         ValueError: the tokenizer cannot be read, or cannot encode a text.
     """
 
-    def __init__(self, name: str | None, source: Source) -> None:
+    def __init__(self, name: str | None, source: DataProvenance) -> None:
         self._name, self._source = name, source
         self.tokenizer: Any = None if name is None else load_tokenizer(name, source)
         tokens = range(NUM_BYTES) if self.tokenizer is None else self.tokenizer.get_vocab().values()
@@ -62,19 +62,19 @@ class Vocabulary:
         """Yield the tokens of one text that comes in pieces, without special tokens."""
         if self.tokenizer is None:
             return (np.frombuffer(piece.encode(), np.uint8) for piece in pieces)
-        return _in_chunks(functools.partial(self._encoded, add_special_tokens=False), self._source, pieces)
+        return _encode_in_chunks(functools.partial(self._encode_text, add_special_tokens=False), self._source, pieces)
 
-    def rows(self, texts: Sequence[str], length: int) -> np.ndarray:
+    def encode_rows(self, texts: Sequence[str], length: int) -> np.ndarray:
         """Return each text as a row of int32 with the special tokens of a classifier, cut or padded with `PADDING`."""
         rows, num_cut = np.full((len(texts), length), PADDING, np.int32), 0
         if self.tokenizer is not None:
             self.tokenizer.enable_truncation(length)
         for row, text in zip(rows, texts, strict=True):
-            start = text[: most_characters(length)]
-            whole = None if self.tokenizer is None else self._encoded(start)
-            tokens = list(start.encode()) if whole is None else whole.ids
+            prefix = text[: max_characters(length)]
+            encoding = None if self.tokenizer is None else self._encode_text(prefix)
+            tokens = list(prefix.encode()) if encoding is None else encoding.ids
             row[: len(tokens)] = tokens[:length]
-            num_cut += len(tokens) > length or len(start) < len(text) or bool(whole and whole.overflowing)
+            num_cut += len(tokens) > length or len(prefix) < len(text) or bool(encoding and encoding.overflowing)
         if num_cut:
             self._source.guesses.append(f"{num_cut:,} of {len(texts):,} different texts are cut to length: {length}")
         return rows
@@ -83,26 +83,28 @@ class Vocabulary:
         """Return the number of the token between documents: the given one, or else the usual one."""
         if self.tokenizer is None and token is None:
             return 0
-        number = _byte if self.tokenizer is None else self.tokenizer.token_to_id
-        for each in END_OF_TEXT if token is None else [token]:
-            if (found := number(each)) is not None:
-                self._source.guesses += [f"documents end with the token {each}"] if token is None else []
-                return int(found)
-        got = f"it has none of {', '.join(END_OF_TEXT)}" if token is None else f"got {shown(token)}"
+        token_to_id = _byte_token_id if self.tokenizer is None else self.tokenizer.token_to_id
+        for candidate in END_OF_TEXT if token is None else [token]:
+            if (token_id := token_to_id(candidate)) is not None:
+                self._source.guesses += [f"documents end with the token {candidate}"] if token is None else []
+                return int(token_id)
+        got = f"it has none of {', '.join(END_OF_TEXT)}" if token is None else f"got {format_value(token)}"
         raise ValueError(f"end_of_text: expected one token of {self._name or 'the bytes'}; {got}")
 
-    def _encoded(self, text: str, *, add_special_tokens: bool = True) -> Any:
+    def _encode_text(self, text: str, *, add_special_tokens: bool = True) -> Any:
         try:
             return self.tokenizer.encode(text, add_special_tokens=add_special_tokens)
         except Exception as error:  # the library has no class of its own for that
             raise ValueError(f"tokenizer: {self._name}: cannot encode the text: {error}") from None
 
 
-def _byte(token: str) -> int | None:
+def _byte_token_id(token: str) -> int | None:
     return ord(token) if len(token.encode()) == 1 else None
 
 
-def _in_chunks(encode: Callable[[str], Any], source: Source, pieces: Iterable[str]) -> Iterator[np.ndarray]:
+def _encode_in_chunks(
+    encode: Callable[[str], Any], source: DataProvenance, pieces: Iterable[str]
+) -> Iterator[np.ndarray]:
     """Yield the tokens of the whole text.
 
     A tokenizer treats the beginning and the end of a text specially, so chunks overlap, and are joined in the middle
@@ -110,25 +112,25 @@ def _in_chunks(encode: Callable[[str], Any], source: Source, pieces: Iterable[st
     """
     text = ""
     num_done = 0
-    length = CHUNK
-    for part in (piece[at : at + CHUNK] for piece in pieces for at in range(0, len(piece), CHUNK)):
+    length = CHUNK_CHARS
+    for part in (piece[at : at + CHUNK_CHARS] for piece in pieces for at in range(0, len(piece), CHUNK_CHARS)):
         text += part
         if len(text) < length:
             continue
-        whole = encode(text)
-        ids, length = whole.ids, len(text) + CHUNK
-        if len(ids) > num_done + OVERLAP:
-            rest = text[whole.token_to_chars(len(ids) - OVERLAP)[0] :]
-            again, half = encode(rest).ids, OVERLAP // 2
-            if again[-half - 1 :] == ids[-half - 1 :]:
+        encoding = encode(text)
+        ids, length = encoding.ids, len(text) + CHUNK_CHARS
+        if len(ids) > num_done + OVERLAP_TOKENS:
+            rest = text[encoding.token_to_chars(len(ids) - OVERLAP_TOKENS)[0] :]
+            rest_ids, half = encode(rest).ids, OVERLAP_TOKENS // 2
+            if rest_ids[-half - 1 :] == ids[-half - 1 :]:
                 yield np.array(ids[num_done:-half], np.int64)
                 text = rest
-                num_done = len(again) - half
-                length = len(rest) + CHUNK
-        if len(text) > _MAX_CHUNKS * CHUNK:
-            source.guesses.append(f"the text is cut for the tokenizer after {_MAX_CHUNKS * CHUNK:,} characters")
+                num_done = len(rest_ids) - half
+                length = len(rest) + CHUNK_CHARS
+        if len(text) > _MAX_CHUNKS * CHUNK_CHARS:
+            source.guesses.append(f"the text is cut for the tokenizer after {_MAX_CHUNKS * CHUNK_CHARS:,} characters")
             yield np.array(ids[num_done:], np.int64)
             text = ""
             num_done = 0
-            length = CHUNK
+            length = CHUNK_CHARS
     yield np.array(encode(text).ids[num_done:], np.int64)

@@ -9,26 +9,28 @@ from typing import Any, Final
 
 from psgdsim.base.lazy import np
 
-_ATOMS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_ATOMIC_TYPES: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 _OBJECT_NBYTES: Final = 128
 """About the memory of a tensor or a container without its contents."""
 
 
-def copied(batch: Any) -> Any:
+def copy_batch(batch: Any) -> Any:
     """Return a deep copy; of a tensor that is a view, only the viewed elements."""
     import torch
 
     if isinstance(batch, torch.Tensor):
         return batch.clone()
-    if type(batch) is list and batch and type(batch[0]) in _ATOMS and type(batch[-1]) in _ATOMS:  # such as tokens
+    if (
+        type(batch) is list and batch and type(batch[0]) in _ATOMIC_TYPES and type(batch[-1]) in _ATOMIC_TYPES
+    ):  # such as tokens
         return list(batch)
     if type(batch) in (list, tuple) or hasattr(batch, "_make"):
-        return getattr(batch, "_make", type(batch))([copied(each) for each in batch])
-    if isinstance(batch, dict) and isinstance(own := copy.copy(batch), MutableMapping):
-        for key, each in batch.items():
-            own[key] = copied(each)
-        return own
+        return getattr(batch, "_make", type(batch))([copy_batch(item) for item in batch])
+    if isinstance(batch, dict) and isinstance(clone := copy.copy(batch), MutableMapping):
+        for key, item in batch.items():
+            clone[key] = copy_batch(item)
+        return clone
     return copy.deepcopy(batch)
 
 
@@ -48,12 +50,12 @@ def guess_nbytes(batch: Any, depth: int = 6) -> int:
     """Return about the memory that a batch takes; a long list is judged by its first item."""
     if isinstance(nbytes := getattr(batch, "nbytes", None), int | np.integer):
         return _OBJECT_NBYTES + int(nbytes)
-    if type(batch) in _ATOMS or not depth:
+    if type(batch) in _ATOMIC_TYPES or not depth:
         return sys.getsizeof(batch)
     if isinstance(batch, list | tuple) and len(batch) > 8:
         return _OBJECT_NBYTES + len(batch) * guess_nbytes(batch[0], depth - 1)
     if isinstance(batch, list | tuple):
-        return _OBJECT_NBYTES + sum(guess_nbytes(each, depth - 1) for each in batch)
+        return _OBJECT_NBYTES + sum(guess_nbytes(item, depth - 1) for item in batch)
     named = batch if isinstance(batch, Mapping) else getattr(batch, "__dict__", {})
     pixels = getattr(batch, "width", 0) * getattr(batch, "height", 0) if hasattr(batch, "getbands") else 0
-    return _OBJECT_NBYTES + 4 * pixels + sum(guess_nbytes(each, depth - 1) for each in named.values())
+    return _OBJECT_NBYTES + 4 * pixels + sum(guess_nbytes(item, depth - 1) for item in named.values())

@@ -14,10 +14,10 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base import rng
-from psgdsim.base.global_rng import LOCK, continue_from, seeded, states
+from psgdsim.base.global_rng import RNG_LOCK, get_states, seeded, set_states
 from psgdsim.data.pytorch.batches import guess_nbytes
-from psgdsim.data.pytorch.feeds import Feed
-from psgdsim.data.pytorch.samples import Misfit, blamed
+from psgdsim.data.pytorch.feeds import BatchFeed
+from psgdsim.data.pytorch.samples import SampleFormatError, as_dataset_error
 
 CACHED_NBYTES: Final = 2**26
 """The memory for recent items, over all streams of a data set in one process."""
@@ -26,36 +26,36 @@ MAX_CURSORS: Final = 64
 """The most cursors of a stream in training, besides one for each worker that shares it; evaluations keep one."""
 
 
-class Entry(NamedTuple):
+class StreamEntry(NamedTuple):
     """An item of a feed, and the number of its pass."""
 
     item: Any
     epoch: int
 
 
-class _Cursor(NamedTuple):
+class _StreamCursor(NamedTuple):
     """An iterator, the position of its next entry, and the global generators as it has left them."""
 
     position: int
-    entries: Iterator[Entry]
+    entries: Iterator[StreamEntry]
     generators: tuple[Any, ...] | None = None
 
 
-class Recent:
+class StreamEntryCache:
     """An LRU cache of entries, by stream and position."""
 
     def __init__(self) -> None:
-        self._entries: OrderedDict[tuple[str, int], tuple[Entry, int]] = OrderedDict()
+        self._entries: OrderedDict[tuple[str, int], tuple[StreamEntry, int]] = OrderedDict()
         self._nbytes = 0
 
-    def get(self, key: tuple[str, int]) -> Entry | None:
+    def get(self, key: tuple[str, int]) -> StreamEntry | None:
         """Return an entry, if it is still there."""
         if key not in self._entries:
             return None
         self._entries.move_to_end(key)
         return self._entries[key][0]
 
-    def add(self, key: tuple[str, int], entry: Entry) -> None:
+    def add(self, key: tuple[str, int], entry: StreamEntry) -> None:
         """Keep a new entry, however large it is."""
         nbytes = guess_nbytes(entry)
         while self._entries and self._nbytes + nbytes > CACHED_NBYTES:
@@ -64,7 +64,7 @@ class Recent:
         self._nbytes += nbytes
 
 
-class Stream:
+class SeekableStream:
     """A feed whose passes follow one another without end.
 
     Args:
@@ -72,77 +72,83 @@ class Stream:
         feed: the source of the items.
         num_items: the declared number of items per pass, if there is one.
         seed: the scenario's seed.
-        recent: the cache of its data set.
+        cache: the cache of its data set.
     """
 
-    def __init__(self, name: str, feed: Feed, num_items: int | None, seed: int, recent: Recent) -> None:
+    def __init__(self, name: str, feed: BatchFeed, num_items: int | None, seed: int, cache: StreamEntryCache) -> None:
         self.name = name
         self.feed = feed
         self.num_items = num_items
-        self._seed, self._recent = seed, recent
+        self._seed, self._cache = seed, cache
         # By process and `is_evaluation`. A fork must neither use nor free the cursors of its parent, which may have
         # threads, connections or the processes of a DataLoader.
-        self._cursors: dict[tuple[int, bool], list[_Cursor]] = {}
+        self._cursors: dict[tuple[int, bool], list[_StreamCursor]] = {}
 
     def batch(self, position: int, share: int, *, is_evaluation: bool) -> Any:
         """Return a batch that the caller may change; the global generators stay as they are."""
-        return self._batch(self.entry(position, is_evaluation=is_evaluation), position, share)
+        return self._make_batch(self.entry(position, is_evaluation=is_evaluation), position, share)
 
-    def first_batch_anew(self) -> Any:
+    def reread_first_batch(self) -> Any:
         """Return the first batch from a new iterator."""
-        with blamed(f"{self.name}: batch 0"), self._seeded("stream", 0):
-            entry = next(_entries(self.feed, self.num_items))
-        return self._batch(entry, 0, 0)
+        with as_dataset_error(f"{self.name}: batch 0"), self._seed_scope("stream", 0):
+            entry = next(_iterate_entries(self.feed, self.num_items))
+        return self._make_batch(entry, 0, 0)
 
-    def entry(self, position: int, *, is_evaluation: bool = True) -> Entry:
+    def entry(self, position: int, *, is_evaluation: bool = True) -> StreamEntry:
         """Return the entry at a position, from 0."""
-        with LOCK:
-            entry = self._recent.get((self.name, position))
+        with RNG_LOCK:
+            entry = self._cache.get((self.name, position))
             if entry is None:
                 entry = self._read(position, is_evaluation=is_evaluation)
-                self._recent.add((self.name, position), entry)
+                self._cache.add((self.name, position), entry)
             return entry
 
     def close(self) -> None:
         """Free the cursors of this process's evaluations."""
         self._cursors.pop((os.getpid(), True), None)
 
-    def _batch(self, entry: Entry, position: int, share: int) -> Any:
-        with blamed(f"{self.name}: batch {position}"), self._seeded("stream batch", position, share):
+    def _make_batch(self, entry: StreamEntry, position: int, share: int) -> Any:
+        with as_dataset_error(f"{self.name}: batch {position}"), self._seed_scope("stream batch", position, share):
             return self.feed.batch(entry.item, share)
 
-    def _read(self, position: int, *, is_evaluation: bool) -> Entry:
+    def _read(self, position: int, *, is_evaluation: bool) -> StreamEntry:
         cursors = self._cursors.setdefault((os.getpid(), is_evaluation), [])
-        if behind := [place for place, each in enumerate(cursors) if each.position <= position]:
-            cursor = cursors.pop(max(behind, key=lambda place: cursors[place].position))
+        if behind := [index for index, cursor in enumerate(cursors) if cursor.position <= position]:
+            cursor = cursors.pop(max(behind, key=lambda index: cursors[index].position))
         else:
-            cursor = _Cursor(0, _entries(self.feed, self.num_items))
-        with self._seeded("stream", 0):
+            cursor = _StreamCursor(0, _iterate_entries(self.feed, self.num_items))
+        with self._seed_scope("stream", 0):
             if cursor.generators is not None:  # so that a seed that the stream has set holds
-                continue_from(cursor.generators)
-            for each in range(cursor.position, position + 1):
-                with blamed(f"{self.name}: batch {each}"):
+                set_states(cursor.generators)
+            for current in range(cursor.position, position + 1):
+                with as_dataset_error(f"{self.name}: batch {current}"):
                     entry = next(cursor.entries)
-            cursors.append(_Cursor(position + 1, cursor.entries, states()))
+            cursors.append(_StreamCursor(position + 1, cursor.entries, get_states()))
         del cursors[: -(1 if is_evaluation else MAX_CURSORS + self.feed.num_shares)]
         return entry
 
-    def _seeded(self, purpose: str, *numbers: int) -> AbstractContextManager[None]:
+    def _seed_scope(self, purpose: str, *numbers: int) -> AbstractContextManager[None]:
         return seeded(rng.derive(self._seed, f"{purpose} {self.name}", *numbers) % 2**63)
 
 
-def _entries(feed: Feed, num_items: int | None) -> Iterator[Entry]:
+def _iterate_entries(feed: BatchFeed, num_items: int | None) -> Iterator[StreamEntry]:
     for epoch, items in enumerate(feed.passes()):
         num = 0
         for num, item in enumerate(items, 1):
             if num_items is not None and num > num_items:
                 break
-            yield Entry(item, epoch)
+            yield StreamEntry(item, epoch)
         if not num:
-            raise Misfit(_EXHAUSTED if epoch else "expected a stream with at least one batch; got none")
+            raise SampleFormatError(
+                _EXHAUSTED_MESSAGE if epoch else "expected a stream with at least one batch; got none"
+            )
         if num_items not in (None, num):
             got = "more" if num > (num_items or 0) else num
-            raise Misfit(f"expected {num_items} batches per pass, by its length; got {got}. Correct or remove __len__")
+            raise SampleFormatError(
+                f"expected {num_items} batches per pass, by its length; got {got}. Correct or remove __len__"
+            )
 
 
-_EXHAUSTED: Final = "expected a stream that begins again; got an empty pass. Create its iterator anew for each pass"
+_EXHAUSTED_MESSAGE: Final = (
+    "expected a stream that begins again; got an empty pass. Create its iterator anew for each pass"
+)

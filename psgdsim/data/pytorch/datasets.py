@@ -7,11 +7,11 @@ from dataclasses import replace
 from typing import Any
 
 from psgdsim.base.lazy import np
-from psgdsim.base.types import Reader
-from psgdsim.data.base import Dataset, DatasetPart, Demand
+from psgdsim.base.types import TorchSampleReader
+from psgdsim.data.base import DataDemand, Dataset, DatasetPart
 from psgdsim.data.pytorch.pairs import as_arrays
-from psgdsim.data.pytorch.samples import Samples, blamed
-from psgdsim.data.pytorch.streamed import Streams, is_stream
+from psgdsim.data.pytorch.samples import TorchSamples, as_dataset_error
+from psgdsim.data.pytorch.streamed import StreamLoader, is_stream
 
 
 def from_torch(
@@ -49,27 +49,27 @@ def from_torch(
         targets: the labels for a partition by class: one for each sample of `train`, or a function of a sample. None to
             read all samples once, if the partition needs labels.
     """
-    _check(train, test_share, collate_fn, targets)
+    _check_arguments(train, test_share, collate_fn, targets)
     if is_stream(train):
-        streams = Streams(train, test, collate_fn, drop_last, num_outputs)
+        streams = StreamLoader(train, test, collate_fn, drop_last, num_outputs)
         return DatasetPart(streams, load_batches=streams)
 
-    def finished(dataset: Dataset, samples: Samples) -> Dataset:
+    def finished(dataset: Dataset, samples: TorchSamples) -> Dataset:
         if samples.train.owners is not None:
             groups = {"train_groups": samples.train.owners, "test_groups": samples.test.owners}
             dataset = replace(dataset, has_worker_groups=True, **groups)  # type: ignore[arg-type]
         return replace(dataset, source=samples.source, drop_last=drop_last)
 
-    def load_batches(seed: int, *, needs_labels: bool = False, demand: Demand | None = None) -> Dataset:
-        samples = Samples(train, test, test_share, seed, "custom" if collate_fn else "stacked", demand)
-        places = samples.train.places, samples.test.places
+    def load_batches(seed: int, *, needs_labels: bool = False, demand: DataDemand | None = None) -> Dataset:
+        samples = TorchSamples(train, test, test_share, seed, "custom" if collate_fn else "stacked", demand)
+        indices = samples.train.indices, samples.test.indices
         has_labels = needs_labels and samples.train.owners is None
-        labels = samples.labels(targets) if has_labels else [np.zeros_like(each) for each in places]
-        reader = Reader(_collated(samples, collate_fn))
-        return finished(Dataset(places[0], labels[0], places[1], labels[1], num_outputs or 0, reader=reader), samples)
+        labels = samples.labels(targets) if has_labels else [np.zeros_like(ids) for ids in indices]
+        reader = TorchSampleReader(_make_batch_reader(samples, collate_fn))
+        return finished(Dataset(indices[0], labels[0], indices[1], labels[1], num_outputs or 0, reader=reader), samples)
 
-    def load(seed: int, *, demand: Demand | None = None) -> Dataset:
-        samples = Samples(train, test, test_share, seed, "pairs", demand)
+    def load(seed: int, *, demand: DataDemand | None = None) -> Dataset:
+        samples = TorchSamples(train, test, test_share, seed, "pairs", demand)
         dataset = as_arrays(samples, num_outputs)
         if targets is not None:
             groups, test_groups = samples.labels(targets)
@@ -82,7 +82,7 @@ def from_torch(
     return DatasetPart(load_batches, load_batches=load_batches)
 
 
-def _check(train: Any, test_share: float, collate_fn: Any, targets: Any) -> None:
+def _check_arguments(train: Any, test_share: float, collate_fn: Any, targets: Any) -> None:
     if not 0 <= test_share < 1:
         raise ValueError(f"from_torch: test_share: expected at least 0 and less than 1; got {test_share!r}")
     if collate_fn is not None and not callable(collate_fn):
@@ -91,14 +91,16 @@ def _check(train: Any, test_share: float, collate_fn: Any, targets: Any) -> None
         raise ValueError("from_torch: targets: expected none with a stream, which cannot be partitioned by class")
 
 
-def _collated(samples: Samples, collate_fn: Callable[[list[Any]], Any] | None) -> Callable[[np.ndarray], Any]:
+def _make_batch_reader(
+    samples: TorchSamples, collate_fn: Callable[[list[Any]], Any] | None
+) -> Callable[[np.ndarray], Any]:
     from torch.utils.data import default_collate
 
-    def read(places: np.ndarray) -> Any:
-        if collate_fn is None and (batch := samples.stacked(places.tolist())) is not None:
+    def read(indices: np.ndarray) -> Any:
+        if collate_fn is None and (batch := samples.read_tensor_batch(indices.tolist())) is not None:
             return batch
-        found = samples.read(places.tolist())
-        with blamed("collate_fn" if collate_fn else "samples that cannot be stacked need collate_fn="):
-            return (collate_fn or default_collate)(found)
+        items = samples.read(indices.tolist())
+        with as_dataset_error("collate_fn" if collate_fn else "samples that cannot be stacked need collate_fn="):
+            return (collate_fn or default_collate)(items)
 
     return read

@@ -8,37 +8,37 @@ from typing import Any, Final
 
 from psgdsim.data.pytorch.samples import is_iterable_dataset
 
-_GENERATORS: Final = frozenset({"Generator", "RandomState", "Random"})
+_RNG_CLASS_NAMES: Final = frozenset({"Generator", "RandomState", "Random"})
 """The classes of the random generators of PyTorch, numpy and Python."""
 
 
-def unshared(given: Any, copies: dict[int, Any] | None = None) -> Any:
+def copy_pipeline(obj: Any, copies: dict[int, Any] | None = None) -> Any:
     """Return a copy of a stream with its own stages, counters and random generators, but the same data.
 
     A stage of a pipeline may keep its position in itself. A deep copy would duplicate the data.
     """
     copies = {} if copies is None else copies
-    if id(given) in copies:
-        return copies[id(given)]
-    if type(given).__name__ in _GENERATORS:
-        return copies.setdefault(id(given), copy.deepcopy(given))
-    if type(given) in (list, tuple) and given and _is_stage(given[0]):
-        return type(given)(unshared(each, copies) for each in given)
-    if not _is_stage(given):
-        return given
+    if id(obj) in copies:
+        return copies[id(obj)]
+    if type(obj).__name__ in _RNG_CLASS_NAMES:
+        return copies.setdefault(id(obj), copy.deepcopy(obj))
+    if type(obj) in (list, tuple) and obj and _is_pipeline_stage(obj[0]):
+        return type(obj)(copy_pipeline(stage, copies) for stage in obj)
+    if not _is_pipeline_stage(obj):
+        return obj
     try:
-        own = copies[id(given)] = object.__new__(type(given))  # `copy.copy` shares the `__dict__` of Hugging Face's
+        clone = copies[id(obj)] = object.__new__(type(obj))  # `copy.copy` shares the `__dict__` of Hugging Face's
     except TypeError:  # it derives from a built-in class
-        return given
-    vars(own).update({name: unshared(value, copies) for name, value in vars(given).items()})
-    return own
+        return obj
+    vars(clone).update({name: copy_pipeline(value, copies) for name, value in vars(obj).items()})
+    return clone
 
 
-def _is_stage(given: Any) -> bool:
+def _is_pipeline_stage(obj: Any) -> bool:
     """Whether an object produces samples, as opposed to holding them or being a running iterator."""
-    is_plain = hasattr(given, "__dict__") and not getattr(given, "__slots__", ())
-    if not is_plain or hasattr(given, "__del__"):  # a copy would close the original's files
+    is_plain = hasattr(obj, "__dict__") and not getattr(obj, "__slots__", ())
+    if not is_plain or hasattr(obj, "__del__"):  # a copy would close the original's files
         return False
-    if is_iterable_dataset(given):
+    if is_iterable_dataset(obj):
         return True
-    return isinstance(given, Iterable) and not isinstance(given, Iterator) and not hasattr(given, "__getitem__")
+    return isinstance(obj, Iterable) and not isinstance(obj, Iterator) and not hasattr(obj, "__getitem__")

@@ -9,38 +9,38 @@ Collation = Literal["pairs", "stacked", "custom"]
 """How samples become a batch: as `(input, target)` pairs, by PyTorch's default, or by the user's `collate_fn`."""
 
 
-def is_dataset(given: Any) -> bool:
+def is_dataset(item: Any) -> bool:
     """Whether an item of a list is a data set by its type."""
     import torch
 
-    if isinstance(given, torch.utils.data.Dataset | torch.utils.data.DataLoader):
+    if isinstance(item, torch.utils.data.Dataset | torch.utils.data.DataLoader):
         return True
-    is_sample = isinstance(given, Sequence | Mapping) or hasattr(given, "dtype") or hasattr(given, "keys")
-    return hasattr(given, "__len__") and hasattr(given, "__getitem__") and not is_sample
+    is_sample = isinstance(item, Sequence | Mapping) or hasattr(item, "dtype") or hasattr(item, "keys")
+    return hasattr(item, "__len__") and hasattr(item, "__getitem__") and not is_sample
 
 
-def may_hold_datasets(given: Any) -> bool:
+def may_hold_datasets(items: Any) -> bool:
     """Whether each item of a list is a data set, or has the form of a list of samples."""
-    if not isinstance(given, list | tuple):
+    if not isinstance(items, list | tuple):
         return False
-    return all(is_dataset(each) or _may_be_samples(each) for each in given) and any(map(_is_filled, given))
+    return all(is_dataset(item) or _may_be_samples(item) for item in items) and any(map(_is_non_empty, items))
 
 
-def holds_datasets(given: Sequence[Any], num_workers: int | None, collation: Collation) -> bool:
+def holds_datasets(items: Sequence[Any], num_workers: int | None, collation: Collation) -> bool:
     """Return whether the items of a list that passes `may_hold_datasets` are data sets.
 
     A conversation or a tagged sentence has the same form as a list of samples. So the items count as data sets only if
     there is one for each worker, or if they could not be collated as samples.
     """
-    if len(given) == num_workers or any(map(is_dataset, given)):
+    if len(items) == num_workers or any(map(is_dataset, items)):
         return True
-    if collation == "custom" or not all(_is_record(each[0]) for each in given if each):
+    if collation == "custom" or not all(_is_record(item[0]) for item in items if item):
         return False
-    lengths = set(map(len, given))
+    lengths = set(map(len, items))
     return lengths != {2} if collation == "pairs" else len(lengths) > 1
 
 
-def _is_filled(item: Any) -> bool:
+def _is_non_empty(item: Any) -> bool:
     return not isinstance(item, list | tuple) or bool(item)
 
 
@@ -54,12 +54,12 @@ def _may_be_samples(item: Any) -> bool:
     if _is_record(first):
         return type(first) is type(last)
     is_data = isinstance(first, str) or getattr(first, "ndim", 0) > 0
-    return isinstance(item, list) and is_data and _form(first) == _form(last)
+    return isinstance(item, list) and is_data and _type_signature(first) == _type_signature(last)
 
 
 def _is_record(value: Any) -> bool:
     return isinstance(value, list | tuple | Mapping)
 
 
-def _form(value: Any) -> tuple[Any, ...]:
+def _type_signature(value: Any) -> tuple[Any, ...]:
     return type(value), getattr(value, "ndim", None), getattr(value, "dtype", None)

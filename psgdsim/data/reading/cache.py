@@ -13,50 +13,52 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base import tables
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
 from psgdsim.base.system.files import HAS_CHANGE_TIME
-from psgdsim.base.xla.jit import own_cache
+from psgdsim.base.xla.jit import compile_cache_root
 
 MIN_NBYTES: Final = 2**22
 """Files that are smaller than this together are parsed anew each time."""
 
-LIMIT: Final = 8 * 2**30
+MAX_TABLES_NBYTES: Final = 8 * 2**30
 """The size of all cached tables; those that were used longest ago are removed first [byte]."""
 
-NOTES_LIMIT: Final = 16 * 2**20
+MAX_RESULTS_NBYTES: Final = 16 * 2**20
 """The size of all cached checksums and statistics; the oldest are removed first [byte]."""
 
 MIN_AGE: Final = 3.0
 """A file that changed more recently may change again without new timestamps; FAT counts in steps of 2 s [s]."""
 
 
-def entry_of(files: Iterable[Path], request: object, *, least: int | None = None) -> Path | None:
+def entry_path(files: Iterable[Path], request: object, *, min_nbytes: int | None = None) -> Path | None:
     """Return where a table is or would be cached; None if it is small, or there is no cache.
 
     Args:
         files: all files that may be read.
         request: everything else that affects the result; its `repr` is hashed.
-        least: the size below which files are small; None for `MIN_NBYTES` [byte].
+        min_nbytes: the size below which files are small; None for `MIN_NBYTES` [byte].
     """
-    folder, files = own_cache(), list(files)
-    if folder is None or sum(file.stat().st_size for file in files) < (MIN_NBYTES if least is None else least):
+    folder, files = compile_cache_root(), list(files)
+    if folder is None or sum(file.stat().st_size for file in files) < (
+        MIN_NBYTES if min_nbytes is None else min_nbytes
+    ):
         return None
-    return folder / "tables" / f"{_hash([request, *map(_fingerprint, files)])}.table"
+    return folder / "tables" / f"{_hash_key([request, *map(_fingerprint, files)])}.table"
 
 
-def _hash(key: object) -> str:
-    return hashlib.sha256(ascii(key).encode() + _readers()).hexdigest()
+def _hash_key(key: object) -> str:
+    return hashlib.sha256(ascii(key).encode() + _reader_source_code()).hexdigest()
 
 
 def _fingerprint(file: Path) -> Any:
     """Return the checksums of a file, without reading it again if the file system shows that it is unchanged."""
-    facts = file.stat()
+    stat = file.stat()
     # Any write sets `st_ctime`, even one that restores `st_mtime`; but on Windows it is the time of creation.
-    if not HAS_CHANGE_TIME or time.time() - max(facts.st_ctime, facts.st_mtime) < MIN_AGE:
+    if not HAS_CHANGE_TIME or time.time() - max(stat.st_ctime, stat.st_mtime) < MIN_AGE:
         return _checksums(file)
-    key = file.absolute(), facts.st_dev, facts.st_ino, facts.st_size, facts.st_mtime_ns, facts.st_ctime_ns
-    return remembered(key, lambda: _checksums(file))
+    key = file.absolute(), stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
+    return get_or_compute(key, lambda: _checksums(file))
 
 
 def _checksums(file: Path) -> list[int]:
@@ -66,7 +68,7 @@ def _checksums(file: Path) -> list[int]:
 
 
 @functools.cache
-def _readers() -> bytes:
+def _reader_source_code() -> bytes:
     """Return the source of the readers, so that no other version's result is used."""
     here = Path(__file__).parent
     folders = (Path(tables.__file__).parent, here, here.with_name("tabular"))
@@ -78,45 +80,47 @@ def load(entry: Path) -> tuple[np.ndarray, dict[str, Any]] | None:
     """Return the mapped matrix and the metadata that `save` was given; None if the entry is missing or damaged."""
     try:
         with entry.open("rb") as file:
-            shape, dtype, facts = json.loads(file.readline())
+            shape, dtype, metadata = json.loads(file.readline())
             matrix = np.asarray(np.memmap(file, dtype, "r", file.tell(), tuple(shape)))
     except (OSError, ValueError, TypeError):
         return None
     with contextlib.suppress(OSError):
         entry.touch()
-    return matrix, facts
+    return matrix, metadata
 
 
-def save(entry: Path, matrix: np.ndarray, facts: Mapping[str, Any]) -> None:
+def save(entry: Path, matrix: np.ndarray, metadata: Mapping[str, Any]) -> None:
     """Store a table as a line of JSON and its rows, unless there is no room."""
-    if not 0 < matrix.nbytes <= LIMIT:
+    if not 0 < matrix.nbytes <= MAX_TABLES_NBYTES:
         return
-    line = json.dumps([matrix.shape, matrix.dtype.str, facts]).encode()
+    line = json.dumps([matrix.shape, matrix.dtype.str, metadata]).encode()
     line += b" " * (-(len(line) + 1) % 64) + b"\n"  # aligns the rows
     with contextlib.suppress(OSError):
         entry.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _make_room(entry, LIMIT - matrix.nbytes)
-        write_whole(entry, lambda file: file.writelines([line, matrix.data]), is_lasting=False)
+        _evict_oldest(entry, MAX_TABLES_NBYTES - matrix.nbytes)
+        write_atomically(entry, lambda file: file.writelines([line, matrix.data]), is_durable=False)
 
 
-def remembered(key: object, compute: Callable[[], Any]) -> Any:
+def get_or_compute(key: object, compute: Callable[[], Any]) -> Any:
     """Return a small result in JSON's types from the cache, by the `repr` of a key, or else compute and store it."""
-    if (folder := own_cache()) is None:
+    if (folder := compile_cache_root()) is None:
         return compute()
-    note = folder / "table_notes" / f"{_hash(key)}.json"
+    path = folder / "table_notes" / f"{_hash_key(key)}.json"
     with contextlib.suppress(OSError, ValueError):
-        return json.loads(note.read_bytes())
+        return json.loads(path.read_bytes())
     result = compute()
     with contextlib.suppress(OSError):
-        note.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _make_room(note, NOTES_LIMIT)
-        write_whole(note, lambda file: file.write(json.dumps(result).encode()), is_lasting=False)
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _evict_oldest(path, MAX_RESULTS_NBYTES)
+        write_atomically(path, lambda file: file.write(json.dumps(result).encode()), is_durable=False)
     return result
 
 
-def _make_room(new: Path, nbytes: int) -> None:
+def _evict_oldest(new_file: Path, nbytes: int) -> None:
     """Remove the oldest files of the same kind as a new one, until the rest fit in `nbytes`."""
-    for entry in sorted(new.parent.glob("[0-9a-f]" * 64 + new.suffix), key=lambda each: -each.stat().st_mtime):
+    for entry in sorted(
+        new_file.parent.glob("[0-9a-f]" * 64 + new_file.suffix), key=lambda file: -file.stat().st_mtime
+    ):
         nbytes -= entry.stat().st_size
         if nbytes < 0:
             entry.unlink(missing_ok=True)

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.user_cache import user_cache_folder
-from psgdsim.data.reading.published import COMPRESSED
-from psgdsim.data.source import Source
+from psgdsim.data.reading.published import COMPRESSION_SUFFIX
+from psgdsim.data.source import DataProvenance
 
 DATA_DIR_VARIABLE = "PSGDSIM_DATA_DIR"
 
@@ -45,11 +45,11 @@ class DataFile:
             DatasetError: it cannot be read, or is not this file.
         """
         content = read_bounded(path, self.nbytes, is_raw=self.name.endswith(".gz"))
-        found = hashlib.sha256(content).hexdigest()
-        if found != self.sha256:
+        digest = hashlib.sha256(content).hexdigest()
+        if digest != self.sha256:
             raise DatasetError(
                 f"{path}: damaged, or not the right file: expected sha256 {self.sha256} of the "
-                f"uncompressed content; got {found} ({len(content)} of {self.nbytes} bytes)"
+                f"uncompressed content; got {digest} ({len(content)} of {self.nbytes} bytes)"
             )
         return content
 
@@ -80,34 +80,34 @@ def is_documentation(file: Path) -> bool:
     return bool(_DOCUMENTATION.fullmatch(file.name.lower()))
 
 
-def listed_files(folder: Path, source: Source) -> list[Path]:
+def list_data_files(folder: Path, source: DataProvenance) -> list[Path]:
     """Return the user's files in and below a folder, sorted, without compressed copies; record what is left out."""
-    entries, files = _entries(folder), []
+    entries, files = _walk_folder(folder), []
     names = set(map(str, entries))
     for file in entries:
         if not file.is_file():
             source.skip("cannot be read", [file])
             source.warn("unread-files", f"{file} is a broken link, or cannot be read")
-        elif COMPRESSED.search(file.name) and COMPRESSED.sub("", str(file)) in names:
+        elif COMPRESSION_SUFFIX.search(file.name) and COMPRESSION_SUFFIX.sub("", str(file)) in names:
             source.skip("compressed copy", [file])
         else:
             files.append(file)
     return files
 
 
-def _entries(folder: Path) -> list[Path]:
+def _walk_folder(folder: Path) -> list[Path]:
     """Return the files and unreadable folders below a folder; a folder with several links is visited once."""
-    found: list[Path] = []
-    entered = set()
+    paths: list[Path] = []
+    visited = set()
     errors: list[OSError] = []
     for parent, folders, files in os.walk(folder, onerror=errors.append, followlinks=True):
         here = Path(parent)
-        is_new = (real := here.resolve()) not in entered
-        entered.add(real)
+        is_new = (real := here.resolve()) not in visited
+        visited.add(real)
         visible = sorted(filter(is_visible, folders), key=lambda name: ((here / name).is_symlink(), name))
         folders[:] = visible if is_new else []
-        found += (here / name for name in files if is_new and is_visible(name))
-    return sorted([*found, *(Path(error.filename) for error in errors)])
+        paths += (here / name for name in files if is_new and is_visible(name))
+    return sorted([*paths, *(Path(error.filename) for error in errors)])
 
 
 def search_folders(dataset: str, *system: str) -> list[Path]:
@@ -118,8 +118,8 @@ def search_folders(dataset: str, *system: str) -> list[Path]:
     folders.
     """
     folders = []
-    if given := os.environ.get(DATA_DIR_VARIABLE):
-        root = Path(given)
+    if data_dir := os.environ.get(DATA_DIR_VARIABLE):
+        root = Path(data_dir)
         folders = [root / dataset, root / dataset.replace("_", "-"), root]
     folders += filter(None, [cache_folder(dataset)])
     folders += map(Path, system)
@@ -141,7 +141,7 @@ def load_file(file: DataFile, folders: list[Path], advice: str) -> bytes:
         DatasetError: no folder has the file, or none has the right one; the message names every place.
     """
     problems = []
-    for path in _existing(file.name, folders):
+    for path in _existing_copies(file.name, folders):
         try:
             return file.read(path)
         except DatasetError as error:
@@ -154,7 +154,7 @@ def load_file(file: DataFile, folders: list[Path], advice: str) -> bytes:
     raise DatasetError("\n".join([*problems, advice]))
 
 
-def _existing(name: str, folders: list[Path]) -> Iterator[Path]:
+def _existing_copies(name: str, folders: list[Path]) -> Iterator[Path]:
     for folder in folders:
         for path in (folder / f"{name}.gz", folder / name):
             if os.path.exists(path):  # noqa: PTH110 (Path.exists raises where a folder may not be read)

@@ -8,20 +8,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.errors import listed
+from psgdsim.base.errors import format_list
 from psgdsim.base.tables import arrays, leaf, workbooks
-from psgdsim.base.tables.formats import format_of
-from psgdsim.data.reading.files import is_documentation, listed_files
+from psgdsim.base.tables.formats import detect_format
+from psgdsim.data.reading.files import is_documentation, list_data_files
 from psgdsim.data.reading.published import (
-    COMPRESSED,
-    Splits,
-    by_split,
+    COMPRESSION_SUFFIX,
+    FileSplits,
     files_by_split,
-    splits_of,
+    group_by_split,
+    infer_splits,
+    strip_split_name,
     warn_of_test_file,
-    without_split,
 )
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 
 _FORMATS: Final = (
     (".arrow",),
@@ -36,8 +36,8 @@ _FORMATS: Final = (
 )
 """Where a folder holds a split in several formats, the first one is read."""
 
-_RANKS: Final = {suffix: rank for rank, suffixes in enumerate(_FORMATS) for suffix in suffixes}
-_NO_TABLE: Final = re.compile(r".*\.(png|jpe?g|gif|svg|pdf|html?|py|sh|r|ipynb|ya?ml|toml|log|zip|tar|tgz|docx?)")
+_FORMAT_PRIORITIES: Final = {suffix: rank for rank, suffixes in enumerate(_FORMATS) for suffix in suffixes}
+_NON_TABLE_FILE: Final = re.compile(r".*\.(png|jpe?g|gif|svg|pdf|html?|py|sh|r|ipynb|ya?ml|toml|log|zip|tar|tgz|docx?)")
 
 
 @dataclass(frozen=True)
@@ -51,90 +51,99 @@ class TableFile:
         return f"{self.path} ({', '.join(self.parts)})" if self.parts else str(self.path)
 
 
-def find_tables(path: str, test_path: str | None, source: Source) -> Splits[TableFile]:
+def find_tables(path: str, test_path: str | None, source: DataProvenance) -> FileSplits[TableFile]:
     """Return the tables to read in a file or folder, by split, and record the skipped files.
 
     Raises:
         ValueError: there is no table; the message begins with the path.
     """
-    found = _found(Path(path), source)
+    splits = _find_splits(Path(path), source)
     if test_path is not None:
-        return found.tested_with(_found(Path(test_path), source), source)
-    if not found.held_out and Path(path).is_file():
+        return splits.with_test_files(_find_splits(Path(test_path), source), source)
+    if not splits.held_out and Path(path).is_file():
         warn_of_test_file(Path(path), source)
-    return found
+    return splits
 
 
-def _found(path: Path, source: Source) -> Splits[TableFile]:
+def _find_splits(path: Path, source: DataProvenance) -> FileSplits[TableFile]:
     if not path.is_dir():
-        kind = format_of(path)
+        kind = detect_format(path)
         if kind == "xlsx":
-            return _sheets(path, source)
-        return _arrays(path, source) if kind == "numpy" else Splits([TableFile(path)])
-    found = files_by_split(leaf_files(path, source) or _tables_in(path, source), path, source)
-    train, *held_out = ([*map(TableFile, _of_one_format(each, source))] for each in (found.train, *found.held_out))
-    return Splits(train, held_out)
+            return _sheet_splits(path, source)
+        return _array_splits(path, source) if kind == "numpy" else FileSplits([TableFile(path)])
+    splits = files_by_split(leaf_files(path, source) or _list_tables(path, source), path, source)
+    train, *held_out = (
+        [*map(TableFile, _keep_best_format(files, source))] for files in (splits.train, *splits.held_out)
+    )
+    return FileSplits(train, held_out)
 
 
-def leaf_files(folder: Path, source: Source) -> list[Path]:
+def leaf_files(folder: Path, source: DataProvenance) -> list[Path]:
     """Return `leaf.split_files`, and record what else the folder has, without listing FEMNIST's raw images."""
     files = leaf.split_files(folder)
     if files:
-        others = {*folder.iterdir(), *(each for parent in {file.parent for file in files} for each in parent.iterdir())}
+        others = {
+            *folder.iterdir(),
+            *(entry for parent in {file.parent for file in files} for entry in parent.iterdir()),
+        }
         source.skip("in no split", sorted(others - {*files, *(file.parent for file in files)}))
     return files
 
 
-def _tables_in(folder: Path, source: Source) -> list[Path]:
-    files = listed_files(folder, source)
-    tables = [file for file in files if not is_documentation(file) and not _NO_TABLE.fullmatch(file.name.lower())]
-    if any(_rank(file) < len(_FORMATS) for file in tables):  # then a .txt file is a note, unless it is LIBSVM data
-        tables = [file for file in tables if _rank(file) < len(_FORMATS) or _is_libsvm(file)]
+def _list_tables(folder: Path, source: DataProvenance) -> list[Path]:
+    files = list_data_files(folder, source)
+    tables = [file for file in files if not is_documentation(file) and not _NON_TABLE_FILE.fullmatch(file.name.lower())]
+    if any(
+        _format_priority(file) < len(_FORMATS) for file in tables
+    ):  # then a .txt file is a note, unless it is LIBSVM data
+        tables = [file for file in tables if _format_priority(file) < len(_FORMATS) or _is_libsvm(file)]
     if not tables:
-        got = listed([file.name for file in files], 3) or "no files"
+        got = format_list([file.name for file in files], 3) or "no files"
         raise ValueError(f"{folder}: expected tables in this folder, such as CSV or Parquet files; got {got}")
     source.skip("not a table", sorted(set(files) - set(tables)))
     return tables
 
 
-def _rank(file: Path) -> int:
-    return _RANKS.get(Path(COMPRESSED.sub("", file.name)).suffix.lower(), len(_FORMATS))
+def _format_priority(file: Path) -> int:
+    return _FORMAT_PRIORITIES.get(Path(COMPRESSION_SUFFIX.sub("", file.name)).suffix.lower(), len(_FORMATS))
 
 
 def _is_libsvm(file: Path) -> bool:
     try:
-        return format_of(file) == "libsvm"
+        return detect_format(file) == "libsvm"
     except ValueError:
         return False
 
 
-def _of_one_format(files: Sequence[Path], source: Source) -> list[Path]:
+def _keep_best_format(files: Sequence[Path], source: DataProvenance) -> list[Path]:
     """Return the files of one split in the best of their formats: the others are usually copies or metadata."""
-    best = min(map(_rank, files))
-    used = [file for file in files if _rank(file) == best]
-    others = [file for file in files if _rank(file) != best]
+    best = min(map(_format_priority, files))
+    used = [file for file in files if _format_priority(file) == best]
+    others = [file for file in files if _format_priority(file) != best]
     source.skip("another format is read", others)
     stems = {file.name.partition(".")[0] for file in used}
-    if odd := [file for file in others if file.name.partition(".")[0] not in stems]:
-        source.warn("unread-files", f"only files in the format of {used[0].name} are read, not {listed(odd, 3)}")
+    if unmatched := [file for file in others if file.name.partition(".")[0] not in stems]:
+        source.warn(
+            "unread-files", f"only files in the format of {used[0].name} are read, not {format_list(unmatched, 3)}"
+        )
     return used
 
 
-def _sheets(path: Path, source: Source) -> Splits[TableFile]:
+def _sheet_splits(path: Path, source: DataProvenance) -> FileSplits[TableFile]:
     names = workbooks.sheet_names(path)
-    found = by_split([TableFile(path, {name: name}) for name in names], splits_of(names), source)
-    source.skip("only the first sheet is read", found.train[1:])
-    return Splits(found.train[:1] or [TableFile(path)], found.held_out)
+    splits = group_by_split([TableFile(path, {name: name}) for name in names], infer_splits(names), source)
+    source.skip("only the first sheet is read", splits.train[1:])
+    return FileSplits(splits.train[:1] or [TableFile(path)], splits.held_out)
 
 
-def _arrays(path: Path, source: Source) -> Splits[TableFile]:
+def _array_splits(path: Path, source: DataProvenance) -> FileSplits[TableFile]:
     """Return arrays such as `x_train` and `x_test` as the column `x` of two tables."""
     names = arrays.array_names(path)
     parts: dict[str | None, dict[str, str]] = {}
-    for name, split in zip(names, splits_of(names), strict=True):
-        parts.setdefault(split, {})[name] = without_split(name) if split else name
-    columns = {split: set(each.values()) for split, each in parts.items()}
+    for name, split in zip(names, infer_splits(names), strict=True):
+        parts.setdefault(split, {})[name] = strip_split_name(name) if split else name
+    columns = {split: set(renames.values()) for split, renames in parts.items()}
     trained = columns.get("train") or columns.get(None, set())
     if not any(trained & columns.get(split, set()) for split in ("test", "val")):  # test_score is a column
-        return Splits([TableFile(path)])
-    return by_split([TableFile(path, each) for each in parts.values()], list(parts), source)
+        return FileSplits([TableFile(path)])
+    return group_by_split([TableFile(path, renames) for renames in parts.values()], list(parts), source)

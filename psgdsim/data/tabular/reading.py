@@ -12,26 +12,26 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import DatasetError, shown
+from psgdsim.base.errors import DatasetError, format_value
 from psgdsim.base.lazy import np
 from psgdsim.base.system.limits import address_limit
 from psgdsim.base.tables import bulk, libsvm
-from psgdsim.base.tables.cells import NO_TEXT, Options, Piece, as_texts
-from psgdsim.base.tables.formats import format_of
-from psgdsim.base.tables.reading import check_column, read_pieces
+from psgdsim.base.tables.cells import MISSING_TEXT, TableChunk, TableReadOptions, as_texts
+from psgdsim.base.tables.formats import detect_format
+from psgdsim.base.tables.reading import check_column, read_chunks
 from psgdsim.data.reading import cache as table_cache
 from psgdsim.data.reading.table_files import TableFile, find_tables
-from psgdsim.data.source import Source
-from psgdsim.data.tabular.store import Column, kind_of, store
+from psgdsim.data.source import DataProvenance
+from psgdsim.data.tabular.store import ColumnEncoder, infer_column_kind, store_rows
 
-MAX_WORDS: Final = 1000
+MAX_CATEGORIES: Final = 1000
 """The maximum number of distinct texts in a feature column; each becomes an input."""
 
 TIME_NAMES: Final = re.compile(r"t|time|timestamp|date|datetime|year|unix(_?time)?", re.IGNORECASE)
 """Columns of numbers that say when a row was measured."""
 
 _TARGET_NAMES: Final = re.compile(r"labels?|target|class|y", re.IGNORECASE)
-_HIDDEN: Final = frozenset({"-1", "-1.0"})
+_HIDDEN_LABELS: Final = frozenset({"-1", "-1.0"})
 """The label of every test sample in data sets that do not publish them."""
 
 
@@ -52,37 +52,37 @@ class Request:
     quoting: bool | None = None
 
 
-class Table(NamedTuple):
-    """The columns that are needed, with their rows as `store` returns them; the held-out rows come last."""
+class EncodedTable(NamedTuple):
+    """The columns that are needed, with their rows as `store_rows` returns them; the held-out rows come last."""
 
     path: str
     matrix: np.ndarray
     num_train: int
-    columns: list[Column]
-    target: Column
-    group: Column | None
-    mark: str
-    source: Source
-    entry: Path | None = None  # in the cache
+    columns: list[ColumnEncoder]
+    target: ColumnEncoder
+    group: ColumnEncoder | None
+    decimal_mark: str
+    source: DataProvenance
+    cache_entry: Path | None = None  # in the cache
 
-    def values(self, column: Column) -> np.ndarray:
+    def values(self, column: ColumnEncoder) -> np.ndarray:
         """Return one column of the matrix."""
         return self.matrix[:, self.columns.index(column)].copy()
 
     def statistics(self, compute: Callable[..., Sequence[np.ndarray]], rows: np.ndarray) -> Sequence[np.ndarray]:
         """Return `compute(matrix, rows)`, arrays of float64; they are cached if the table is."""
-        if self.entry is None:
+        if self.cache_entry is None:
             return compute(self.matrix, rows)
-        key = self.entry.name, compute.__qualname__, np.__version__, hashlib.sha256(rows.tobytes()).hexdigest()
-        found = table_cache.remembered(key, lambda: [each.tolist() for each in compute(self.matrix, rows)])
-        return [np.array(each, float) for each in found]
+        key = self.cache_entry.name, compute.__qualname__, np.__version__, hashlib.sha256(rows.tobytes()).hexdigest()
+        cached = table_cache.get_or_compute(key, lambda: [array.tolist() for array in compute(self.matrix, rows)])
+        return [np.array(values, float) for values in cached]
 
     def error(self, message: str) -> DatasetError:
         """Return an error about this table."""
         return DatasetError(f"data table: {self.path}: {message}")
 
 
-def read_table(request: Request) -> Table:
+def read_table(request: Request) -> EncodedTable:
     """Return the table that a scenario asks for.
 
     Raises:
@@ -91,93 +91,105 @@ def read_table(request: Request) -> Table:
     try:
         entry = _cache_entry(request)
         if entry is not None and (cached := table_cache.load(entry)) is not None:
-            return _restored(request.path, *cached)._replace(entry=entry)
-        table = _parsed(request)
+            return _restore_table(request.path, *cached)._replace(cache_entry=entry)
+        table = _parse_table(request)
     except ValueError as error:
         raise DatasetError(f"data table: {error}") from None
     if entry is not None:
-        table_cache.save(entry, table.matrix, _facts(table))
-    return table._replace(entry=entry)
+        table_cache.save(entry, table.matrix, _table_metadata(table))
+    return table._replace(cache_entry=entry)
 
 
-def _parsed(request: Request) -> Table:
+def _parse_table(request: Request) -> EncodedTable:
     if address_limit() is None:  # pyarrow's threads reserve much address space
-        with contextlib.suppress(bulk.Irregular, ValueError):  # the readers in Python have the better messages
-            return _Reader(request, is_bulk=True).read()
-    return _Reader(request, is_bulk=False).read()
+        with contextlib.suppress(bulk.IrregularTable, ValueError):  # the readers in Python have the better messages
+            return _TableReader(request, is_bulk=True).read()
+    return _TableReader(request, is_bulk=False).read()
 
 
 def _cache_entry(request: Request) -> Path | None:
-    source = Source()
+    source = DataProvenance()
     splits = find_tables(request.path, request.test_path, source)
-    if format_of(splits.train[0].path) in ("arrow", "numpy"):  # these are read as fast as the cache
+    if detect_format(splits.train[0].path) in ("arrow", "numpy"):  # these are read as fast as the cache
         return None
     try:
-        files = [each.path for each in itertools.chain(splits.train, *splits.held_out)]
-        return table_cache.entry_of(files, (request, splits, source))
+        files = [file.path for file in itertools.chain(splits.train, *splits.held_out)]
+        return table_cache.entry_path(files, (request, splits, source))
     except OSError:  # the reader reports it
         return None
 
 
-def _facts(table: Table) -> dict[str, Any]:
+def _table_metadata(table: EncodedTable) -> dict[str, Any]:
     """Return a table without its matrix, as plain data."""
     return {
         "num_train": table.num_train,
         "columns": [vars(column) for column in table.columns],
-        "places": [each and table.columns.index(each) for each in (table.target, table.group)],
-        "mark": table.mark,
+        "places": [column and table.columns.index(column) for column in (table.target, table.group)],
+        "mark": table.decimal_mark,
         "source": vars(table.source),
     }
 
 
-def _restored(path: str, matrix: np.ndarray, facts: dict[str, Any]) -> Table:
-    columns = [Column(each["name"], each["kind"], each["max_texts"]) for each in facts["columns"]]
-    for column, each in zip(columns, facts["columns"], strict=True):
-        vars(column).update(each)
-    target, group = facts["places"]
+def _restore_table(path: str, matrix: np.ndarray, metadata: dict[str, Any]) -> EncodedTable:
+    columns = [ColumnEncoder(state["name"], state["kind"], state["max_texts"]) for state in metadata["columns"]]
+    for column, state in zip(columns, metadata["columns"], strict=True):
+        vars(column).update(state)
+    target, group = metadata["places"]
     grouping = None if group is None else columns[group]
-    source = Source(**facts["source"])
-    return Table(path, matrix, facts["num_train"], columns, columns[target], grouping, facts["mark"], source)
+    source = DataProvenance(**metadata["source"])
+    return EncodedTable(
+        path, matrix, metadata["num_train"], columns, columns[target], grouping, metadata["mark"], source
+    )
 
 
-class _Reader:
+class _TableReader:
     def __init__(self, request: Request, *, is_bulk: bool) -> None:
-        self.request, self.source = request, Source()
+        self.request, self.source = request, DataProvenance()
         self.splits = find_tables(request.path, request.test_path, self.source)
-        self.options = Options(
+        self.options = TableReadOptions(
             header=request.header,
             is_numeric=self._is_numeric if is_bulk else None,
             quoting=request.quoting,
             text=request.text,
         )
-        self.only: set[str] | None = None
-        if format_of(self.splits.train[0].path) == "libsvm":  # a test file may lack the last features
+        self.only_columns: set[str] | None = None
+        if detect_format(self.splits.train[0].path) == "libsvm":  # a test file may lack the last features
             files = itertools.chain(self.splits.train, *self.splits.held_out)
-            self.options = replace(self.options, indices=libsvm.indices_in(each.path for each in files))
-        self.clocks = self._left_out_times() if request.is_series and request.leave_out else []
+            self.options = replace(self.options, indices=libsvm.feature_indices(file.path for file in files))
+        self.time_columns = self._left_out_time_columns() if request.is_series and request.leave_out else []
         self.one_hot: list[str] = []
-        self.literal = request.as_text
+        self.literal_columns = request.as_text
         self.target = request.target or ""
 
-    def read(self) -> Table:
+    def read(self) -> EncodedTable:
         request, source = self.request, self.source
-        train = self._pieces(self.splits.train, is_recorded=True)
+        train = self._read_pieces(self.splits.train, is_recorded=True)
         file, first = next(train)
         self._choose_target(file, first)
-        self.literal = (*self.literal, *first.literal)
-        first = self._collapsed(file, first)
+        self.literal_columns = (*self.literal_columns, *first.literal)
+        first = self._collapse_one_hot(file, first)
         for name in (*request.leave_out, *request.as_text, *filter(None, [self.target, request.group, request.text])):
             check_column(file.path, first, name)
         group = request.group or (first.group if first.group not in (self.target, *request.leave_out) else None)
         if request.text is not None:
-            self.only = {request.text, self.target, *self.one_hot, *filter(None, [group])}
-        columns = {name: self._column(name, group) for name in filter(self._is_wanted, first.columns)}
-        test = self._pieces(self.splits.test(source, self._has_labels), is_recorded=True)
-        both = (self._alike(each, file, columns) for each in (itertools.chain([(file, first)], train), test))
-        matrix, (num_train, _) = store(request.path, both, list(columns.values()), columns[self.target], source)
+            self.only_columns = {request.text, self.target, *self.one_hot, *filter(None, [group])}
+        columns = {name: self._make_column(name, group) for name in filter(self._is_wanted, first.columns)}
+        test = self._read_pieces(self.splits.choose_test_files(source, self._has_labels), is_recorded=True)
+        splits = (
+            self._require_same_columns(pieces, file, columns)
+            for pieces in (itertools.chain([(file, first)], train), test)
+        )
+        matrix, (num_train, _) = store_rows(request.path, splits, list(columns.values()), columns[self.target], source)
         grouping = columns[group] if group else None
-        return Table(
-            request.path, matrix, num_train, list(columns.values()), columns[self.target], grouping, first.mark, source
+        return EncodedTable(
+            request.path,
+            matrix,
+            num_train,
+            list(columns.values()),
+            columns[self.target],
+            grouping,
+            first.decimal_mark,
+            source,
         )
 
     def _is_numeric(self, name: str) -> bool:
@@ -186,50 +198,52 @@ class _Reader:
         return not is_class and name not in (*request.as_text, request.group, request.text)
 
     def _is_wanted(self, name: str) -> bool:
-        if self.only is not None:
-            return name in self.only
-        return name not in self.request.leave_out or name in (self.target, self.request.group, *self.clocks)
+        if self.only_columns is not None:
+            return name in self.only_columns
+        return name not in self.request.leave_out or name in (self.target, self.request.group, *self.time_columns)
 
-    def _pieces(self, files: Sequence[TableFile], *, is_recorded: bool = False) -> Iterator[tuple[TableFile, Piece]]:
+    def _read_pieces(
+        self, files: Sequence[TableFile], *, is_recorded: bool = False
+    ) -> Iterator[tuple[TableFile, TableChunk]]:
         options = self.options
         if is_recorded:
-            options = replace(options, guess=self.source.guesses.append, drop=self.source.drop)
+            options = replace(options, guess=self.source.guesses.append, on_drop=self.source.drop)
         for file in files:
-            for piece in read_pieces(file.path, self._is_wanted, replace(options, parts=file.parts)):
-                yield file, self._collapsed(file, piece)
+            for piece in read_chunks(file.path, self._is_wanted, replace(options, parts=file.parts)):
+                yield file, self._collapse_one_hot(file, piece)
 
-    def _alike(
-        self, pieces: Iterator[tuple[TableFile, Piece]], first: TableFile, columns: dict[str, Column]
-    ) -> Iterator[tuple[str, Piece]]:
+    def _require_same_columns(
+        self, pieces: Iterator[tuple[TableFile, TableChunk]], first: TableFile, columns: dict[str, ColumnEncoder]
+    ) -> Iterator[tuple[str, TableChunk]]:
         for file, piece in pieces:
-            if odd := columns.keys() ^ set(filter(self._is_wanted, piece.columns)):
+            if unshared := columns.keys() ^ set(filter(self._is_wanted, piece.columns)):
                 raise ValueError(
-                    f"{file}: expected the same columns in all files; only one of it and {first} has {shown(min(odd))}"
+                    f"{file}: expected the same columns in all files; only one of it and {first} has {format_value(min(unshared))}"
                     "; to read fewer files, name them as path and test_path"
                 )
             yield str(file), piece
 
-    def _column(self, name: str, group: str | None) -> Column:
+    def _make_column(self, name: str, group: str | None) -> ColumnEncoder:
         request, is_target = self.request, name == self.target
         if name == request.text:
-            return Column(name, "text", math.inf, is_literal=True)
-        is_text = name in (*self.literal, group) or (is_target and (request.has_classes or bool(self.one_hot)))
-        is_seen = not is_target and name != group
-        return Column(
+            return ColumnEncoder(name, "text", math.inf, is_literal=True)
+        is_text = name in (*self.literal_columns, group) or (is_target and (request.has_classes or bool(self.one_hot)))
+        is_feature = not is_target and name != group
+        return ColumnEncoder(
             name,
             "text" if is_text else None,
-            MAX_WORDS if is_seen and name not in self.clocks else math.inf,
-            is_literal=name in self.literal,
-            is_left_out=is_seen and name in self.clocks,
+            MAX_CATEGORIES if is_feature and name not in self.time_columns else math.inf,
+            is_literal=name in self.literal_columns,
+            is_left_out=is_feature and name in self.time_columns,
         )
 
-    def _left_out_times(self) -> list[str]:
+    def _left_out_time_columns(self) -> list[str]:
         """Return the columns that the model does not see, but that tell the order of the rows."""
         file = self.splits.train[0]
         with contextlib.suppress(ValueError):  # columns may be left out because they cannot be read
             options = replace(self.options, parts=file.parts, is_numeric=None)
-            columns = next(read_pieces(file.path, bool, options)).columns
-            kinds = {name: kind_of(columns[name]) for name in self.request.leave_out if name in columns}
+            columns = next(read_chunks(file.path, bool, options)).columns
+            kinds = {name: infer_column_kind(columns[name]) for name in self.request.leave_out if name in columns}
             return [
                 name
                 for name, kind in kinds.items()
@@ -237,30 +251,32 @@ class _Reader:
             ]
         return []
 
-    def _choose_target(self, file: TableFile, first: Piece) -> None:
+    def _choose_target(self, file: TableFile, first: TableChunk) -> None:
         names = [name for name in first.columns if name not in (*self.request.leave_out, self.request.text)]
         if not names and not self.target:
             raise ValueError(f"{file}: expected a column that is not in leave_out")
         self.target = self.target or (first.target if first.target not in self.request.leave_out else None) or ""
         if not self.target and self.request.text and (named := next(filter(_TARGET_NAMES.fullmatch, names), "")):
             self.target = named
-            self.source.guesses.append(f"the target is the column {shown(named)}")
+            self.source.guesses.append(f"the target is the column {format_value(named)}")
         if not self.target:
             base = names[-1].rpartition(".")[0]
-            parts = _parts(first, base)
+            parts = _component_columns(first, base)
             self.target = base if len(parts) > 1 and _one_hot_classes(first, parts) is not None else names[-1]
-            self.source.guesses.append(f"the target is the last column, {shown(self.target)}")
+            self.source.guesses.append(f"the target is the last column, {format_value(self.target)}")
             if not _TARGET_NAMES.fullmatch(self.target) and (other := next(filter(_TARGET_NAMES.fullmatch, names), "")):
-                self.source.warn("suspect-column", f"the column {shown(other)} is an input; to predict it, set target")
-        if self.target not in first.columns and (parts := _parts(first, self.target)):
+                self.source.warn(
+                    "suspect-column", f"the column {format_value(other)} is an input; to predict it, set target"
+                )
+        if self.target not in first.columns and (parts := _component_columns(first, self.target)):
             self.one_hot = parts
-            self.source.guesses.append(f"the labels in {shown(self.target)} are one-hot")
+            self.source.guesses.append(f"the labels in {format_value(self.target)} are one-hot")
 
-    def _collapsed(self, file: TableFile, piece: Piece) -> Piece:
+    def _collapse_one_hot(self, file: TableFile, piece: TableChunk) -> TableChunk:
         """Return a piece with one column of classes instead of one-hot labels."""
         if not self.one_hot or self.one_hot[0] not in piece.columns:
             return piece
-        parts = _parts(piece, self.target)
+        parts = _component_columns(piece, self.target)
         if (classes := _one_hot_classes(piece, parts)) is None:
             raise ValueError(
                 f"{file}: {self.target}: expected one value in each row, or one-hot labels; got {len(parts)} other "
@@ -269,31 +285,33 @@ class _Reader:
         columns = {name: cells for name, cells in piece.columns.items() if name not in parts}
         return piece._replace(columns={**columns, self.target: classes})
 
-    def _labels(self, files: Sequence[TableFile]) -> Iterator[str]:
-        for _, piece in self._pieces(files):
+    def _read_labels(self, files: Sequence[TableFile]) -> Iterator[str]:
+        for _, piece in self._read_pieces(files):
             if self.target not in piece.columns:
                 return
             texts = dict.fromkeys(as_texts(piece.columns[self.target]))
             yield from (
-                text for text in texts if text == "-" or self.target in piece.literal or text.lower() not in NO_TEXT
+                text
+                for text in texts
+                if text == "-" or self.target in piece.literal or text.lower() not in MISSING_TEXT
             )
 
     def _has_labels(self, files: Sequence[TableFile]) -> bool:
         has_hidden = False
-        for label in self._labels(files):
-            if label not in _HIDDEN:
+        for label in self._read_labels(files):
+            if label not in _HIDDEN_LABELS:
                 return True
             has_hidden = True
-        return has_hidden and not _HIDDEN.isdisjoint(self._labels(self.splits.train))
+        return has_hidden and not _HIDDEN_LABELS.isdisjoint(self._read_labels(self.splits.train))
 
 
-def _parts(piece: Piece, name: str) -> list[str]:
+def _component_columns(piece: TableChunk, name: str) -> list[str]:
     """Return the columns `y.1`, `y.2` and so on that a matrix `y` has become."""
     names = itertools.takewhile(piece.columns.__contains__, (f"{name}.{i}" for i in itertools.count(1)))
-    return [each for each in names if not isinstance(piece.columns[each], Sequence)]
+    return [column for column in names if not isinstance(piece.columns[column], Sequence)]
 
 
-def _one_hot_classes(piece: Piece, parts: Sequence[str]) -> np.ndarray | None:
+def _one_hot_classes(piece: TableChunk, parts: Sequence[str]) -> np.ndarray | None:
     """Return the class of each row, NaN for a row without one; None unless the columns are one-hot."""
     matrix = np.nan_to_num(np.column_stack([piece.columns[name] for name in parts]))
     sums = matrix.sum(axis=1)

@@ -10,9 +10,9 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
-from psgdsim.base.errors import listed, shown
+from psgdsim.base.errors import format_list, format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import Scale
+from psgdsim.base.meaning import ColumnScale
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import ColumnName, DataPath
 from psgdsim.base.tables.cells import as_numbers, as_texts, has_long_ids, is_number
@@ -20,21 +20,21 @@ from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.language.tokens import Vocabulary
 from psgdsim.data.memory import within_memory
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import some_rows, stretches
+from psgdsim.data.streams import row_chunks, some_rows
 from psgdsim.data.tabular.missing import record_missing
-from psgdsim.data.tabular.reading import TIME_NAMES, Request, Table, read_table
-from psgdsim.data.tabular.store import Column, no_target
+from psgdsim.data.tabular.reading import TIME_NAMES, EncodedTable, Request, read_table
+from psgdsim.data.tabular.store import ColumnEncoder, no_target_reason
 
 MAX_CLASSES: Final = 100
 """Whole numbers with more different values than this are numbers, unless a scenario says otherwise."""
 
-_NUM_ESTIMATING: Final = 2**13
+_MAX_ESTIMATE_ROWS: Final = 2**13
 """The most rows that a first estimate of the means takes."""
 
 _MIN_ROWS: Final = 20
 """With fewer rows, a column of all-distinct cells is no sign of an identifier."""
 
-_ROW_NUMBERS: Final = re.compile(r"(.*[ _.]|row)?(id|index)|unnamed: 0|no\.?|#", re.IGNORECASE)
+_ID_COLUMN_NAMES: Final = re.compile(r"(.*[ _.]|row)?(id|index)|unnamed: 0|no\.?|#", re.IGNORECASE)
 
 
 @register_dataset("table")
@@ -101,38 +101,46 @@ def table(
 
     @within_memory(f"data table: {path}")
     def load(_seed: int) -> Dataset:
-        found = read_table(request)
-        kept = np.flatnonzero(np.isfinite(found.values(found.target)))
-        found.source.drop(no_target(found.target), len(found.matrix) - len(kept))
-        kept = _by_time(found, kept, may_sort=window is not None) if is_series else kept
-        groups, is_held_out = _groups(found)[kept], kept >= found.num_train
-        targets, num_outputs = _targets(found.values(found.target)[kept], found, predict)
+        encoded = read_table(request)
+        kept = np.flatnonzero(np.isfinite(encoded.values(encoded.target)))
+        encoded.source.drop(no_target_reason(encoded.target), len(encoded.matrix) - len(kept))
+        kept = _sort_by_time(encoded, kept, may_sort=window is not None) if is_series else kept
+        groups, is_held_out = _row_groups(encoded)[kept], kept >= encoded.num_train
+        targets, num_outputs = _encode_targets(encoded.values(encoded.target)[kept], encoded, predict)
         if window:
-            order, sources = _windows(2 * groups + is_held_out, window)
+            order, sources = _window_samples(2 * groups + is_held_out, window)
         else:
-            order, sources = _single_rows(len(targets), in_order=in_order or bool(is_held_out.any()))
-        train, test = _split(order, is_held_out, test_share)
+            order, sources = _single_row_samples(len(targets), in_order=in_order or bool(is_held_out.any()))
+        train, test = _split_train_test(order, is_held_out, test_share)
         if not len(train):
             rows = f"more than {window} rows" if window else "rows"
-            raise found.error(f"expected {rows} with a value in the column {shown(found.target.name)}")
-        _check_classes(found, targets, num_outputs)
+            raise encoded.error(f"expected {rows} with a value in the column {format_value(encoded.target.name)}")
+        _check_classes(encoded, targets, num_outputs)
         input_scale = target_scale = None
         if targets.dtype != np.int32:
-            targets, target_scale = _regression_targets(targets, train, found, is_scaled=scale_target)
-        seen = _seen(found, has_window=bool(window))
+            targets, target_scale = _regression_targets(targets, train, encoded, is_scaled=scale_target)
+        features = _feature_columns(encoded, has_window=bool(window))
         if text is None:
-            inputs, input_scale = _inputs(found, seen, kept[np.sort(train)], is_scaled=standardize)
+            inputs, input_scale = _make_feature_reader(encoded, features, kept[np.sort(train)], is_scaled=standardize)
         else:
-            inputs = _token_inputs(found, seen[0], tokenizer, length)
-        found.source.drop("the first window of a series", len(kept) - len(order))
-        _record(found, seen, len(kept))
-        record_missing(found, seen, kept)
-        first, second = (some_rows(lambda ids: inputs(kept[sources(ids)]), ids, stream=stream) for ids in (train, test))
+            inputs = _make_token_reader(encoded, features[0], tokenizer, length)
+        encoded.source.drop("the first window of a series", len(kept) - len(order))
+        _record_columns(encoded, features, len(kept))
+        record_missing(encoded, features, kept)
+        train_inputs, test_inputs = (
+            some_rows(lambda ids: inputs(kept[sources(ids)]), ids, stream=stream) for ids in (train, test)
+        )
         data = Dataset(
-            first, targets[train], second, targets[test], num_outputs, source=found.source, tokenizer=tokenizer
+            train_inputs,
+            targets[train],
+            test_inputs,
+            targets[test],
+            num_outputs,
+            source=encoded.source,
+            tokenizer=tokenizer,
         )
         data = replace(data, input_scale=input_scale, target_scale=target_scale)
-        return replace(data, train_groups=groups[train], test_groups=groups[test]) if found.group else data
+        return replace(data, train_groups=groups[train], test_groups=groups[test]) if encoded.group else data
 
     return DatasetPart(load)
 
@@ -144,125 +152,130 @@ def _check_text(text: str | None, tokenizer: str | None, window: int | None, tak
         raise ValueError(f"text: expected a column that is not target, group or left out, and no window; got {text!r}")
 
 
-def _split(order: np.ndarray, is_held_out: np.ndarray, test_share: float) -> list[np.ndarray]:
+def _split_train_test(order: np.ndarray, is_held_out: np.ndarray, test_share: float) -> list[np.ndarray]:
     """Return the rows to train on, and those to test with: the data's test split, or else the last ones."""
     if is_held_out.any():
         return [order[~is_held_out[order]], order[is_held_out[order]]]
     return np.split(order, [len(order) - round(test_share * len(order))])
 
 
-def _check_classes(found: Table, targets: np.ndarray, num_outputs: int) -> None:
+def _check_classes(encoded: EncodedTable, targets: np.ndarray, num_outputs: int) -> None:
     if num_outputs == 1 and targets.dtype == np.int32:
-        raise found.error(
-            f"{found.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
+        raise encoded.error(
+            f"{encoded.target.name}: expected two classes or more; all rows have the same one, or none: in CSV, "
             "cells such as -, ? and NA are missing values, unless the column is in as_text"
         )
 
 
-def _seen(found: Table, *, has_window: bool) -> list[Column]:
+def _feature_columns(encoded: EncodedTable, *, has_window: bool) -> list[ColumnEncoder]:
     """Return the columns that the model sees; a window has the earlier targets."""
-    seen = [each for each in found.columns if (has_window if each is found.target else each is not found.group)]
-    return [each for each in seen if not each.is_left_out]
+    features = [
+        column
+        for column in encoded.columns
+        if (has_window if column is encoded.target else column is not encoded.group)
+    ]
+    return [column for column in features if not column.is_left_out]
 
 
-def _record(found: Table, seen: Sequence[Column], num_rows: int) -> None:
+def _record_columns(encoded: EncodedTable, features: Sequence[ColumnEncoder], num_rows: int) -> None:
     """Record the inputs and the target, with the guesses about them."""
-    source, target = found.source, found.target
-    source.inputs = [column.name for column in seen]
+    source, target = encoded.source, encoded.target
+    source.inputs = [column.name for column in features]
     source.target = target.name if source.classes else f"{target.name}, a number"
-    if found.group:
-        source.target += f"; groups by {found.group.name}"
-        source.groups = [*found.group.codes, ""]  # the last is that of rows without one
+    if encoded.group:
+        source.target += f"; groups by {encoded.group.name}"
+        source.groups = [*encoded.group.codes, ""]  # the last is that of rows without one
     for kind in ("text", "date"):
-        if names := [column.name for column in seen if column.kind == kind and not column.is_literal]:
-            source.guesses.append(f"{'words' if kind == 'text' else 'dates'} in {listed(names)}")
-    if names := [column.name for column in seen if column.kind is None]:
-        source.warn("unused-columns", f"columns without any value: {listed(names)}")
-    if (num := source.dropped.get(no_target(target), 0)) > num_rows / 10:
+        if names := [column.name for column in features if column.kind == kind and not column.is_literal]:
+            source.guesses.append(f"{'words' if kind == 'text' else 'dates'} in {format_list(names)}")
+    if names := [column.name for column in features if column.kind is None]:
+        source.warn("unused-columns", f"columns without any value: {format_list(names)}")
+    if (num := source.dropped.get(no_target_reason(target), 0)) > num_rows / 10:
         source.warn(
             "dropped-samples",
-            f"{num:,} of {num + num_rows:,} rows are dropped: {no_target(target)}; if -, ? or NA is a class, name the "
+            f"{num:,} of {num + num_rows:,} rows are dropped: {no_target_reason(target)}; if -, ? or NA is a class, name the "
             "column in as_text",
         )
-    for column in dict.fromkeys([*seen, target]):
+    for column in dict.fromkeys([*features, target]):
         if column.date_order:
-            source.guesses.append(f"the dates in {shown(column.name)} have the {column.date_order}")
-        if alike := _spelled_twice(column):
+            source.guesses.append(f"the dates in {format_value(column.name)} have the {column.date_order}")
+        if variants := _find_spelling_variants(column):
             source.warn(
-                "suspect-column", f"the column {shown(column.name)} has {alike}, which count as different words"
+                "suspect-column",
+                f"the column {format_value(column.name)} has {variants}, which count as different words",
             )
         if num_rows >= _MIN_ROWS:
-            _warn_of_ids(found, column, num_rows)
+            _warn_of_ids(encoded, column, num_rows)
 
 
-def _warn_of_ids(found: Table, column: Column, num_rows: int) -> None:
+def _warn_of_ids(encoded: EncodedTable, column: ColumnEncoder, num_rows: int) -> None:
     """Warn of a column that identifies rows instead of describing them."""
-    source, target = found.source, found.target
+    source, target = encoded.source, encoded.target
     num = len(source.classes if column is target else column.codes)
     advice = "check target and predict" if column is target else "name it in leave_out"
     if 2 * num > num_rows:
         source.warn(
             "suspect-column",
-            f"the column {shown(column.name)} has a new word in nearly every row ({num:,} in {num_rows:,}): {advice}",
+            f"the column {format_value(column.name)} has a new word in nearly every row ({num:,} in {num_rows:,}): {advice}",
         )
-    elif _ROW_NUMBERS.fullmatch(column.name) and (np.diff(found.values(column)[:_MIN_ROWS]) == 1).all():
-        source.warn("suspect-column", f"the column {shown(column.name)} numbers the rows: {advice}")
+    elif _ID_COLUMN_NAMES.fullmatch(column.name) and (np.diff(encoded.values(column)[:_MIN_ROWS]) == 1).all():
+        source.warn("suspect-column", f"the column {format_value(column.name)} numbers the rows: {advice}")
 
 
-def _spelled_twice(column: Column) -> str | None:
+def _find_spelling_variants(column: ColumnEncoder) -> str | None:
     """Return two words of a column that differ only in letter case or a final period."""
     firsts: dict[str, str] = {}
     for word in column.codes if column.kind == "text" and not column.is_literal else ():
         if len(word) > 1 and (first := firsts.setdefault(word.lower().rstrip("."), word)) != word:
-            return f"{shown(first)} and {shown(word)}"
+            return f"{format_value(first)} and {format_value(word)}"
     return None
 
 
-def _by_time(found: Table, rows: np.ndarray, *, may_sort: bool) -> np.ndarray:
+def _sort_by_time(encoded: EncodedTable, rows: np.ndarray, *, may_sort: bool) -> np.ndarray:
     """Return rows from early to late where a column of times shows that the file has them otherwise."""
-    is_held_out = rows >= found.num_train
-    series = 2 * _groups(found)[rows] + is_held_out
+    is_held_out = rows >= encoded.num_train
+    series = 2 * _row_groups(encoded)[rows] + is_held_out
     by_series = np.argsort(series, kind="stable")
     steps = {}
-    for column in found.columns:
+    for column in encoded.columns:
         is_time = column.kind == "date" or (column.kind == "number" and TIME_NAMES.fullmatch(column.name))
-        if is_time and column is not found.target:
-            each = np.diff(found.values(column)[rows[by_series]])[np.diff(series[by_series]) == 0]
-            if np.nan_to_num(each).any():
-                steps[column] = each
-    if any(not (each < 0).any() for each in steps.values()):
+        if is_time and column is not encoded.target:
+            deltas = np.diff(encoded.values(column)[rows[by_series]])[np.diff(series[by_series]) == 0]
+            if np.nan_to_num(deltas).any():
+                steps[column] = deltas
+    if any(not (deltas < 0).any() for deltas in steps.values()):
         return rows
-    falling = [column for column, each in steps.items() if not (each > 0).any()]
+    falling = [column for column, deltas in steps.items() if not (deltas > 0).any()]
     dates = [column for column in steps if column.kind == "date"]
     if not falling and not dates:
         return rows
     column = (falling or dates)[0]
-    times = found.values(column)[rows]
+    times = encoded.values(column)[rows]
     is_complete = np.isfinite(times).all()
     if not falling and not (may_sort and len(dates) == 1 and is_complete):
-        found.source.warn(
-            "suspect-column", f"the rows are used in the order of the file, not that of {shown(column.name)}"
+        encoded.source.warn(
+            "suspect-column", f"the rows are used in the order of the file, not that of {format_value(column.name)}"
         )
         return rows
-    found.source.guesses.append(f"rows are sorted by {shown(column.name)}, from early to late")
+    encoded.source.guesses.append(f"rows are sorted by {format_value(column.name)}, from early to late")
     tie_breaker = -rows if falling else rows
     return rows[np.lexsort((tie_breaker, times if is_complete else -rows, is_held_out))]
 
 
-def _groups(found: Table) -> np.ndarray:
+def _row_groups(encoded: EncodedTable) -> np.ndarray:
     """Return the group of each row, numbered by first occurrence; rows without a group form one group."""
-    if found.group is None:
-        return np.zeros(len(found.matrix), np.int32)
-    return np.asarray(np.nan_to_num(found.values(found.group), nan=len(found.group.codes)), np.int32)
+    if encoded.group is None:
+        return np.zeros(len(encoded.matrix), np.int32)
+    return np.asarray(np.nan_to_num(encoded.values(encoded.group), nan=len(encoded.group.codes)), np.int32)
 
 
-def _single_rows(num_rows: int, *, in_order: bool) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
+def _single_row_samples(num_rows: int, *, in_order: bool) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
     """Return the rows to predict, and a function that maps rows to predict to their input rows."""
     return np.arange(num_rows) if in_order else fixed_permutation(num_rows), lambda rows: rows
 
 
-def _windows(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
-    """Return the same pair as `_single_rows` for time series, oldest first, so that series end in the test set."""
+def _window_samples(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.ndarray], np.ndarray]]:
+    """Return the same pair as `_single_row_samples` for time series, oldest first, so that series end in the test set."""
     by_group = np.argsort(groups, kind="stable")
     places = np.argsort(by_group)
     ages = places - np.searchsorted(groups[by_group], groups)
@@ -270,16 +283,16 @@ def _windows(groups: np.ndarray, window: int) -> tuple[np.ndarray, Callable[[np.
     return order[ages[order] >= window], lambda rows: by_group[places[rows, None] + np.arange(-window, 0)]
 
 
-def _targets(values: np.ndarray, found: Table, predict: str | None) -> tuple[np.ndarray, int]:
+def _encode_targets(values: np.ndarray, encoded: EncodedTable, predict: str | None) -> tuple[np.ndarray, int]:
     """Return the targets, as indices of the sorted classes or as numbers, and the number of model outputs."""
-    column = found.target
+    column = encoded.target
     if column.kind == "text":
         if predict == "number":
-            odd = min(column.codes, key=is_number, default="")
-            raise found.error(f"{column.name}: expected numbers; got {shown(odd)}")
+            invalid = min(column.codes, key=is_number, default="")
+            raise encoded.error(f"{column.name}: expected numbers; got {format_value(invalid)}")
         names = np.array(list(column.codes), object)
         with contextlib.suppress(ValueError):  # 2 comes before 10, and 2.0 is the same class
-            numbers = as_numbers(list(column.codes), found.mark)
+            numbers = as_numbers(list(column.codes), encoded.decimal_mark)
             if not column.is_literal and np.isfinite(numbers).all() and not has_long_ids(numbers):
                 names = numbers
         names, classes = np.unique(names, return_inverse=True)
@@ -287,101 +300,103 @@ def _targets(values: np.ndarray, found: Table, predict: str | None) -> tuple[np.
     elif predict == "number" or np.any(values % 1) or len(names := np.unique(values)) > MAX_CLASSES:
         return values, 1
     else:
-        found.source.guesses.append("the target's whole numbers are classes (predict: class)")
+        encoded.source.guesses.append("the target's whole numbers are classes (predict: class)")
         targets = np.searchsorted(names, values)
-    found.source.classes = names.tolist() if names.dtype == object else list(as_texts(names))
+    encoded.source.classes = names.tolist() if names.dtype == object else list(as_texts(names))
     return targets.astype(np.int32), len(names)
 
 
 def _regression_targets(
-    values: np.ndarray, train: np.ndarray, found: Table, *, is_scaled: bool
-) -> tuple[np.ndarray, Scale | None]:
+    values: np.ndarray, train: np.ndarray, encoded: EncodedTable, *, is_scaled: bool
+) -> tuple[np.ndarray, ColumnScale | None]:
     """Return numbers as float32; scaled first, for rounding would lose their differences beside a large offset."""
-    mean, spread = _moments(values[:, None], train)
+    mean, std = _moments(values[:, None], train)
     if is_scaled:
-        scale = Scale((found.target.name,), tuple(mean.tolist()), tuple(spread.tolist()))
-        return np.asarray((values - mean) / spread, np.float32), scale
-    if abs(mean[0]) > 1e5 * spread[0]:
-        found.source.warn(
+        scale = ColumnScale((encoded.target.name,), tuple(mean.tolist()), tuple(std.tolist()))
+        return np.asarray((values - mean) / std, np.float32), scale
+    if abs(mean[0]) > 1e5 * std[0]:
+        encoded.source.warn(
             "suspect-column",
-            f"{shown(found.target.name)} varies too little for its size to be kept as float32: set scale_target: true",
+            f"{format_value(encoded.target.name)} varies too little for its size to be kept as float32: set scale_target: true",
         )
     return values.astype(np.float32), None
 
 
-def _token_inputs(found: Table, column: Column, name: str | None, length: int) -> Callable[[np.ndarray], np.ndarray]:
+def _make_token_reader(
+    encoded: EncodedTable, column: ColumnEncoder, name: str | None, length: int
+) -> Callable[[np.ndarray], np.ndarray]:
     """Return a function from row indices to the tokens of their texts; an empty cell is an empty text."""
     try:
-        tokens = Vocabulary(name, found.source).rows([*column.codes, ""], length)
+        tokens = Vocabulary(name, encoded.source).encode_rows([*column.codes, ""], length)
     except ValueError as error:
-        raise found.error(str(error)) from None
-    codes = np.nan_to_num(found.values(column), nan=len(column.codes)).astype(int)
+        raise encoded.error(str(error)) from None
+    codes = np.nan_to_num(encoded.values(column), nan=len(column.codes)).astype(int)
     column.codes.clear()  # they are no categories
     return lambda rows: tokens[codes[rows]]
 
 
-def _inputs(
-    found: Table, seen: Sequence[Column], train: np.ndarray, *, is_scaled: bool
-) -> tuple[Callable[[np.ndarray], np.ndarray], Scale | None]:
+def _make_feature_reader(
+    encoded: EncodedTable, features: Sequence[ColumnEncoder], train: np.ndarray, *, is_scaled: bool
+) -> tuple[Callable[[np.ndarray], np.ndarray], ColumnScale | None]:
     """Return a function from row indices to the model's float32 inputs, and their scale."""
-    matrix, places = found.matrix, {column.name: i for i, column in enumerate(found.columns)}
-    inputs = [(places[column.name], code) for column in seen for code in _codes_seen(column)]
+    matrix, places = encoded.matrix, {column.name: i for i, column in enumerate(encoded.columns)}
+    inputs = [(places[column.name], code) for column in features for code in _feature_codes(column)]
     if not inputs:
-        raise found.error(f"expected a column besides the target {shown(found.target.name)}, or a window")
+        raise encoded.error(f"expected a column besides the target {format_value(encoded.target.name)}, or a window")
     sources, codes = np.array(inputs).T
-    mean, spread = (each[sources] for each in found.statistics(_scales, train))
+    mean, std = (moment[sources] for moment in encoded.statistics(_scaling_moments, train))
 
     def read(rows: np.ndarray) -> np.ndarray:
         cells = matrix[rows][..., sources]
-        known = np.where(np.isfinite(cells), cells, mean)
-        scaled = (known - mean) / spread if is_scaled else known
+        filled = np.where(np.isfinite(cells), cells, mean)
+        scaled = (filled - mean) / std if is_scaled else filled
         return np.asarray(np.where(codes < 0, scaled, cells == codes), np.float32, order="C")
 
-    names = tuple(name for column in seen for name in _names_seen(column))
-    means, spreads = np.where(codes < 0, mean, 0.0), np.where(codes < 0, spread, 1.0)
-    return read, Scale(names, tuple(means.tolist()), tuple(spreads.tolist())) if is_scaled else None
+    names = tuple(name for column in features for name in _feature_names(column))
+    means, stds = np.where(codes < 0, mean, 0.0), np.where(codes < 0, std, 1.0)
+    return read, ColumnScale(names, tuple(means.tolist()), tuple(stds.tolist())) if is_scaled else None
 
 
-def _names_seen(column: Column) -> list[str]:
+def _feature_names(column: ColumnEncoder) -> list[str]:
     return [f"{column.name}={word}" for word in sorted(column.codes)] if column.kind == "text" else [column.name]
 
 
-def _codes_seen(column: Column) -> list[int]:
+def _feature_codes(column: ColumnEncoder) -> list[int]:
     """Return for each input of a column the code of its text; -1 for a number."""
     return [code for _, code in sorted(column.codes.items())] if column.kind == "text" else [-1]
 
 
-def _scales(matrix: np.ndarray, train: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _scaling_moments(matrix: np.ndarray, train: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return `_moments`, with 1 for the spread of a column that is constant in training but for rounding errors."""
-    mean, spread = _moments(matrix, train)
-    is_rounding = spread < 1e-14 * abs(mean)
+    mean, std = _moments(matrix, train)
+    is_rounding = std < 1e-14 * abs(mean)
     # Errors of float32, or around 0, look like the small steps of a clock; but other rows then dwarf them.
-    if (is_small := spread < 2e-7 * abs(mean) + 1e-12).any():
-        is_rounding |= is_small & (spread < 1e-3 * _moments(matrix, np.arange(len(matrix)))[1])
-    return mean, np.where(is_rounding, 1.0, spread)
+    if (is_small := std < 2e-7 * abs(mean) + 1e-12).any():
+        is_rounding |= is_small & (std < 1e-3 * _moments(matrix, np.arange(len(matrix)))[1])
+    return mean, np.where(is_rounding, 1.0, std)
 
 
 def _moments(matrix: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return each column's mean and standard deviation (1 instead of 0) over `rows`, skipping missing cells."""
     # Sums around a first estimate of the mean, for squares of dates would lose their differences.
     zeros = np.zeros(matrix.shape[1])
-    counts, sums, _ = _sums(matrix, rows[:: 1 + len(rows) // _NUM_ESTIMATING], zeros)
+    counts, sums, _ = _centred_sums(matrix, rows[:: 1 + len(rows) // _MAX_ESTIMATE_ROWS], zeros)
     if not counts.all():
-        counts, sums, _ = _sums(matrix, rows, zeros)
+        counts, sums, _ = _centred_sums(matrix, rows, zeros)
     estimate = sums / np.maximum(counts, 1)
-    counts, *powers = _sums(matrix, rows, estimate)
+    counts, *powers = _centred_sums(matrix, rows, estimate)
     shift, square = powers / np.maximum(counts, 1)
     return estimate + shift, np.sqrt(np.where(square > shift**2, square - shift**2, 1.0))
 
 
-def _sums(matrix: np.ndarray, rows: np.ndarray, centre: np.ndarray) -> np.ndarray:
+def _centred_sums(matrix: np.ndarray, rows: np.ndarray, centre: np.ndarray) -> np.ndarray:
     """Return for each column the number of known values, the sum of their offsets from a centre, and of the squares."""
     sums = np.zeros((3, len(centre)))
-    for some in stretches(len(rows), centre.nbytes):
-        off = matrix[rows[some]]
-        off -= centre
-        counts = np.full(len(centre), len(off))
-        if not (is_known := np.isfinite(off)).all():
-            off[~is_known], counts = 0.0, is_known.sum(0)
-        sums += [counts, off.sum(0), np.square(off, out=off).sum(0)]
+    for chunk in row_chunks(len(rows), centre.nbytes):
+        offsets = matrix[rows[chunk]]
+        offsets -= centre
+        counts = np.full(len(centre), len(offsets))
+        if not (is_known := np.isfinite(offsets)).all():
+            offsets[~is_known], counts = 0.0, is_known.sum(0)
+        sums += [counts, offsets.sum(0), np.square(offsets, out=offsets).sum(0)]
     return sums

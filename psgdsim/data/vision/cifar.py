@@ -8,11 +8,11 @@ from typing import Final
 
 from psgdsim.base.lazy import np
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
-from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
+from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
 from psgdsim.data.reading.download import load_or_download
 from psgdsim.data.reading.files import DATA_DIR_VARIABLE, DataFile, search_folders
 from psgdsim.data.splits import choose_rows
-from psgdsim.data.vision.mnist import Subset
+from psgdsim.data.vision.mnist import SubsetSize
 
 ARCHIVE: Final = DataFile(
     "cifar-10-binary.tar.gz", 170_052_171, "c4a38c50a1bc5f3a1c5537f2155ab9d68f9f25eb1ed8d9ddda3db29a59bca1dd"
@@ -25,11 +25,11 @@ ADVICE: Final = (
 
 @register_dataset("cifar10")
 def cifar10(
-    subset: Subset = None,
-    scale: Scale = "unit",
+    subset: SubsetSize = None,
+    scale: PixelScale = "unit",
     *,
     standardize: bool = False,
-    crop: Crop = 0,
+    crop: CropPadding = 0,
     flip: bool = False,
     download: bool = False,
 ) -> DatasetPart:
@@ -52,22 +52,22 @@ def cifar10(
 
     def load(_seed: int) -> Dataset:
         content = load_or_download("cifar10", ARCHIVE, search_folders("cifar10"), ADVICE, download=download)
-        train, test = _records(content)
+        train, test = _read_records(content)
         train = train[choose_rows(subset, len(train), "cifar10")]
-        data = Dataset(*_labelled(train, scale), *_labelled(test, scale), 10)
-        return prepared(data, standardize=standardize, crop=crop, flip=flip)
+        data = Dataset(*_images_and_labels(train, scale), *_images_and_labels(test, scale), 10)
+        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load)
 
 
-def _records(content: bytes) -> list[np.ndarray]:
+def _read_records(content: bytes) -> list[np.ndarray]:
     """Return the rows for training and for testing: a label, then the red, green and blue planes."""
     with tarfile.open(fileobj=io.BytesIO(content)) as archive:
-        files = {each.name: file.read() for each in archive if (file := archive.extractfile(each))}
+        files = {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
     splits = (b"".join(files[name] for name in sorted(files) if part in name) for part in ("data_batch", "test_batch"))
-    return [np.frombuffer(each, np.uint8).reshape(-1, 1 + 3 * 32 * 32) for each in splits]
+    return [np.frombuffer(data, np.uint8).reshape(-1, 1 + 3 * 32 * 32) for data in splits]
 
 
-def _labelled(records: np.ndarray, scale: Scale) -> tuple[np.ndarray, np.ndarray]:
+def _images_and_labels(records: np.ndarray, scale: PixelScale) -> tuple[np.ndarray, np.ndarray]:
     images = np.ascontiguousarray(np.moveaxis(records[:, 1:].reshape(-1, 3, 32, 32), 1, -1))
     return scale_pixels(images, 255, scale), records[:, 0].astype(np.int32)

@@ -15,46 +15,46 @@ from psgdsim.base.errors import DatasetError
 from psgdsim.base.lazy import np
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import DataPath
-from psgdsim.base.tables.arrays import BEGINS, map_arrays
+from psgdsim.base.tables.arrays import MAGIC_BYTES, map_arrays
 from psgdsim.base.tables.arrow import map_table
-from psgdsim.base.tables.formats import binary_name
+from psgdsim.base.tables.formats import binary_format_name
 from psgdsim.base.tables.leaf import is_leaf
-from psgdsim.base.tables.lines import unpacked_begin
+from psgdsim.base.tables.lines import decompressed_head
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
 from psgdsim.data.memory import within_memory
-from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
-from psgdsim.data.reading.files import is_documentation, listed_files, read_bounded
+from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
+from psgdsim.data.reading.files import is_documentation, list_data_files, read_bounded
 from psgdsim.data.reading.idx import parse_idx
-from psgdsim.data.reading.published import Splits, by_split, files_by_split, named_split, split_words
+from psgdsim.data.reading.published import FileSplits, files_by_split, group_by_split, parse_split_name, splits_in_name
 from psgdsim.data.reading.table_files import leaf_files
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import Streamed, some_rows
+from psgdsim.data.streams import StreamedRows, some_rows
 from psgdsim.data.vision.leaf_images import FEMNIST_CLASSES, is_femnist, read_images
 
 MAX_NBYTES: Final = 2**32
 """The largest file of arrays [byte]."""
 
 WHITE: Final = 255
-_MAX_SCALED: Final = 16
+_MAX_SCALED_PIXEL: Final = 16
 """Larger pixels have been neither scaled nor standardized."""
 
 IMAGE_SUFFIXES: Final = frozenset(
     {".png", ".jpg", ".jpeg", ".jfif", ".gif", ".bmp", ".tif", ".tiff", ".webp", ".ppm", ".pgm", ".pbm", ".pnm"}
 )
-_TABLES: Final = (".arrow", ".parquet")
+_TABLE_SUFFIXES: Final = (".arrow", ".parquet")
 
 CIFAR_SHAPE: Final = (3, 32, 32)
 CIFAR_NBYTES: Final = {3072 + num_labels: num_labels for num_labels in (1, 2)}
 """Bytes of an image with its labels, in CIFAR-10 and CIFAR-100 -> how many of them are labels; the last counts."""
 
-_PARTS: Final = re.compile(r".*(?P<train>train)|.*(?P<test>test|t10k)|.*(?P<val>val(?!ue))")
-_LABELS: Final = re.compile(r"label|target|^y|(_|train|test|val)y\b")
+_SPLIT_NAME: Final = re.compile(r".*(?P<train>train)|.*(?P<test>test|t10k)|.*(?P<val>val(?!ue))")
+_LABEL_ARRAY_NAME: Final = re.compile(r"label|target|^y|(_|train|test|val)y\b")
 
-Side = Annotated[int, Field(ge=1, le=4096)]
+SideLength = Annotated[int, Field(ge=1, le=4096)]
 
 
-class Labelled(NamedTuple):
+class LabelledImages(NamedTuple):
     """Images and their classes.
 
     Args:
@@ -64,21 +64,21 @@ class Labelled(NamedTuple):
         users: the name of each image's user, in LEAF's files.
     """
 
-    images: np.ndarray | Streamed
+    images: np.ndarray | StreamedRows
     labels: np.ndarray
     names: Sequence[str] = ()
     users: np.ndarray | None = None
 
 
-class _Reading(NamedTuple):
+class _ImageRequest(NamedTuple):
     """The requested image format, and the record of the files read."""
 
     size: tuple[int, int] | None
     mode: str
-    source: Source
+    source: DataProvenance
 
 
-_Sets = list[Labelled]
+_ImageSplits = list[LabelledImages]
 """The images to train on, then the candidates for testing, the best first."""
 
 
@@ -86,15 +86,15 @@ _Sets = list[Labelled]
 @also_called("image_folder")
 def images(
     path: DataPath,
-    size: tuple[Side, Side] | None = None,
+    size: tuple[SideLength, SideLength] | None = None,
     *,
     grey: bool = False,
-    scale: Scale = "unit",
+    scale: PixelScale = "unit",
     test_share: Annotated[float, Field(ge=0, lt=1)] = 0.2,
     stream: bool | None = None,
     test_path: DataPath | None = None,
     standardize: bool = False,
-    crop: Crop = 0,
+    crop: CropPadding = 0,
     flip: bool = False,
 ) -> DatasetPart:
     """Read images and their classes.
@@ -119,9 +119,9 @@ def images(
     """
 
     def read() -> Dataset:
-        source = Source(target="the class")
+        source = DataProvenance(target="the class")
         try:
-            train, test = _train_and_test(path, test_path, _Reading(size, "L" if grey else "RGB", source))
+            train, test = _read_train_and_test(path, test_path, _ImageRequest(size, "L" if grey else "RGB", source))
         except ValueError as error:
             raise DatasetError(f"data images: {error}") from None
         labels = train.labels if test is None else np.concatenate([train.labels, test.labels])
@@ -130,60 +130,68 @@ def images(
             source.guesses.append(f"the data is FEMNIST's, of whose {FEMNIST_CLASSES} classes {len(classes)} occur")
             classes, numbers = np.arange(FEMNIST_CLASSES), labels
         targets, source.classes = numbers.astype(np.int32), list(map(str, classes))
-        if train.images.dtype != np.uint8 and train.images[:1].max(initial=0) > _MAX_SCALED:
+        if train.images.dtype != np.uint8 and train.images[:1].max(initial=0) > _MAX_SCALED_PIXEL:
             source.warn("suspect-data", f"pixels of type {train.images.dtype} are not scaled: save them as uint8")
 
-        def rows(each: Labelled, places: np.ndarray) -> Any:
-            return some_rows(lambda some: _pixels(each.images[some], scale), places, stream=stream)
+        def rows(each: LabelledImages, indices: np.ndarray) -> Any:
+            return some_rows(lambda ids: _to_float_pixels(each.images[ids], scale), indices, stream=stream)
 
         num = len(train.labels)
         if test is None:
-            first, second = np.split(fixed_permutation(num), [num - round(test_share * num)])
+            train_ids, test_ids = np.split(fixed_permutation(num), [num - round(test_share * num)])
         else:
-            first, second = np.split(np.arange(len(targets)), [num])
-        held_out = rows(train, second) if test is None else rows(test, second - num)
-        data = Dataset(rows(train, first), targets[first], held_out, targets[second], len(classes), source=source)
-        if (groups := _groups(train, test, source)) is None:
+            train_ids, test_ids = np.split(np.arange(len(targets)), [num])
+        held_out = rows(train, test_ids) if test is None else rows(test, test_ids - num)
+        data = Dataset(
+            rows(train, train_ids), targets[train_ids], held_out, targets[test_ids], len(classes), source=source
+        )
+        if (groups := _user_groups(train, test, source)) is None:
             return data
         source.target += "; groups by user"
         return replace(
-            data, train_groups=groups[first], test_groups=None if len(groups) < len(targets) else groups[second]
+            data, train_groups=groups[train_ids], test_groups=None if len(groups) < len(targets) else groups[test_ids]
         )
 
     @within_memory(f"data images: {path}")
     def load(_seed: int) -> Dataset:
-        return prepared(read(), standardize=standardize, crop=crop, flip=flip)
+        return preprocess_images(read(), standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load)
 
 
-def _train_and_test(path: str, test_path: str | None, reading: _Reading) -> tuple[Labelled, Labelled | None]:
+def _read_train_and_test(
+    path: str, test_path: str | None, request: _ImageRequest
+) -> tuple[LabelledImages, LabelledImages | None]:
     """Return the images to train on, and the first held-out ones that have labels."""
-    source = reading.source
-    train, *held_out = _read(Path(path), reading)
+    source = request.source
+    train, *held_out = _read_splits(Path(path), request)
     if test_path is not None:
-        other = _read(Path(test_path), reading)
-        given = other[min(1, len(other) - 1)]
-        if {Path(name).resolve() for name in given.names} & {Path(name).resolve() for name in train.names}:
+        other = _read_splits(Path(test_path), request)
+        test_split = other[min(1, len(other) - 1)]
+        if {Path(name).resolve() for name in test_split.names} & {Path(name).resolve() for name in train.names}:
             raise ValueError(f"test_path: expected other images than those to train on; got {test_path}")
         source.skip(
-            "test_path is used for testing", (n for each in held_out for n in each.names if n not in given.names)
+            "test_path is used for testing", (n for split in held_out for n in split.names if n not in test_split.names)
         )
-        held_out = [given]
-    known = set(train.labels.tolist())
-    by_name = {each.names[0]: each for each in held_out}
+        held_out = [test_split]
+    train_labels = set(train.labels.tolist())
+    by_name = {split.names[0]: split for split in held_out}
 
     def has_labels(names: list[str]) -> bool:
         labels = set(by_name[names[0]].labels.tolist())
-        if not labels & known and len(labels) == 1 and isinstance(only := min(labels), str):  # such as test/images
+        if (
+            not labels & train_labels and len(labels) == 1 and isinstance(only := min(labels), str)
+        ):  # such as test/images
             source.warn(
                 "unread-files", f"{names[0]} is not used for testing: its only class, {only}, is not in training"
             )
             return False
-        return bool(labels & known) or not labels <= {-1}
+        return bool(labels & train_labels) or not labels <= {-1}
 
-    splits = Splits(list(train.names), [list(each.names) for each in held_out], is_given=test_path is not None)
-    if not (chosen := splits.test(source, has_labels)):
+    splits = FileSplits(
+        list(train.names), [list(split.names) for split in held_out], has_test_path=test_path is not None
+    )
+    if not (chosen := splits.choose_test_files(source, has_labels)):
         return train, None
     test = by_name[chosen[0]]
     if train.images.shape[1:] != test.images.shape[1:]:
@@ -193,7 +201,7 @@ def _train_and_test(path: str, test_path: str | None, reading: _Reading) -> tupl
     return train, test
 
 
-def _groups(train: Labelled, test: Labelled | None, source: Source) -> np.ndarray | None:
+def _user_groups(train: LabelledImages, test: LabelledImages | None, source: DataProvenance) -> np.ndarray | None:
     """Return the users of the images that have one, numbered by first occurrence."""
     if train.users is None:
         return None
@@ -203,65 +211,73 @@ def _groups(train: Labelled, test: Labelled | None, source: Source) -> np.ndarra
     return np.array([numbers[user] for user in users], np.int32)
 
 
-def _pixels(values: np.ndarray, scale: Scale) -> np.ndarray:
+def _to_float_pixels(values: np.ndarray, scale: PixelScale) -> np.ndarray:
     """Scale uint8 pixels as `scale` says; other types are only cast to float32."""
     return scale_pixels(values, WHITE, scale) if values.dtype == "uint8" else values.astype("float32")
 
 
-def _read(path: Path, reading: _Reading) -> _Sets:
-    if files := leaf_files(path, reading.source) or list(filter(is_leaf, sorted(path.glob("*")) or [path])):
-        splits = files_by_split(files, path, reading.source)
-        return [_of_leaf(each, reading) for each in (splits.train, *splits.held_out)]
+def _read_splits(path: Path, request: _ImageRequest) -> _ImageSplits:
+    if files := leaf_files(path, request.source) or list(filter(is_leaf, sorted(path.glob("*")) or [path])):
+        splits = files_by_split(files, path, request.source)
+        return [_read_leaf_files(paths, request) for paths in (splits.train, *splits.held_out)]
     if not path.is_dir():
-        is_table = path.suffix in _TABLES
-        return [_in_table([path], reading)] if is_table else _of_arrays(path, _arrays_in_file(path), reading)
-    files = listed_files(path, reading.source)
-    if tables := _tables_among(files):
-        reading.source.skip("no images", sorted(set(files) - set(tables)))
-        splits = files_by_split(tables, path, reading.source)
+        is_table = path.suffix in _TABLE_SUFFIXES
+        return (
+            [_read_image_table([path], request)]
+            if is_table
+            else _splits_from_arrays(path, _arrays_in_file(path), request)
+        )
+    files = list_data_files(path, request.source)
+    if tables := _select_table_files(files):
+        request.source.skip("no images", sorted(set(files) - set(tables)))
+        splits = files_by_split(tables, path, request.source)
         return [
-            _in_table(splits.train, reading),
-            *(_in_table(each, reading, is_held_out=True) for each in splits.held_out),
+            _read_image_table(splits.train, request),
+            *(_read_image_table(paths, request, is_held_out=True) for paths in splits.held_out),
         ]
     image_files = [file for file in files if file.suffix.lower() in IMAGE_SUFFIXES and file.parent != path]
     if not image_files:
-        return _of_arrays(path, _arrays_in_folder(path, files, reading.source), reading)
-    reading.source.skip("no image in the folder of a class", sorted(set(files) - set(image_files)))
-    return _in_folders(path, image_files, reading)
+        return _splits_from_arrays(path, _arrays_in_folder(path, files, request.source), request)
+    request.source.skip("no image in the folder of a class", sorted(set(files) - set(image_files)))
+    return _read_image_folders(path, image_files, request)
 
 
-def _of_leaf(files: Sequence[Path], reading: _Reading) -> Labelled:
+def _read_leaf_files(files: Sequence[Path], request: _ImageRequest) -> LabelledImages:
     pixels, labels, users = read_images(files)
-    return _converted(files[0], Labelled(pixels, labels, list(map(str, files)), users), reading.size, reading.mode)
+    return _convert_images(
+        files[0], LabelledImages(pixels, labels, list(map(str, files)), users), request.size, request.mode
+    )
 
 
-def _part(name: str) -> str | None:
+def _split_of_name(name: str) -> str | None:
     """Return `train`, `test` or `val` if the name of an array or a folder says so."""
-    found = _PARTS.match(" ".join(split_words(name)) or name.lower())  # whole words first, for test_strains
-    return found.lastgroup if found else None
+    match = _SPLIT_NAME.match(" ".join(splits_in_name(name)) or name.lower())  # whole words first, for test_strains
+    return match.lastgroup if match else None
 
 
-def _of_arrays(path: Path, named: Iterator[tuple[str, str, np.ndarray]], reading: _Reading) -> _Sets:
+def _splits_from_arrays(
+    path: Path, named: Iterator[tuple[str, str, np.ndarray]], request: _ImageRequest
+) -> _ImageSplits:
     """Group `(location, lower-case name, array)` entries into the images and labels of each split."""
-    found: dict[str, dict[str, list[np.ndarray]]] = {part: {} for part in ("train", "test", "val")}
-    places: dict[str, list[str]] = {part: [] for part in found}
-    for place, name, array in sorted(named, key=lambda each: each[1]):
-        has_labels, part = bool(_LABELS.search(name)), _part(name) or "train"
+    arrays: dict[str, dict[str, list[np.ndarray]]] = {part: {} for part in ("train", "test", "val")}
+    places: dict[str, list[str]] = {part: [] for part in arrays}
+    for place, name, array in sorted(named, key=lambda entry: entry[1]):
+        has_labels, part = bool(_LABEL_ARRAY_NAME.search(name)), _split_of_name(name) or "train"
         if "name" in name or array.ndim <= (not has_labels):
-            reading.source.skip("neither images nor labels", [place])
+            request.source.skip("neither images nor labels", [place])
             continue
-        found[part].setdefault("labels" if has_labels else "images", []).append(array)
+        arrays[part].setdefault("labels" if has_labels else "images", []).append(array)
         places[part] += [] if place in places[part] else [place]
-    parts = [part for part in found if found[part]] or ["train"]
+    parts = [part for part in arrays if arrays[part]] or ["train"]
     for part in parts[1:]:
-        if "labels" not in found[part]:
-            reading.source.skip("no labels", places[part])
+        if "labels" not in arrays[part]:
+            request.source.skip("no labels", places[part])
             parts.remove(part)
-    sets = (_converted(path, _joined(path, found[part]), reading.size, reading.mode) for part in parts)
-    return [each._replace(names=places[part]) for each, part in zip(sets, parts, strict=True)]
+    sets = (_convert_images(path, _join_arrays(path, arrays[part]), request.size, request.mode) for part in parts)
+    return [split._replace(names=places[part]) for split, part in zip(sets, parts, strict=True)]
 
 
-def _converted(path: Path, source: Labelled, size: tuple[int, int] | None, mode: str) -> Labelled:
+def _convert_images(path: Path, source: LabelledImages, size: tuple[int, int] | None, mode: str) -> LabelledImages:
     """Resize image arrays to `size`, and convert them to greyscale if `mode` is `L`."""
     from PIL import Image
 
@@ -275,27 +291,27 @@ def _converted(path: Path, source: Labelled, size: tuple[int, int] | None, mode:
 
     def convert(pixels: np.ndarray) -> np.ndarray:
         image = Image.fromarray(pixels.reshape(shape[:2]) if is_grey else pixels)
-        return _pixels_of(image, size, "L" if is_grey else mode)
+        return _image_to_array(image, size, "L" if is_grey else mode)
 
-    def read(places: np.ndarray) -> np.ndarray:
-        return np.array([convert(each) for each in source.images[places]], np.uint8).reshape(-1, *after)
+    def read(indices: np.ndarray) -> np.ndarray:
+        return np.array([convert(pixels) for pixels in source.images[indices]], np.uint8).reshape(-1, *new_shape)
 
-    after = convert(np.zeros(shape, np.uint8)).shape
-    return source._replace(images=Streamed(read, np.arange(len(source.labels))))
+    new_shape = convert(np.zeros(shape, np.uint8)).shape
+    return source._replace(images=StreamedRows(read, np.arange(len(source.labels))))
 
 
-def _joined(path: Path, found: Mapping[str, list[np.ndarray]]) -> Labelled:
-    images, labels = found.get("images"), found.get("labels")
+def _join_arrays(path: Path, arrays: Mapping[str, list[np.ndarray]]) -> LabelledImages:
+    images, labels = arrays.get("images"), arrays.get("labels")
     if images is None or labels is None:
         raise DatasetError(
             f"data images: {path}: expected a folder for each class, arrays named as x_train and y_train, or the files "
             "of MNIST or CIFAR; none are there"
         )
-    if len({each.shape[1:] for each in images}) > 1 or images[0].ndim not in (3, 4):
-        got = ", ".join(str(each.shape) for each in images)
+    if len({array.shape[1:] for array in images}) > 1 or images[0].ndim not in (3, 4):
+        got = ", ".join(str(array.shape) for array in images)
         raise DatasetError(f"data images: {path}: expected images of one shape, (rows, height, width, ...); got {got}")
     whole = images[0] if len(images) == 1 else np.concatenate(images)  # a mapped file stays on disk
-    joined = Labelled(_channels_last(whole), np.concatenate([_classes(each) for each in labels]))
+    joined = LabelledImages(_channels_last(whole), np.concatenate([_class_labels(array) for array in labels]))
     if len(joined.images) != len(joined.labels):
         raise DatasetError(
             f"data images: {path}: expected as many images as labels; got images of shape {joined.images.shape} and "
@@ -304,7 +320,7 @@ def _joined(path: Path, found: Mapping[str, list[np.ndarray]]) -> Labelled:
     return joined
 
 
-def _classes(labels: np.ndarray) -> np.ndarray:
+def _class_labels(labels: np.ndarray) -> np.ndarray:
     """Return a class for each row, also of one-hot labels."""
     is_one_hot = labels.ndim == 2 and labels.shape[1] > 1 and ((labels != 0).sum(axis=1) == 1).all()
     return (labels.argmax(axis=1) if is_one_hot else labels).reshape(-1)
@@ -320,34 +336,36 @@ def _channels_last(images: np.ndarray) -> np.ndarray:
 
 
 def _arrays_in_file(path: Path) -> Iterator[tuple[str, str, np.ndarray]]:
-    begin = unpacked_begin(path)
-    arrays = map_arrays(path) if begin.startswith(BEGINS) else {}
+    begin = decompressed_head(path)
+    arrays = map_arrays(path) if begin.startswith(MAGIC_BYTES) else {}
     if not any(arrays):
-        got = binary_name(begin) or "no arrays with names (kind: table reads CSV, JSON and LIBSVM)"
+        got = binary_format_name(begin) or "no arrays with names (kind: table reads CSV, JSON and LIBSVM)"
         raise ValueError(f"{path}: expected a folder, a .npz file or a Parquet file; got {got}")
     yield from ((f"{path} ({name})", name.lower(), array) for name, array in arrays.items())
 
 
-def _arrays_in_folder(path: Path, files: Sequence[Path], source: Source) -> Iterator[tuple[str, str, np.ndarray]]:
+def _arrays_in_folder(
+    path: Path, files: Sequence[Path], source: DataProvenance
+) -> Iterator[tuple[str, str, np.ndarray]]:
     for file in files:
         name = file.name.lower()
         if name == "data_batch_1":
             raise ValueError(f"{path}: expected the binary version of CIFAR; got the pickled one")
-        folder = "".join(f" {part}" for part in file.relative_to(path).parts[:-1] if named_split(part)).lower()
+        folder = "".join(f" {part}" for part in file.relative_to(path).parts[:-1] if parse_split_name(part)).lower()
         if name.endswith(".npy"):
             yield from ((str(file), name + folder, array) for array in map_arrays(file).values())
         elif name.endswith(".npz"):
-            split = "".join(f" {word}" for word in split_words(name)) + folder
-            yield from ((place, each + split, array) for place, each, array in _arrays_in_file(file))
+            split = "".join(f" {word}" for word in splits_in_name(name)) + folder
+            yield from ((place, key + split, array) for place, key, array in _arrays_in_file(file))
         elif "idx" in name:
             yield str(file), name + folder, parse_idx(read_bounded(file, MAX_NBYTES), str(file))
         elif name.removesuffix(".gz").endswith(".bin"):
-            yield from ((str(file), *each) for each in _cifar(file, name + folder))
+            yield from ((str(file), *entry) for entry in _read_cifar_file(file, name + folder))
         else:
             source.skip("no images", [file])
 
 
-def _cifar(file: Path, name: str) -> Iterator[tuple[str, np.ndarray]]:
+def _read_cifar_file(file: Path, name: str) -> Iterator[tuple[str, np.ndarray]]:
     content = np.frombuffer(read_bounded(file, MAX_NBYTES), np.uint8)
     width = next((width for width in CIFAR_NBYTES if len(content) and not len(content) % width), None)
     if width is None:
@@ -360,25 +378,30 @@ def _cifar(file: Path, name: str) -> Iterator[tuple[str, np.ndarray]]:
 # --- image files ----------------------------------------------------------------------------------------------
 
 
-def _in_folders(path: Path, files: Sequence[Path], reading: _Reading) -> _Sets:
+def _read_image_folders(path: Path, files: Sequence[Path], request: _ImageRequest) -> _ImageSplits:
     """Return image files in a folder for each class, with folders for the splits above or inside those."""
-    root, folders = _unwrapped(path, files)
-    with_classes = [name for name, some in folders.items() if any(file.parent != root / name for file in some)]
-    parts = {_part(name): name for name in sorted(with_classes, key=lambda name: -len(name))}  # the plainest name
+    root, folders = _skip_wrapper_folders(path, files)
+    with_classes = [name for name, paths in folders.items() if any(file.parent != root / name for file in paths)]
+    parts = {
+        _split_of_name(name): name for name in sorted(with_classes, key=lambda name: -len(name))
+    }  # the plainest name
     if "train" not in parts:
-        if len(folders) > 1 and all(map(named_split, folders)):
+        if len(folders) > 1 and all(map(parse_split_name, folders)):
             raise ValueError(f"{root}: expected a folder for each class inside {', '.join(folders)}; there are none")
-        return _with_inner_splits(root, files, reading)
-    names = [name for name in with_classes if _part(name) == "train"]
+        return _read_inner_splits(root, files, request)
+    names = [name for name in with_classes if _split_of_name(name) == "train"]
     if len(names) > 1 and parts["train"].lower() != "train":
         raise ValueError(f"{root}: expected one folder for training; got {', '.join(names)}")
     used = [parts[part] for part in ("train", "test", "val") if part in parts]
-    reading.source.skip("in no split", (root / name for name in with_classes if name not in used))
-    reading.source.skip("no labels", (root / name for name in folders if name not in with_classes))
-    return [_of_classes(_unwrapped(root / name, folders[name])[0], folders[name], reading) for name in used]
+    request.source.skip("in no split", (root / name for name in with_classes if name not in used))
+    request.source.skip("no labels", (root / name for name in folders if name not in with_classes))
+    return [
+        _read_class_folders(_skip_wrapper_folders(root / name, folders[name])[0], folders[name], request)
+        for name in used
+    ]
 
 
-def _unwrapped(path: Path, files: Sequence[Path]) -> tuple[Path, dict[str, list[Path]]]:
+def _skip_wrapper_folders(path: Path, files: Sequence[Path]) -> tuple[Path, dict[str, list[Path]]]:
     """Descend through single non-class folders, as archives have; return the root and its files by subfolder."""
     folders: dict[str, list[Path]] = {}
     depth = len(path.parts)
@@ -386,83 +409,87 @@ def _unwrapped(path: Path, files: Sequence[Path]) -> tuple[Path, dict[str, list[
         if len(file.parts) > depth + 1:
             folders.setdefault(file.parts[depth], []).append(file)
     if len(folders) == 1:
-        ((name, some),) = folders.items()
-        if all(len(file.parts) > depth + 2 for file in some):
-            return _unwrapped(path / name, some)
+        ((name, paths),) = folders.items()
+        if all(len(file.parts) > depth + 2 for file in paths):
+            return _skip_wrapper_folders(path / name, paths)
     return path, folders
 
 
-def _with_inner_splits(root: Path, files: Sequence[Path], reading: _Reading) -> _Sets:
+def _read_inner_splits(root: Path, files: Sequence[Path], request: _ImageRequest) -> _ImageSplits:
     """Return images laid out as `CLASS/train` and `CLASS/test`, or without any splits."""
     depth = len(root.parts)
-    splits = [named_split(file.parts[depth + 1]) if len(file.parts) > depth + 2 else None for file in files]
-    found = by_split(files, splits, reading.source)
-    if not found.held_out:
-        return [_of_classes(root, files, reading)]
+    splits = [parse_split_name(file.parts[depth + 1]) if len(file.parts) > depth + 2 else None for file in files]
+    grouped = group_by_split(files, splits, request.source)
+    if not grouped.held_out:
+        return [_read_class_folders(root, files, request)]
     return [
-        _of_classes(root, some, reading)._replace(names=sorted({str(Path(*file.parts[: depth + 2])) for file in some}))
-        for some in (found.train, *found.held_out)
+        _read_class_folders(root, paths, request)._replace(
+            names=sorted({str(Path(*file.parts[: depth + 2])) for file in paths})
+        )
+        for paths in (grouped.train, *grouped.held_out)
     ]
 
 
-def _of_classes(root: Path, files: Sequence[Path], reading: _Reading) -> Labelled:
+def _read_class_folders(root: Path, files: Sequence[Path], request: _ImageRequest) -> LabelledImages:
     depth = len(root.parts)
-    reading.source.skip("no labels", (file for file in files if len(file.parts) == depth + 1))
+    request.source.skip("no labels", (file for file in files if len(file.parts) == depth + 1))
     used = [file for file in files if len(file.parts) > depth + 1]
-    return _decoded(lambda i: (used[i], used[i]), [file.parts[depth] for file in used], [str(root)], reading)
+    return _decode_lazily(lambda i: (used[i], used[i]), [file.parts[depth] for file in used], [str(root)], request)
 
 
-def _tables_among(files: Sequence[Path]) -> list[Path]:
+def _select_table_files(files: Sequence[Path]) -> list[Path]:
     """Return the files of Arrow, or else of Parquet, unless they only describe image files beside them."""
     if any(file.suffix.lower() in IMAGE_SUFFIXES for file in files):
         files = [file for file in files if not file.name.startswith("metadata.")]
-    tables = ([file for file in files if file.suffix == suffix and not is_documentation(file)] for suffix in _TABLES)
+    tables = (
+        [file for file in files if file.suffix == suffix and not is_documentation(file)] for suffix in _TABLE_SUFFIXES
+    )
     return next(filter(None, tables), [])
 
 
-def _in_table(files: Sequence[Path], reading: _Reading, *, is_held_out: bool = False) -> Labelled:
+def _read_image_table(files: Sequence[Path], request: _ImageRequest, *, is_held_out: bool = False) -> LabelledImages:
     table, names = map_table(files), list(map(str, files))
     encoded = next((column for column in table.columns if str(column.type).startswith("struct<bytes")), None)
     label = next(
         (name for name in ("label", *table.column_names) if "label" in name and name in table.column_names), None
     )
     labels = [] if label is None else table[label].to_pylist()
-    rows = [i for i, each in enumerate(labels) if each is not None]
+    rows = [i for i, value in enumerate(labels) if value is not None]
     if is_held_out and not rows:
-        return Labelled(np.zeros(0), np.zeros(0), names)
+        return LabelledImages(np.zeros(0), np.zeros(0), names)
     if encoded is None or not rows:
         raise ValueError(f"{files[0]}: expected a column of images and 'label'; got {table.column_names}")
-    reading.source.target = str(label)
-    reading.source.drop("no label", len(labels) - len(rows))
+    request.source.target = str(label)
+    request.source.drop("no label", len(labels) - len(rows))
 
     def image(i: int) -> tuple[str, io.BytesIO]:
         return f"{files[0].parent}: row {rows[i]}", io.BytesIO(encoded[rows[i]]["bytes"].as_py())
 
-    return _decoded(image, [labels[i] for i in rows], names, reading)
+    return _decode_lazily(image, [labels[i] for i in rows], names, request)
 
 
-def _decoded(
-    source: Callable[[int], tuple[Any, Any]], labels: list[Any], names: list[str], reading: _Reading
-) -> Labelled:
-    """Return images that are decoded when they are needed; `source` gives the name and the file of each."""
-    size, mode, _ = reading
-    shape = _read_image(*source(0), size, mode).shape
+def _decode_lazily(
+    locate: Callable[[int], tuple[Any, Any]], labels: list[Any], names: list[str], request: _ImageRequest
+) -> LabelledImages:
+    """Return images that are decoded when they are needed; `locate` gives the name and the file of each."""
+    size, mode, _ = request
+    shape = _read_image(*locate(0), size, mode).shape
 
-    def image(place: int) -> np.ndarray:
-        name, file = source(place)
+    def image(index: int) -> np.ndarray:
+        name, file = locate(index)
         pixels = _read_image(name, file, size, mode)
         if pixels.shape != shape:
-            sizes = " and ".join(f"{each[0]} x {each[1]}" for each in (shape, pixels.shape))
+            sizes = " and ".join(f"{dims[0]} x {dims[1]}" for dims in (shape, pixels.shape))
             raise DatasetError(f"data images: {name}: images of {sizes} pixels; set size, such as [32, 32]")
         return pixels
 
-    def read(places: np.ndarray) -> np.ndarray:
-        rows = np.empty((len(places), *shape), np.uint8)
-        for i in np.argsort(places):  # in the order of the files
-            rows[i] = image(places[i])
+    def read(indices: np.ndarray) -> np.ndarray:
+        rows = np.empty((len(indices), *shape), np.uint8)
+        for i in np.argsort(indices):  # in the order of the files
+            rows[i] = image(indices[i])
         return rows
 
-    return Labelled(Streamed(read, np.arange(len(labels))), np.array(labels), names)
+    return LabelledImages(StreamedRows(read, np.arange(len(labels))), np.array(labels), names)
 
 
 def _read_image(name: Any, file: Any, size: tuple[int, int] | None, mode: str) -> np.ndarray:
@@ -473,15 +500,15 @@ def _read_image(name: Any, file: Any, size: tuple[int, int] | None, mode: str) -
             image = ImageOps.exif_transpose(opened)  # cameras store the orientation only as metadata
         if image.mode.startswith(("I", "F")):  # converting would clip it to white, or round it to black
             is_16_bit = image.mode.startswith("I;16") or (image.mode == "I" and opened.format in ("PPM", "PNG"))
-            image = Image.fromarray(_as_bytes(image, is_16_bit=is_16_bit))
+            image = Image.fromarray(_to_uint8(image, is_16_bit=is_16_bit))
         if "A" in image.getbands() or "transparency" in image.info:  # a drawing may be in its opacity alone
             image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
-        return _pixels_of(image, size, mode)
+        return _image_to_array(image, size, mode)
     except (OSError, ValueError, UnidentifiedImageError, Image.DecompressionBombError) as error:
         raise DatasetError(f"data images: {name}: cannot be read as an image: {error}") from None
 
 
-def _as_bytes(image: Any, *, is_16_bit: bool) -> np.ndarray:
+def _to_uint8(image: Any, *, is_16_bit: bool) -> np.ndarray:
     """Return the pixels of a grey image with more than 8 bits as uint8."""
     pixels = np.asarray(image)
     if is_16_bit:
@@ -492,6 +519,6 @@ def _as_bytes(image: Any, *, is_16_bit: bool) -> np.ndarray:
     return np.asarray(np.rint(pixels * WHITE) if image.mode == "F" and high <= 1 else pixels, np.uint8)
 
 
-def _pixels_of(image: Any, size: tuple[int, int] | None, mode: str) -> np.ndarray:
+def _image_to_array(image: Any, size: tuple[int, int] | None, mode: str) -> np.ndarray:
     image = image.convert(mode)
     return np.asarray(image if size is None else image.resize(size[::-1]))

@@ -9,14 +9,14 @@ from pydantic import Field
 from psgdsim.base.lazy import np
 from psgdsim.base.names import also_called
 from psgdsim.data.base import Dataset, DatasetPart, register_dataset
-from psgdsim.data.preprocessing import Crop, Scale, prepared, scale_pixels
+from psgdsim.data.preprocessing import CropPadding, PixelScale, preprocess_images, scale_pixels
 from psgdsim.data.reading.download import load_or_download
 from psgdsim.data.reading.files import DATA_DIR_VARIABLE, DataFile, search_folders
 from psgdsim.data.reading.idx import parse_idx
 from psgdsim.data.splits import choose_rows, split_rows_at
 
-Subset = Annotated[int, Field(ge=1)] | None
-Split = Literal["standard", "t10k"]
+SubsetSize = Annotated[int, Field(ge=1)] | None
+MnistSplit = Literal["standard", "t10k"]
 
 T10K_TRAIN = 8000
 """The number of training samples among the 10,000 of split `t10k`; the rest are test samples."""
@@ -37,7 +37,7 @@ FASHION_MNIST_SHA256 = {
     "t10k-labels": "0402a96d92fd2663957122ceb108a494c5af83dab82d92729df917d7dec38c34",
 }
 
-FOLDERS = {"mnist": (), "fashion_mnist": ("/usr/share/datasets/fashion-mnist",)}
+SYSTEM_FOLDERS = {"mnist": (), "fashion_mnist": ("/usr/share/datasets/fashion-mnist",)}
 """Where packages of the operating system put a data set; the second is Debian's."""
 
 ADVICE = {
@@ -50,12 +50,12 @@ ADVICE = {
 
 @register_dataset("mnist")
 def mnist(
-    subset: Subset = None,
-    split: Split = "standard",
-    scale: Scale = "unit",
+    subset: SubsetSize = None,
+    split: MnistSplit = "standard",
+    scale: PixelScale = "unit",
     *,
     standardize: bool = False,
-    crop: Crop = 0,
+    crop: CropPadding = 0,
     flip: bool = False,
     download: bool = False,
 ) -> DatasetPart:
@@ -79,8 +79,8 @@ def mnist(
     """
 
     def load(_seed: int) -> Dataset:
-        data = _load("mnist", MNIST_SHA256, subset, split, scale, download=download)
-        return prepared(data, standardize=standardize, crop=crop, flip=flip)
+        data = _load_idx_dataset("mnist", MNIST_SHA256, subset, split, scale, download=download)
+        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load)
 
@@ -88,12 +88,12 @@ def mnist(
 @register_dataset("fashion_mnist")
 @also_called("fmnist")
 def fashion_mnist(
-    subset: Subset = None,
-    split: Split = "standard",
-    scale: Scale = "unit",
+    subset: SubsetSize = None,
+    split: MnistSplit = "standard",
+    scale: PixelScale = "unit",
     *,
     standardize: bool = False,
-    crop: Crop = 0,
+    crop: CropPadding = 0,
     flip: bool = False,
     download: bool = False,
 ) -> DatasetPart:
@@ -117,29 +117,31 @@ def fashion_mnist(
     """
 
     def load(_seed: int) -> Dataset:
-        data = _load("fashion_mnist", FASHION_MNIST_SHA256, subset, split, scale, download=download)
-        return prepared(data, standardize=standardize, crop=crop, flip=flip)
+        data = _load_idx_dataset("fashion_mnist", FASHION_MNIST_SHA256, subset, split, scale, download=download)
+        return preprocess_images(data, standardize=standardize, crop=crop, flip=flip)
 
     return DatasetPart(load)
 
 
-def _load(
-    name: str, sha256: dict[str, str], subset: int | None, split: Split, scale: Scale, *, download: bool
+def _load_idx_dataset(
+    name: str, sha256: dict[str, str], subset: int | None, split: MnistSplit, scale: PixelScale, *, download: bool
 ) -> Dataset:
-    test_images, test_labels = _read_pair(name, "t10k", sha256, download=download)
+    test_images, test_labels = _read_images_and_labels(name, "t10k", sha256, download=download)
     if split == "t10k":
         data = split_rows_at(scale_pixels(test_images, 255, scale), test_labels, T10K_TRAIN, num_outputs=10)
         rows = choose_rows(subset, T10K_TRAIN, name)
         return Dataset(data.train_inputs[rows], data.train_targets[rows], data.test_inputs, data.test_targets, 10)
-    images, labels = _read_pair(name, "train", sha256, download=download)
+    images, labels = _read_images_and_labels(name, "train", sha256, download=download)
     rows = choose_rows(subset, len(images), name)
     train_inputs = scale_pixels(images[rows], 255, scale)
     return Dataset(train_inputs, labels[rows], scale_pixels(test_images, 255, scale), test_labels, 10)
 
 
-def _read_pair(name: str, part: str, sha256: dict[str, str], *, download: bool) -> tuple[np.ndarray, np.ndarray]:
+def _read_images_and_labels(
+    name: str, part: str, sha256: dict[str, str], *, download: bool
+) -> tuple[np.ndarray, np.ndarray]:
     """Return the images (uint8) and labels (int32) of the files `part-images...` and `part-labels...`."""
-    folders, advice = search_folders(name, *FOLDERS[name]), ADVICE[name]
+    folders, advice = search_folders(name, *SYSTEM_FOLDERS[name]), ADVICE[name]
     images = DataFile(f"{part}-images-idx3-ubyte", IMAGES_NBYTES[part], sha256[f"{part}-images"])
     labels = DataFile(f"{part}-labels-idx1-ubyte", LABELS_NBYTES[part], sha256[f"{part}-labels"])
     pixels, classes = (

@@ -14,50 +14,50 @@ from typing import Any, Final, NoReturn
 
 from psgdsim.base import rng
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.errors import PsgdsimError, ScenarioError, place
+from psgdsim.base.errors import PsgdsimError, ScenarioError, error_location
 from psgdsim.base.extras import install_command
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.platforms import IS_LINUX
 from psgdsim.base.system.processes import allow_loader_processes
 from psgdsim.base.types import Params
 from psgdsim.base.xla import plugins
-from psgdsim.models.base import Facts, Model, Prepared, Problem, Setup, StateKept
-from psgdsim.models.host import Host, is_only_checking
-from psgdsim.models.modules import Predict, losses_of
+from psgdsim.models.base import Facts, Model, ModelContext, PreparedModelInfo, Setup, StateMode
+from psgdsim.models.host import HostExecutor, is_only_checking
+from psgdsim.models.modules import Predict, loss_and_accuracy
 from psgdsim.models.pytorch import calls, devices, losses, stand_in
-from psgdsim.models.pytorch.bridge import Bridge, shape_of
-from psgdsim.models.pytorch.devices import computing
-from psgdsim.models.pytorch.direct import direct_of
-from psgdsim.models.pytorch.layout import layout_of
-from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.own_loss import WithOwnLoss, own_loss_of
-from psgdsim.models.pytorch.own_optimizer import MakeOptimizer, made, round_with
-from psgdsim.models.pytorch.rounds import own_round_of
+from psgdsim.models.pytorch.bridge import JaxTorchBridge, abstract_array
+from psgdsim.models.pytorch.devices import torch_scope
+from psgdsim.models.pytorch.direct import make_direct_calls
+from psgdsim.models.pytorch.layout import infer_layout
+from psgdsim.models.pytorch.network import TorchNetwork
+from psgdsim.models.pytorch.own_loss import UserLossNetwork, make_user_loss
+from psgdsim.models.pytorch.own_optimizer import MakeOptimizer, create_optimizers, make_optimizer_round
+from psgdsim.models.pytorch.rounds import make_user_round
 from psgdsim.models.pytorch.tensors import torch
-from psgdsim.models.pytorch.work import multiplications
-from psgdsim.models.tuning import listed
+from psgdsim.models.pytorch.work import count_multiplications
+from psgdsim.models.tuning import format_names
 
-DECAYS: Final = 10
+NUM_TIME_CONSTANTS: Final = 10
 """Recomputing a running mean takes this many of its time constants."""
 
 
-def unprepared(prepare: Callable[[Model, Problem], Model], predict: Predict, state: StateKept) -> Model:
+def unprepared(prepare: Callable[[Model, ModelContext], Model], predict: Predict, state: StateMode) -> Model:
     """Return a model whose functions `prepare` supplies once the data is known."""
 
     def refuse(*_: Any) -> NoReturn:
         raise ScenarioError("a PyTorch model is built for its data: register it as it is, and name it in a scenario")
 
     os.environ.setdefault("XLA_PYTHON_CLIENT_PREALLOCATE", "false")  # or jax takes 75 % of a GPU from PyTorch
-    loss, is_correct = losses_of(predict)
+    loss, is_correct = loss_and_accuracy(predict)
     facts, setup = Facts(is_language=predict == "token"), Setup(prepare=prepare)
     return Model(refuse, refuse, loss, is_correct, stateful_apply=refuse, state=state, facts=facts, setup=setup)
 
 
-def prepared(
+def prepare_model(
     model: Model,
-    problem: Problem,
-    create: Callable[[Problem], Network],
-    fit: Callable[[Model, Network], Model] = lambda model, _: model,
+    problem: ModelContext,
+    create: Callable[[ModelContext], TorchNetwork],
+    fit: Callable[[Model, TorchNetwork], Model] = lambda model, _: model,
     optimizer: MakeOptimizer | None = None,
 ) -> Model:
     """Create a model's network, and return the model with its functions; `fit` may choose another loss for it.
@@ -70,61 +70,63 @@ def prepared(
     if importlib.util.find_spec("torch") is None:
         raise ValueError(f"needs PyTorch: {install_command('torch')}")
     allow_loader_processes()
-    build = functools.partial(_built, model, problem, create, fit, optimizer)
-    return stand_in.on_cpu_if_possible(build) if is_only_checking() else build()
+    build = functools.partial(_build_model, model, problem, create, fit, optimizer)
+    return stand_in.build_on_cpu_if_possible(build) if is_only_checking() else build()
 
 
-def _built(
+def _build_model(
     model: Model,
-    problem: Problem,
-    create: Callable[[Problem], Network],
-    fit: Callable[[Model, Network], Model],
+    problem: ModelContext,
+    create: Callable[[ModelContext], TorchNetwork],
+    fit: Callable[[Model, TorchNetwork], Model],
     optimizer: MakeOptimizer | None,
 ) -> Model:
     try:
-        with computing(rng.derive(problem.seed, "init", 0) % 2**32, devices.accelerator()):
+        with torch_scope(rng.derive(problem.seed, "init", 0) % 2**32, devices.accelerator()):
             network = create(problem)
             network.tune(model.setup.tuning)
             _check_parameters(network)
-            if isinstance(network, WithOwnLoss):
+            if isinstance(network, UserLossNetwork):
                 network.try_training()
             else:
                 model = fit(model, network)
                 _check_outputs(model, network)
             if optimizer is not None:
-                made(optimizer, network.module, 1.0)
-        host = _host(network)
+                create_optimizers(optimizer, network.module, 1.0)
+        host = _make_executor(network)
     except PsgdsimError:
         raise
     except Exception as error:  # user code can raise anything
-        where = place(error)
+        where = error_location(error)
         is_ours = isinstance(error, ValueError) and str(Path(__file__).parents[1]) in where
         raise ValueError(
             str(error) if is_ours else f"{type(error).__name__}: {error}".splitlines()[0] + where
         ) from error
-    return _with_training(_with_functions(model, network, host), network, host, optimizer)
+    return _with_user_training(_with_functions(model, network, host), network, host, optimizer)
 
 
-def _with_training(model: Model, network: Network, host: Host, optimizer: MakeOptimizer | None) -> Model:
+def _with_user_training(
+    model: Model, network: TorchNetwork, host: HostExecutor, optimizer: MakeOptimizer | None
+) -> Model:
     """Return the model with the user's code for its steps."""
 
-    def objects(learning_rate: float) -> tuple[Any, Any, dict[int, str]]:
+    def make_optimizer(learning_rate: float) -> tuple[Any, Any, dict[int, str]]:
         assert optimizer is not None
-        names = {id(each): name for name, each in network.trained.items()}
-        return *made(optimizer, network.module, learning_rate).pair(), names
+        names = {id(param): name for name, param in network.trained.items()}
+        return *create_optimizers(optimizer, network.module, learning_rate).single_pair(), names
 
-    facts = model.setup.prepared
-    assert facts is not None
-    if optimizer is not None and network.problem.between_steps is None:
-        network.round = round_with(optimizer, network)
-    if network.round is not None:
-        facts = replace(facts, own_round=own_round_of(network, host, is_optimizer=optimizer is not None))
+    info = model.setup.prepared
+    assert info is not None
+    if optimizer is not None and network.problem.no_round_reason is None:
+        network.round_fn = make_optimizer_round(optimizer, network)
+    if network.round_fn is not None:
+        info = replace(info, own_round=make_user_round(network, host, is_optimizer=optimizer is not None))
     elif optimizer is not None:
-        facts = replace(facts, optimizer=objects)
-    return replace(model, setup=replace(model.setup, prepared=facts))
+        info = replace(info, optimizer=make_optimizer)
+    return replace(model, setup=replace(model.setup, prepared=info))
 
 
-def _check_parameters(network: Network) -> None:
+def _check_parameters(network: TorchNetwork) -> None:
     if not network.trained:
         raise ValueError("it has no parameters to train")
     for name, parameter in network.trained.items():
@@ -132,7 +134,7 @@ def _check_parameters(network: Network) -> None:
             raise ValueError(f"its parameter {name!r} has {parameter.dtype}: expected float32, bfloat16 or float16")
 
 
-def _check_outputs(model: Model, network: Network) -> None:
+def _check_outputs(model: Model, network: TorchNetwork) -> None:
     problem, got = network.problem, network.output_shape
     if model.facts.is_language != (problem.targets.ndim > 1 and problem.targets.dtype.kind in "iu"):
         raise ValueError("expected predict='token' for data with one target per token, and for no other; or give loss=")
@@ -141,145 +143,158 @@ def _check_outputs(model: Model, network: Network) -> None:
     is_padded = model.facts.is_language and got[:-1] == expected[:-1] and got[-1] > width  # as vocabularies often are
     if got != expected and not is_padded:
         raise ValueError(f"expected outputs of shape {expected} for a sample of this data; got {got}; or give loss=")
-    jax.eval_shape(model.loss, shape_of((len(problem.targets), *got)), problem.targets)  # refuses other targets
-    network.loss_of = losses.MEANS.get(model.loss)
+    jax.eval_shape(model.loss, abstract_array((len(problem.targets), *got)), problem.targets)  # refuses other targets
+    network.loss_fn = losses.TORCH_MEAN_LOSSES.get(model.loss)
 
 
-def _host(network: Network) -> Host:
+def _make_executor(network: TorchNetwork) -> HostExecutor:
     is_on_cpu = network.device.type == "cpu"
     is_repeatable = not is_on_cpu or _stands_in_for_accelerator(network) or _is_repeatable(network)
     if not is_repeatable and network.must_repeat:
-        raise ValueError(network.not_repeatable)
+        raise ValueError(network.not_repeatable_message)
     if not is_repeatable:
-        network.warnings.append(network.not_repeatable)
+        network.warnings.append(network.not_repeatable_message)
     # Where there is an accelerator, autograd starts threads, and refuses to work in a fork.
     can_fork = is_repeatable and IS_LINUX and is_on_cpu and devices.accelerator() is None
-    return Host(
-        functools.partial(calls.compute, network), devices.name_of(network.device), devices.num_threads(), can_fork
+    return HostExecutor(
+        functools.partial(calls.execute_call, network),
+        devices.device_name(network.device),
+        devices.num_threads(),
+        can_fork,
     )
 
 
-def _stands_in_for_accelerator(network: Network) -> bool:
+def _stands_in_for_accelerator(network: TorchNetwork) -> bool:
     """Whether the network is on the CPU only because this process does not train it."""
-    return is_only_checking() and network.asked_device is not None and not str(network.asked_device).startswith("cpu")
+    return (
+        is_only_checking()
+        and network.requested_device is not None
+        and not str(network.requested_device).startswith("cpu")
+    )
 
 
-def _is_repeatable(network: Network) -> bool:
+def _is_repeatable(network: TorchNetwork) -> bool:
     """Whether the module, its loss and its data keep nothing between calls that a result depends on."""
     problem = network.problem
 
     network.set_mode(is_training=False)  # a loss may depend on whether the mode has just been set
 
     def results() -> list[Any]:
-        with computing(0), torch.no_grad(), network.holding({}):
+        with torch_scope(0), torch.no_grad(), network.use_tensors({}):
             drawn = problem.reader.read(np.zeros(2, int)) if problem.reader and not problem.has_batches else ()
             return [network.probe(is_training=True).detach().float().numpy(), *drawn]
 
     return all(np.array_equal(*pair, equal_nan=True) for pair in zip(results(), results(), strict=True))
 
 
-def _with_functions(model: Model, network: Network, host: Host) -> Model:
-    bridge = Bridge(network, host)
-    start = bridge.trained | (bridge.state if model.has_shared_state else {})
-    facts = _facts(network, host)
-    if isinstance(network, WithOwnLoss):
-        run = _no_outputs
-        facts = replace(facts, mean_loss=bridge.mean_loss, own_loss=own_loss_of(network, host))
+def _with_functions(model: Model, network: TorchNetwork, host: HostExecutor) -> Model:
+    bridge = JaxTorchBridge(network, host)
+    initial = bridge.trained | (bridge.state if model.has_shared_state else {})
+    info = _prepared_info(network, host)
+    if isinstance(network, UserLossNetwork):
+        run = _refuse_outputs
+        info = replace(info, mean_loss=bridge.mean_loss, own_loss=make_user_loss(network, host))
         model = replace(model, is_correct=None)
     else:
-        run = bridge.run
-        facts = replace(facts, mean_loss=network.loss_of and bridge.mean_loss, token_scores=bridge.token_scores)
-    if facts.mean_loss is not None and _reads_samples(model, network) and not _shares_gpu_with_jax(network):
-        facts = replace(facts, direct=direct_of(host))
-    layout = model.facts.layout if model.facts.layout.outputs else layout_of(network.module, network.trained)
+        run = bridge.forward
+        info = replace(info, mean_loss=network.loss_fn and bridge.mean_loss, token_scores=bridge.token_scores)
+    if info.mean_loss is not None and _reads_samples(model, network) and not _shares_gpu_with_jax(network):
+        info = replace(info, direct=make_direct_calls(host))
+    layout = model.facts.layout if model.facts.layout.outputs else infer_layout(network.module, network.trained)
     state_batches = _state_batches(network.module, model.facts.state_batches)
-    warnings = (*model.setup.warnings, *network.warnings, *_warnings(model, network))
+    warnings = (*model.setup.warnings, *network.warnings, *_setup_warnings(model, network))
     return replace(
         model,
-        init=lambda *_: dict(start),
+        init=lambda *_: dict(initial),
         apply=lambda params, inputs: run(params, inputs, None)[0],
         noisy_apply=lambda params, inputs, key: run(params, inputs, key)[0],
         stateful_apply=run if network.state else None,
         facts=replace(model.facts, state_batches=state_batches, layout=layout),
-        setup=replace(model.setup, prepare=None, prepared=facts, warnings=warnings),
+        setup=replace(model.setup, prepare=None, prepared=info, warnings=warnings),
     )
 
 
-def _reads_samples(model: Model, network: Network) -> bool:
+def _reads_samples(model: Model, network: TorchNetwork) -> bool:
     """Return whether PyTorch can get a training batch from its ids; a file that is streamed is read by this process."""
     problem = network.problem
     are_arrays = all(isinstance(rows, np.ndarray) for rows in problem.train_rows)
     return model.setup.augment is None and (are_arrays or problem.reader is not None)
 
 
-def _shares_gpu_with_jax(network: Network) -> bool:
+def _shares_gpu_with_jax(network: TorchNetwork) -> bool:
     """Return whether jax's callbacks keep the arrays on the GPU; a plain call would copy them through the host."""
     return bool(network.device.type == "cuda" and plugins.default_platform() == "gpu")
 
 
-def _no_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  # noqa: ARG001
+def _refuse_outputs(params: Params, inputs: Any, key: Any) -> tuple[Any, Any]:  # noqa: ARG001
     raise ScenarioError("a model with loss= or collate_fn has no outputs that psgdsim sees; return metrics from loss=")
 
 
-def _warnings(model: Model, network: Network) -> list[Diagnostic]:
-    found = []
+def _setup_warnings(model: Model, network: TorchNetwork) -> list[Diagnostic]:
+    messages = []
     if torch.is_autocast_enabled(network.device.type):
-        found.append(
+        messages.append(
             Diagnostic(
                 "no-effect", "torch.autocast around a run has no effect; use it in the function for loss=", "model"
             )
         )
-    others = network.learnt_buffers()
-    if others and not model.has_shared_state:
-        found.append(
+    buffers = network.learnt_buffers()
+    if buffers and not model.has_shared_state:
+        messages.append(
             Diagnostic(
                 "frozen-state",
-                f"every step starts from the initial values of the buffers {listed(others, 3)}, because this "
+                f"every step starts from the initial values of the buffers {format_names(buffers, 3)}, because this "
                 "strategy or codec does not keep them; from_torch(state='shared') does",
             )
         )
-    return found
+    return messages
 
 
-def _facts(network: Network, host: Host) -> Prepared:
+def _prepared_info(network: TorchNetwork, host: HostExecutor) -> PreparedModelInfo:
     def writer(write: Callable[[Path], None]) -> Callable[[Params, Path], None]:
         def save(params: Params, path: Path) -> None:
-            with computing(0):
+            with torch_scope(0):
                 network.assign(params)
                 write(path)
 
         return save
 
     def module(params: Params) -> Any:
-        with computing(0):
+        with torch_scope(0):
             network.assign(params)
             network.merge_adapters()
             return network.module.eval()
 
-    as_built = stand_in.redirected if is_only_checking() else contextlib.nullcontext
+    device_context = stand_in.redirect_to_cpu if is_only_checking() else contextlib.nullcontext
 
     def work() -> dict[str, int]:
-        with as_built(), computing(0, network.device), network.holding({}):
-            return multiplications(network.module, network.trained, lambda: network.probe(is_training=False))
+        with device_context(), torch_scope(0, network.device), network.use_tensors({}):
+            return count_multiplications(network.module, network.trained, lambda: network.probe(is_training=False))
 
-    trained, total = (sum(each.numel() for each in some.values()) for some in (network.trained, network.parameters))
+    trained, total = (sum(param.numel() for param in group.values()) for group in (network.trained, network.parameters))
     notes = (*network.notes, _device_line(network, host))
     writers = {name: writer(write) for name, write in network.writers().items()}
-    facts = Prepared(trained, total - trained, notes, writers, is_opaque=True, module=module, host=host, work=work)
-    return replace(facts, frozen=network.frozen, classes=network.classes, formats_with_units=network.formats_with_units)
+    info = PreparedModelInfo(
+        trained, total - trained, notes, writers, is_opaque=True, module=module, host=host, work=work
+    )
+    return replace(
+        info, frozen=network.frozen_arrays, classes=network.classes, formats_with_units=network.formats_with_units
+    )
 
 
-def _device_line(network: Network, host: Host) -> str:
+def _device_line(network: TorchNetwork, host: HostExecutor) -> str:
     """Return where the model is trained, as far as this process knows."""
     threads = f"with {host.num_threads} thread(s) per gradient; OMP_NUM_THREADS sets that"
     if _stands_in_for_accelerator(network):
-        return f"PyTorch is to compute on {network.asked_device}; this process only checks the model, on the CPU"
-    if is_only_checking() and network.asked_device is None:
+        return f"PyTorch is to compute on {network.requested_device}; this process only checks the model, on the CPU"
+    if is_only_checking() and network.requested_device is None:
         return f"PyTorch computes on the best device that a rank has; on a CPU, {threads}"
     return f"PyTorch computes on cpu, {threads}" if host.device == "cpu" else f"PyTorch computes on {host.device}"
 
 
-def _state_batches(module: Any, otherwise: int) -> int:
+def _state_batches(module: Any, default: int) -> int:
     """Return the number of batches after which the initial running means have decayed."""
-    rates = [each.momentum for each in module.modules() if hasattr(each, "running_mean") and hasattr(each, "momentum")]
-    return math.ceil(DECAYS / min(rates)) if rates and all(rates) else otherwise
+    rates = [
+        layer.momentum for layer in module.modules() if hasattr(layer, "running_mean") and hasattr(layer, "momentum")
+    ]
+    return math.ceil(NUM_TIME_CONSTANTS / min(rates)) if rates and all(rates) else default

@@ -1,4 +1,4 @@
-"""The functions that jax and the evaluation call on a network, as `Call`s on plain buffers.
+"""The functions that jax and the evaluation call on a network, as `HostCall`s on plain buffers.
 
 Parameters and state have their own names among a call's arrays. All other names begin with a dot, as no parameter's
 does.
@@ -10,93 +10,93 @@ import functools
 from collections.abc import Callable
 from typing import Any, Final
 
-from psgdsim.base.errors import DatasetError, PsgdsimError, told
+from psgdsim.base.errors import DatasetError, PsgdsimError, format_error
 from psgdsim.base.lazy import np
-from psgdsim.models.host import Call
+from psgdsim.models.host import HostCall
 from psgdsim.models.pytorch import direct
-from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.masks import token_scores
-from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.rounds import ROUND, make_round, turn_of
-from psgdsim.models.pytorch.tensors import Tensors, input_of, torch, view_of
+from psgdsim.models.pytorch.network import TorchNetwork
+from psgdsim.models.pytorch.rounds import ROUND, decode_round_context, run_round
+from psgdsim.models.pytorch.tensors import Tensors, tensor_view, to_input_tensor, torch
 
-ROWS: Final = 64
+EVAL_ROWS_PER_CALL: Final = 64
 """About the number of samples per call in an evaluation; it bounds the memory for activations."""
 
 SPLIT_SCORES: Final = "split scores"
 """The function that calls the user's `evaluate`."""
 
 
-def compute(network: Network, call: Call) -> None:
+def execute_call(network: TorchNetwork, call: HostCall) -> None:
     """Make a call in this process."""
     try:
-        with computing(int(call.inputs[".seed"]), network.device):
-            given = {name: input_of(array) for name, array in call.inputs.items() if name != ".seed"}
-            may_train = call.function in (SPLIT_SCORES, direct.STEPS) or network.round is not None
-            with network.holding(given, is_changed=may_train), network.unchanged(may_train=may_train):
-                _put(_FUNCTIONS[call.function](network, given), call.outputs)
+        with torch_scope(int(call.inputs[".seed"]), network.device):
+            tensors = {name: to_input_tensor(array) for name, array in call.inputs.items() if name != ".seed"}
+            may_train = call.function in (SPLIT_SCORES, direct.STEPS) or network.round_fn is not None
+            with network.use_tensors(tensors, is_changed=may_train), network.forbid_mutation(may_train=may_train):
+                _write_outputs(_FUNCTIONS[call.function](network, tensors), call.outputs)
     except Exception as error:  # jax passes on only its text
-        raise PsgdsimError(message_of(error) + _when(call)) from None
+        raise PsgdsimError(format_user_error(error) + _round_suffix(call)) from None
 
 
-def _when(call: Call) -> str:
+def _round_suffix(call: HostCall) -> str:
     if call.function != ROUND:
         return ""
-    turn = turn_of(np.asarray(call.inputs[".turn"]))
+    turn = decode_round_context(np.asarray(call.inputs[".turn"]))
     return f"; in round {turn.round} of rank {turn.rank}"
 
 
-def message_of(error: Exception) -> str:
+def format_user_error(error: Exception) -> str:
     """Return an error of the user's code as one line."""
-    text = " ".join(told(error).split())
+    text = " ".join(format_error(error).split())
     return text if isinstance(error, DatasetError) else f"model: {text}"
 
 
-def _put(found: Tensors, outputs: dict[str, Any]) -> None:
+def _write_outputs(results: Tensors, outputs: dict[str, Any]) -> None:
     for name, array in outputs.items():
         if array is None:
-            outputs[name] = found[name]
+            outputs[name] = results[name]
         else:
-            _fill(view_of(array), found[name])
+            _fill_output(tensor_view(array), results[name])
 
 
-def _fill(result: Any, value: Any) -> None:
+def _fill_output(result: Any, value: Any) -> None:
     if value is None:
         result.zero_()
     else:
         result.copy_(value.detach().to_dense())
 
 
-def _loss(network: Network, given: Tensors) -> Tensors:
+def _loss(network: TorchNetwork, tensors: Tensors) -> Tensors:
     with torch.enable_grad():
-        loss = network.loss(given.get(".inputs"), given.get(".targets"), given.get(".ids"))
+        loss = network.loss(tensors.get(".inputs"), tensors.get(".targets"), tensors.get(".ids"))
     return {".loss": loss} | network.current_state()
 
 
-def _gradient(network: Network, given: Tensors) -> Tensors:
-    found = _loss(network, given)
-    return found | network.gradient(found[".loss"])
+def _gradient(network: TorchNetwork, tensors: Tensors) -> Tensors:
+    results = _loss(network, tensors)
+    return results | network.gradient(results[".loss"])
 
 
-def _outputs(network: Network, given: Tensors, *, is_training: bool) -> Tensors:
+def _outputs(network: TorchNetwork, tensors: Tensors, *, is_training: bool) -> Tensors:
     with torch.no_grad():
-        return {".outputs": network.outputs(given[".inputs"], is_training=is_training)} | network.current_state()
+        return {".outputs": network.outputs(tensors[".inputs"], is_training=is_training)} | network.current_state()
 
 
-def _pull_back(network: Network, given: Tensors, *, is_training: bool) -> Tensors:
+def _pull_back(network: TorchNetwork, tensors: Tensors, *, is_training: bool) -> Tensors:
     """Return the gradient of a function of the outputs, given its gradient in them; repeats the forward pass."""
     total: Tensors = dict.fromkeys(network.trained, torch.zeros(()))
-    rows = len(given[".inputs"]) if is_training else ROWS
+    rows = len(tensors[".inputs"]) if is_training else EVAL_ROWS_PER_CALL
     with torch.enable_grad():
-        for inputs, slopes in zip(given[".inputs"].split(rows), given[".slopes"].split(rows), strict=True):
+        for inputs, cotangents in zip(tensors[".inputs"].split(rows), tensors[".slopes"].split(rows), strict=True):
             outputs = network.outputs(inputs, is_training=is_training)
-            gradient = network.gradient((outputs * slopes.to(outputs.device)).sum())
-            total |= {name: each.to_dense() + total[name] for name, each in gradient.items() if each is not None}
+            gradient = network.gradient((outputs * cotangents.to(outputs.device)).sum())
+            total |= {name: grad.to_dense() + total[name] for name, grad in gradient.items() if grad is not None}
     return total
 
 
-def _split_scores(network: Any, given: Tensors) -> Any:
-    return network.split_scores(given[".inputs"], given[".targets"], int(given[".samples"]))
+def _split_scores(network: Any, tensors: Tensors) -> Any:
+    return network.split_scores(tensors[".inputs"], tensors[".targets"], int(tensors[".samples"]))
 
 
 _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
@@ -107,9 +107,9 @@ _FUNCTIONS: Final[dict[str, Callable[[Any, Tensors], Tensors]]] = {
     "pull back": functools.partial(_pull_back, is_training=False),
     "training pull back": functools.partial(_pull_back, is_training=True),
     "token scores": token_scores,
-    "scores": lambda network, given: network.scores(given[".inputs"], given[".targets"], int(given[".first"])),
+    "scores": lambda network, tensors: network.scores(tensors[".inputs"], tensors[".targets"], int(tensors[".first"])),
     SPLIT_SCORES: _split_scores,
-    ROUND: make_round,
-    direct.GRADIENT: direct.gradient,
-    direct.STEPS: direct.steps,
+    ROUND: run_round,
+    direct.GRADIENT: direct.compute_gradient,
+    direct.STEPS: direct.run_sgd_steps,
 }

@@ -6,64 +6,66 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from psgdsim.models.pytorch.devices import computing
+from psgdsim.models.pytorch.devices import torch_scope
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
-MAX_COPIED: Final = 2**30
+MAX_COPIED_NBYTES: Final = 2**30
 """Frozen parameters up to this size are copied, to see whether a step changes them [byte]."""
 
 NUM_WATCHED: Final = 256
 """The entries of a tensor that each call compares; a write through `data` leaves no other trace."""
 
-SHIFT: Final = 0.01
+PROBE_SHIFT: Final = 0.01
 """Added to the trained parameters in a probe, because a moving average of them starts out equal to them."""
 
 
 def changed_in_training(module: Any, step: Callable[[], object]) -> list[str]:
     """Return the buffers and frozen parameters that a training step changes, and leave them as they were."""
-    frozen = {name: each for name, each in module.named_parameters() if not each.requires_grad}
-    if sum(each.numel() * each.element_size() for each in frozen.values()) > MAX_COPIED:
+    frozen = {name: tensor for name, tensor in module.named_parameters() if not tensor.requires_grad}
+    if sum(tensor.numel() * tensor.element_size() for tensor in frozen.values()) > MAX_COPIED_NBYTES:
         frozen = {}
 
     def watched() -> Tensors:
-        return {name: each for name, each in (dict(module.named_buffers()) | frozen).items() if _is_dense(each)}
+        return {name: tensor for name, tensor in (dict(module.named_buffers()) | frozen).items() if _is_dense(tensor)}
 
     changed = _changed_by(step, watched) if watched().keys() - frozen.keys() else []
     if frozen:
-        trained = [each for each in module.parameters() if each.requires_grad]
-        with computing(0), swapped(trained, lambda data: data + SHIFT):
+        trained = [tensor for tensor in module.parameters() if tensor.requires_grad]
+        with torch_scope(0), swap_data(trained, lambda data: data + PROBE_SHIFT):
             changed += _changed_by(step, watched)
     return list(dict.fromkeys(changed))
 
 
 def _changed_by(step: Callable[[], object], watched: Callable[[], Tensors]) -> list[str]:
-    before = {name: each.data for name, each in watched().items()}
-    for each in watched().values():
-        each.data = each.data.clone()
+    before = {name: tensor.data for name, tensor in watched().items()}
+    for tensor in watched().values():
+        tensor.data = tensor.data.clone()
     with torch.no_grad():
         step()
     # A module may replace a buffer; one that gets another shape is a cache.
-    after = {name: each for name, each in watched().items() if name in before and each.shape == before[name].shape}
-    changed = [name for name, each in after.items() if not _are_equal(each.data, before[name])]
-    for name, each in after.items():
-        each.data = before[name]
+    after = {
+        name: tensor for name, tensor in watched().items() if name in before and tensor.shape == before[name].shape
+    }
+    changed = [name for name, tensor in after.items() if not _are_equal(tensor.data, before[name])]
+    for name, tensor in after.items():
+        tensor.data = before[name]
     return changed
 
 
 @contextlib.contextmanager
-def swapped(tensors: Sequence[Tensor], other: Callable[[Tensor], Tensor]) -> Iterator[None]:
+def swap_data(tensors: Sequence[Tensor], transform: Callable[[Tensor], Tensor]) -> Iterator[None]:
     """Replace each tensor's data by `transform(data)` within a block."""
-    own = [each.data for each in tensors]
+    originals = [tensor.data for tensor in tensors]
     try:
-        for each in tensors:
-            each.data = other(each.data)
+        for tensor in tensors:
+            tensor.data = transform(tensor.data)
         yield
     finally:
-        for each, data in zip(tensors, own, strict=True):
-            each.data = data
+        for tensor, data in zip(tensors, originals, strict=True):
+            tensor.data = data
 
 
-class Watch:
+class MutationWatcher:
     """Notices changes to tensors from now on, at a cost that does not depend on their sizes.
 
     Args:
@@ -73,21 +75,21 @@ class Watch:
 
     def __init__(self, tensors: Callable[[], Tensors], *, counts_writes: bool) -> None:
         self._tensors, self._counts_writes = tensors, counts_writes
-        found = {name: each for name, each in tensors().items() if _is_dense(each)}
-        self._data = {name: each.data for name, each in found.items()}
-        self._versions = {name: _version(each) for name, each in found.items()}
-        self._entries = [each.reshape(-1)[:: each.numel() // NUM_WATCHED | 1] for each in self._data.values()]
-        self._before = self._joined()
+        dense = {name: tensor for name, tensor in tensors().items() if _is_dense(tensor)}
+        self._data = {name: tensor.data for name, tensor in dense.items()}
+        self._versions = {name: _version(tensor) for name, tensor in dense.items()}
+        self._entries = [tensor.reshape(-1)[:: tensor.numel() // NUM_WATCHED | 1] for tensor in self._data.values()]
+        self._before = self._sampled_entries()
 
-    def _joined(self) -> Tensor:
+    def _sampled_entries(self) -> Tensor:
         return torch.cat(self._entries) if self._entries else torch.zeros(0)
 
     def first_changed(self) -> str | None:
         """Return the name of a tensor that has changed, if there is one."""
         now = self._tensors()
-        after = self._joined()
+        after = self._sampled_entries()
         if not _are_equal(after, self._before):
-            sizes = [len(each) for each in self._entries]
+            sizes = [len(tensor) for tensor in self._entries]
             pairs = zip(self._data, after.split(sizes), self._before.split(sizes), strict=True)
             return next(name for name, *pair in pairs if not _are_equal(*pair))
         return next((name for name in self._data if self._has_changed_elsewhere(name, now[name])), None)
@@ -110,6 +112,6 @@ def _is_dense(tensor: Tensor) -> bool:
     return tensor is not None and tensor.layout == torch.strided and not (tensor.is_meta or tensor.is_quantized)
 
 
-def _are_equal(one: Tensor, other: Tensor) -> bool:
+def _are_equal(a: Tensor, b: Tensor) -> bool:
     """Return whether two tensors of one shape are equal, also where both are NaN."""
-    return bool(torch.equal(one, other) or ((one == other) | (one.isnan() & other.isnan())).all())
+    return bool(torch.equal(a, b) or ((a == b) | (a.isnan() & b.isnan())).all())

@@ -9,103 +9,103 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.lazy import np
-from psgdsim.models.pytorch.devices import computing
-from psgdsim.models.pytorch.losses import IGNORED
-from psgdsim.models.pytorch.tensors import number_of, torch
+from psgdsim.models.pytorch.devices import torch_scope
+from psgdsim.models.pytorch.losses import IGNORE_INDEX
+from psgdsim.models.pytorch.tensors import to_scalar_tensor, torch
 
 if TYPE_CHECKING:
-    from psgdsim.models.pytorch.own_loss import WithOwnLoss
+    from psgdsim.models.pytorch.own_loss import UserLossNetwork
 
-Count = Callable[[Any], Any]
+CountFn = Callable[[Any], Any]
 """`(batch) -> number` of the terms in its mean loss."""
 
 NUM_COUNTED: Final = 1024
 """The most samples that the mean count is taken from; any constant gives all tokens the same weight."""
 
-_ROWS: Final = 8
+_PROBE_BATCH_SIZE: Final = 8
 
-UNCOUNTED: Final = (
+UNCOUNTED_WARNING: Final = (
     "the batches have targets of -100. If the loss is a mean over the others, the number of workers and micro-batches "
     "changes what is learnt, as in DDP; from_torch(count=lambda batch: ({} != -100).sum()) gives each the same weight"
 )
 
 
-class Counting(NamedTuple):
+class LossTermCounter(NamedTuple):
     """A function that counts the terms of a batch's loss, and the mean count per training sample."""
 
-    count: Count
+    count: CountFn
     mean: float
 
-    def of(self, batch: Any) -> float:
+    def count_batch(self, batch: Any) -> float:
         """Return the count of a batch."""
-        return float(number_of("count", "count", self.count(batch)))
+        return float(to_scalar_tensor("count", "count", self.count(batch)))
 
 
-def counting_of(network: WithOwnLoss, count: Count | None, *, has_own_loss: bool) -> Counting | None:
+def make_term_counter(network: UserLossNetwork, count: CountFn | None, *, has_own_loss: bool) -> LossTermCounter | None:
     """Return how to count the terms of a network's loss; None if they are its samples, or unknown.
 
     Raises:
         ValueError: the user's `count` finds no terms.
     """
     if network.problem.has_masks and count is None:
-        return Counting(_targets, network.problem.answer_length) if _is_mean_of_targets(network) else None
-    with computing(0, network.device):
-        count = count or _guessed(network, has_own_loss=has_own_loss)
+        return LossTermCounter(_count_targets, network.problem.answer_length) if _is_mean_of_targets(network) else None
+    with torch_scope(0, network.device):
+        count = count or _guess_count_fn(network, has_own_loss=has_own_loss)
         if count is None:
             return None
-        parts, counting = _some_ids(network), Counting(count, 1.0)
-        total = sum(counting.of(network.batch(*network.rows_of(ids))) for ids in parts)
+        parts, counting = _probe_batches(network), LossTermCounter(count, 1.0)
+        total = sum(counting.count_batch(network.batch(*network.read_rows(ids))) for ids in parts)
     if not 0 < total < math.inf:
         raise ValueError(f"count: expected a number above 0 for some training samples; got {total:g} in all")
-    return Counting(count, total / sum(map(len, parts)))
+    return LossTermCounter(count, total / sum(map(len, parts)))
 
 
-def _targets(batch: Any) -> Any:
-    return (batch[1] != IGNORED).sum()
+def _count_targets(batch: Any) -> Any:
+    return (batch[1] != IGNORE_INDEX).sum()
 
 
-def _guessed(network: WithOwnLoss, *, has_own_loss: bool) -> Count | None:
+def _guess_count_fn(network: UserLossNetwork, *, has_own_loss: bool) -> CountFn | None:
     """Guess the count function of psgdsim's loss; a user's loss is never reweighted, only warned about."""
     if not network.problem.has_batches or (has_own_loss and not network.problem.is_divided):
         return None
     if has_own_loss:
         network.warnings += [
-            Diagnostic("loss-convention", UNCOUNTED.format(place))
-            for place in _ignoring(network.batch(*network.samples))
+            Diagnostic("loss-convention", UNCOUNTED_WARNING.format(path))
+            for path in _paths_with_ignored(network.batch(*network.samples))
         ][:1]
         return None
-    batch = network.batch(*network.rows_of(_some_ids(network)[0]))
+    batch = network.batch(*network.read_rows(_probe_batches(network)[0]))
     is_pair = isinstance(batch, tuple | list) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)
-    return _targets if is_pair and any(_ignoring(batch[1])) else None
+    return _count_targets if is_pair and any(_paths_with_ignored(batch[1])) else None
 
 
-def _ignoring(part: Any, place: str = "batch") -> Iterator[str]:
+def _paths_with_ignored(part: Any, path: str = "batch") -> Iterator[str]:
     """Yield the paths, such as `batch[1]`, of the tensors that contain the ignored target -100."""
     if isinstance(part, torch.Tensor):
-        if part.dtype == torch.int64 and part.layout == torch.strided and not part.is_meta and IGNORED in part:
-            yield place
+        if part.dtype == torch.int64 and part.layout == torch.strided and not part.is_meta and IGNORE_INDEX in part:
+            yield path
     elif isinstance(part, Mapping | list | tuple):
-        for key, each in part.items() if isinstance(part, Mapping) else enumerate(part):
-            yield from _ignoring(each, f"{place}[{key!r}]")
+        for key, child in part.items() if isinstance(part, Mapping) else enumerate(part):
+            yield from _paths_with_ignored(child, f"{path}[{key!r}]")
 
 
-def _some_ids(network: WithOwnLoss) -> list[np.ndarray]:
+def _probe_batches(network: UserLossNetwork) -> list[np.ndarray]:
     """Return batches of samples that do not depend on the number of workers; for a stream, its first batches."""
     inputs = network.problem.train_rows[0]
     num = min(len(inputs), NUM_COUNTED)
     if (width := getattr(inputs, "width", None)) is not None:
         return [np.arange(first, first + width) for first in range(0, num, width)]
-    return np.array_split(np.arange(num) * len(inputs) // num, math.ceil(num / _ROWS))
+    return np.array_split(np.arange(num) * len(inputs) // num, math.ceil(num / _PROBE_BATCH_SIZE))
 
 
-def _is_mean_of_targets(network: WithOwnLoss) -> bool:
+def _is_mean_of_targets(network: UserLossNetwork) -> bool:
     """Return whether the loss of a short and a long answer together is the mean of theirs, weighted by their tokens."""
-    ids = np.concatenate(_some_ids(network))
+    ids = np.concatenate(_probe_batches(network))
     counts = (network.problem.train_rows[1][ids] >= 0).sum(1)
-    places = [counts.argmin(), counts.argmax()]
-    with contextlib.suppress(Exception), computing(0, network.device):  # the loss may take only full batches
-        *apart, both = (network.evaluated_loss(ids[some]) for some in (places[:1], places[1:], places))
-        if abs(both - np.average(apart, weights=counts[places])) < 0.1 * abs(both - np.mean(apart)):
+    extremes = [counts.argmin(), counts.argmax()]
+    with contextlib.suppress(Exception), torch_scope(0, network.device):  # the loss may take only full batches
+        *separate, both = (network.evaluated_loss(ids[subset]) for subset in (extremes[:1], extremes[1:], extremes))
+        if abs(both - np.average(separate, weights=counts[extremes])) < 0.1 * abs(both - np.mean(separate)):
             network.notes.append("guessed that the loss is a mean over tokens, so that workers are weighted by those")
             return True
     return False

@@ -14,8 +14,8 @@ from psgdsim.models.pytorch.tensors import torch
 
 def num_threads() -> int:
     """Return PyTorch's number of threads. It changes the rounding, so it does not follow a process's share of cores."""
-    asked = os.environ.get("OMP_NUM_THREADS", "")
-    return max(1, int(asked)) if asked.isdecimal() else 1
+    requested = os.environ.get("OMP_NUM_THREADS", "")
+    return max(1, int(requested)) if requested.isdecimal() else 1
 
 
 def accelerator() -> Any:
@@ -25,7 +25,7 @@ def accelerator() -> Any:
     return torch.accelerator.current_accelerator() if torch.accelerator.is_available() else None
 
 
-def choose(asked: Any, module: Any) -> Any:
+def choose_device(requested: Any, module: Any) -> Any:
     """Return the device that was asked for, or else the accelerator that a module is on, or else the best one.
 
     A model that is only checked gets the CPU.
@@ -34,57 +34,57 @@ def choose(asked: Any, module: Any) -> Any:
         ValueError: PyTorch cannot use that device.
     """
     if is_only_checking():
-        _check_name(asked)
+        _check_name(requested)
         return torch.device("cpu")
-    if asked is None:
-        used = (each.device for each in module.parameters() if each.device.type not in ("cpu", "meta"))
-        return next(used, None) or _default()
+    if requested is None:
+        used = (param.device for param in module.parameters() if param.device.type not in ("cpu", "meta"))
+        return next(used, None) or _default_device()
     try:
-        torch.empty(0, device=asked)
+        torch.empty(0, device=requested)
     except Exception as error:  # each backend has its own
-        there = ", ".join(repr(str(each)) for each in ("cpu", accelerator()) if each)
+        available = ", ".join(repr(str(device)) for device in ("cpu", accelerator()) if device)
         reason = str(error).partition("\n")[0].partition(". ")[0]
-        raise ValueError(f"device: PyTorch cannot use {asked!r} ({reason}); it has {there}") from None
-    return torch.device(asked)
+        raise ValueError(f"device: PyTorch cannot use {requested!r} ({reason}); it has {available}") from None
+    return torch.device(requested)
 
 
-def _default() -> Any:
+def _default_device() -> Any:
     """Return the accelerator, but the CPU on a Mac: MPS lacks float64 and some operations, and jax does not use it."""
     device = accelerator()
     return torch.device("cpu") if device is None or device.type == "mps" else device
 
 
-def _check_name(asked: Any) -> None:
+def _check_name(requested: Any) -> None:
     """Raise `ValueError` for a device that no machine has."""
-    if asked is None or isinstance(asked, int):  # a number needs an accelerator to become a device
+    if requested is None or isinstance(requested, int):  # a number needs an accelerator to become a device
         return
     try:
-        torch.device(asked)
+        torch.device(requested)
     except (RuntimeError, TypeError):
-        raise ValueError(f"device: expected one of PyTorch, such as 'cpu' or 'cuda:1'; got {asked!r}") from None
+        raise ValueError(f"device: expected one of PyTorch, such as 'cpu' or 'cuda:1'; got {requested!r}") from None
 
 
-def name_of(device: Any) -> str:
+def device_name(device: Any) -> str:
     """Return a device's name for the user, such as `cuda (NVIDIA A100)`."""
     describe = getattr(getattr(torch, device.type, None), "get_device_name", None)
     return str(device) if describe is None else f"{device} ({describe(device)})"
 
 
-def moved(batch: Any, device: Any) -> Any:
+def move_to_device(batch: Any, device: Any) -> Any:
     """Return a batch with its tensors, and all else that has a method `to`, on a device."""
     if callable(getattr(batch, "to", None)):
         return batch.to(device)
     if isinstance(batch, Mapping):
-        found = copy.copy(batch) if isinstance(batch, MutableMapping) else {}
-        found.update({key: moved(each, device) for key, each in batch.items()})
-        return found
+        result = copy.copy(batch) if isinstance(batch, MutableMapping) else {}
+        result.update({key: move_to_device(item, device) for key, item in batch.items()})
+        return result
     if isinstance(batch, list | tuple):
-        return getattr(batch, "_make", type(batch))([moved(each, device) for each in batch])
+        return getattr(batch, "_make", type(batch))([move_to_device(item, device) for item in batch])
     return batch
 
 
 @contextlib.contextmanager
-def computing(seed: int, device: Any = None) -> Iterator[None]:
+def torch_scope(seed: int, device: Any = None) -> Iterator[None]:
     """Give a block exclusive use of PyTorch, with the same random numbers and settings in every thread and process."""
     from psgdsim.base.global_rng import seeded
 
@@ -101,7 +101,7 @@ def computing(seed: int, device: Any = None) -> Iterator[None]:
 
 
 def reseed(seed: int, device: Any) -> None:
-    """Within `computing`, draw from here on as a new block with this seed would."""
+    """Within `torch_scope`, draw from here on as a new block with this seed would."""
     from psgdsim.base.global_rng import seed_all
 
     seed_all(seed)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array
 from psgdsim.models import layers
 from psgdsim.models.pytorch.tensors import Tensor, Tensors, torch
 
-IGNORED: Final = -100
+IGNORE_INDEX: Final = -100
 """The target that PyTorch's cross-entropy leaves out."""
 
 
@@ -37,7 +37,7 @@ def _half_squared_error(outputs: Tensor, targets: Tensor) -> Tensor:
     return 0.5 * (outputs - targets.reshape(outputs.shape)).square().sum(-1).mean()
 
 
-MEANS: Final[dict[Any, Callable[[Tensor, Tensor], Tensor]]] = {
+TORCH_MEAN_LOSSES: Final[dict[Any, Callable[[Tensor, Tensor], Tensor]]] = {
     layers.cross_entropy: _cross_entropy,
     layers.token_loss: _cross_entropy,
     binary_loss: _binary_cross_entropy,
@@ -46,20 +46,22 @@ MEANS: Final[dict[Any, Callable[[Tensor, Tensor], Tensor]]] = {
 """The means of jax's losses in PyTorch. Any other loss is computed in jax, at the price of a second forward pass."""
 
 
-def of_pairs(predict: str) -> Callable[[Any, Any], Tensors]:
+def make_pair_loss(predict: str) -> Callable[[Any, Any], Tensors]:
     """Return the loss of a `predict` for batches that a `collate_fn` makes."""
 
     def loss(module: Any, batch: Any) -> Tensors:
         if not (isinstance(batch, tuple | list) and len(batch) == 2 and isinstance(batch[1], torch.Tensor)):
-            raise ValueError(f"expected batches (inputs, targets) from collate_fn; got {shown(batch)}; give loss=")
-        found, targets = module(batch[0]), batch[1]
-        outputs = getattr(found, "logits", found)
+            raise ValueError(
+                f"expected batches (inputs, targets) from collate_fn; got {format_value(batch)}; give loss="
+            )
+        result, targets = module(batch[0]), batch[1]
+        outputs = getattr(result, "logits", result)
         if isinstance(outputs, torch.Tensor) and predict == "number" and outputs.numel() == targets.numel():
             return {"loss": _half_squared_error(outputs.reshape(len(targets), -1), targets)}
         are_logits = isinstance(outputs, torch.Tensor) and outputs.shape[:-1] == targets.shape and outputs.shape[-1] > 1
         if predict == "number" or not are_logits or targets.is_floating_point():
             raise ValueError(f"the outputs and targets do not fit predict={predict!r}; give loss=")
-        is_correct = (outputs.argmax(-1) == targets)[targets != IGNORED]
+        is_correct = (outputs.argmax(-1) == targets)[targets != IGNORE_INDEX]
         return {"loss": _cross_entropy(outputs, targets), "accuracy": is_correct.float().mean()}
 
     return loss

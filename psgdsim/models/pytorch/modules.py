@@ -11,34 +11,34 @@ from types import FunctionType
 from typing import Any, cast
 
 from psgdsim.base.functions import closure_values
-from psgdsim.base.signatures import num_required, takes
+from psgdsim.base.signatures import accepts_num_args, num_required_args
 from psgdsim.models import layers
-from psgdsim.models.base import Model, Problem, StateKept
+from psgdsim.models.base import Model, ModelContext, StateMode
 from psgdsim.models.modules import Predict
 from psgdsim.models.pytorch import losses
-from psgdsim.models.pytorch.building import prepared, unprepared
-from psgdsim.models.pytorch.counts import Count, counting_of
-from psgdsim.models.pytorch.devices import computing
-from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.own_loss import Evaluate, Loss, WithOwnLoss
+from psgdsim.models.pytorch.building import prepare_model, unprepared
+from psgdsim.models.pytorch.counts import CountFn, make_term_counter
+from psgdsim.models.pytorch.devices import torch_scope
+from psgdsim.models.pytorch.network import TorchNetwork
+from psgdsim.models.pytorch.own_loss import EvaluateFn, LossFn, UserLossNetwork
 from psgdsim.models.pytorch.own_optimizer import MakeOptimizer
-from psgdsim.models.pytorch.own_training import WithOwnTraining
+from psgdsim.models.pytorch.own_training import UserTrainingNetwork
 from psgdsim.models.pytorch.tensors import to_tensor, torch
-from psgdsim.models.pytorch.worker import Train
-from psgdsim.models.tuning import listed
+from psgdsim.models.pytorch.worker import TrainFn
+from psgdsim.models.tuning import format_names
 
 
 def from_torch(
     make: Callable[..., Any],
     predict: Predict = "class",
-    state: StateKept | Sequence[str] = "auto",
+    state: StateMode | Sequence[str] = "auto",
     *,
-    loss: Loss | None = None,
-    train: Train | None = None,
-    evaluate: Evaluate | None = None,
+    loss: LossFn | None = None,
+    train: TrainFn | None = None,
+    evaluate: EvaluateFn | None = None,
     optimizer: MakeOptimizer | None = None,
     goals: Mapping[str, str] | None = None,
-    count: Count | None = None,
+    count: CountFn | None = None,
     device: Any = None,
 ) -> Model:
     """Wrap a `torch.nn.Module` as a model; PyTorch computes its loss and gradient, or a worker's whole round.
@@ -75,45 +75,47 @@ def from_torch(
     if count is not None and (loss is None or train is not None):
         raise ValueError("from_torch: count: expected loss=, whose terms it counts, and no train=")
     changing = () if isinstance(state, str) else tuple(state)
-    has_own_loss = any(each is not None for each in (loss, train, evaluate))
+    has_own_loss = any(function is not None for function in (loss, train, evaluate))
 
-    def with_batches(module: Any, problem: Problem) -> Network:
-        arguments = module, problem, device, loss or losses.of_pairs(predict), goals or {}
+    def with_batches(module: Any, problem: ModelContext) -> TorchNetwork:
+        arguments = module, problem, device, loss or losses.make_pair_loss(predict), goals or {}
         if train is None:
-            network = WithOwnLoss(*arguments, evaluate=evaluate, changing=changing)
-            network.counting = counting_of(network, count, has_own_loss=loss is not None)
+            network = UserLossNetwork(*arguments, evaluate=evaluate, changing=changing)
+            network.term_counter = make_term_counter(network, count, has_own_loss=loss is not None)
             return network
-        return WithOwnTraining(*arguments, evaluate=evaluate, changing=changing, train=train, has_loss=loss is not None)
+        return UserTrainingNetwork(
+            *arguments, evaluate=evaluate, changing=changing, train=train, has_loss=loss is not None
+        )
 
-    def create(model: Model, problem: Problem) -> Network:
-        if train is not None and problem.between_steps is not None:
-            raise ValueError(f"train= makes a worker's whole round, but {problem.between_steps}")
+    def create(model: Model, problem: ModelContext) -> TorchNetwork:
+        if train is not None and problem.no_round_reason is not None:
+            raise ValueError(f"train= makes a worker's whole round, but {problem.no_round_reason}")
         if not (has_own_loss or problem.has_batches):
-            return _with_axes(make, problem, device, changing)
-        module, warnings = _made(make, problem)
+            return _network_with_image_axes(make, problem, device, changing)
+        module, warnings = _create_module(make, problem)
         network = with_batches(module, problem)
         network.warnings += warnings
         if state == "auto" and not model.has_shared_state and (buffers := network.learnt_buffers()):
             raise ValueError(
-                f"training changes the buffers {listed(buffers, 3)}, which this strategy or codec does not keep: give "
+                f"training changes the buffers {format_names(buffers, 3)}, which this strategy or codec does not keep: give "
                 "from_torch state='shared' to send them anyway, or state='recomputed' if training does not read them"
             )
         return network
 
-    def prepare(model: Model, problem: Problem) -> Model:
-        return prepared(model, problem, partial(create, model), _fitted, optimizer)
+    def prepare(model: Model, problem: ModelContext) -> Model:
+        return prepare_model(model, problem, partial(create, model), _choose_loss, optimizer)
 
-    model = unprepared(prepare, predict, cast(StateKept, state) if isinstance(state, str) else "shared")
-    facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=_of_optimizer(train, optimizer))
+    model = unprepared(prepare, predict, cast(StateMode, state) if isinstance(state, str) else "shared")
+    facts = replace(model.facts, has_own_loss=has_own_loss, of_optimizer=_used_optimizer_keys(train, optimizer))
     return replace(model, facts=facts, is_correct=None if has_own_loss else model.is_correct)
 
 
-def _of_optimizer(train: Train | None, optimizer: MakeOptimizer | None) -> tuple[str, ...] | None:
+def _used_optimizer_keys(train: TrainFn | None, optimizer: MakeOptimizer | None) -> tuple[str, ...] | None:
     """Return the keys of the scenario's `optimizer` that the user's code uses; None without such code."""
     if train is not None:
         return "learning_rate", "schedule"
     if optimizer is not None:
-        return ("learning_rate", "clip_norm") if num_required(optimizer) == 2 else ("clip_norm",)
+        return ("learning_rate", "clip_norm") if num_required_args(optimizer) == 2 else ("clip_norm",)
     return None
 
 
@@ -126,7 +128,9 @@ def _check_functions(train: Any, evaluate: Any, optimizer: Any, count: Any) -> N
         "optimizer": (optimizer, (1, 2), f"the module, such as {example}"),
     }
     for key, (function, counts, arguments) in expected.items():
-        if function is not None and (isinstance(function, type) or not any(takes(function, num) for num in counts)):
+        if function is not None and (
+            isinstance(function, type) or not any(accepts_num_args(function, num) for num in counts)
+        ):
             got = getattr(function, "__name__", None) or f"a {type(function).__name__}"
             raise ValueError(f"from_torch: {key}: expected a function of {arguments}; got {got}")
     if train is not None and optimizer is not None:
@@ -149,19 +153,21 @@ def _check_loss(loss: Any, goals: Mapping[str, str], evaluate: Any) -> None:
             raise ValueError(f"from_torch: goals: {name}: expected 'min' or 'max'; got {goal!r}")
 
 
-def _with_axes(make: Callable[..., Any], problem: Problem, device: Any, changing: Sequence[str]) -> Network:
+def _network_with_image_axes(
+    make: Callable[..., Any], problem: ModelContext, device: Any, changing: Sequence[str]
+) -> TorchNetwork:
     """Return the network of a module that gets numpy's images as they are, unless it needs their channels moved."""
 
-    def network_of(problem: Problem) -> Network:
-        module, warnings = _made(make, problem)
-        network = Network(module, problem, device, changing)
+    def network_of(problem: ModelContext) -> TorchNetwork:
+        module, warnings = _create_module(make, problem)
+        network = TorchNetwork(module, problem, device, changing)
         network.warnings += warnings
         return network
 
     if problem.reader is None or not problem.reader.keeps_axes:
         return network_of(problem)
     first, _, last = problem.inputs.shape[1:]
-    if num_required(make) == 2 and last <= 4 < first:  # such a module would adapt to the wrong axes
+    if num_required_args(make) == 2 and last <= 4 < first:  # such a module would adapt to the wrong axes
         network = network_of(problem)
     else:
         before = torch.get_rng_state()
@@ -177,24 +183,24 @@ def _with_axes(make: Callable[..., Any], problem: Problem, device: Any, changing
     return network
 
 
-def _made(make: Callable[..., Any], problem: Problem) -> tuple[Any, list[str]]:
+def _create_module(make: Callable[..., Any], problem: ModelContext) -> tuple[Any, list[str]]:
     """Return a new or copied module; if it cannot be copied, the original with a warning."""
-    shape, num = problem.inputs.shape[1:], num_required(make)
+    shape, num = problem.inputs.shape[1:], num_required_args(make)
     shape = (*(shape[2:] or (1,)), *shape[:2]) if problem.has_images else shape
     if num > 2 or (problem.has_batches and num > bool(problem.num_outputs)):
         raise ValueError(
             f"from_torch: its function needs {num} argument(s) that this data does not give; use lambda: Net(10)"
         )
     created: set[int] = set()
-    with torch.nn.modules.module.register_module_parameter_registration_hook(lambda *told: created.add(id(told[2]))):
+    with torch.nn.modules.module.register_module_parameter_registration_hook(lambda *args: created.add(id(args[2]))):
         module = make(*(shape, problem.num_outputs)[2 - num :])
     if not isinstance(module, torch.nn.Module):
         raise ValueError(f"from_torch: expected a torch.nn.Module from its function; got a {type(module).__name__}")
-    if all(id(each) in created for each in module.parameters()):
+    if all(id(param) in created for param in module.parameters()):
         return module, []
     with contextlib.suppress(Exception):  # whatever cannot be copied
         if not _has_closures(module):
-            return _copied(module), []
+            return _copy_module(module), []
     return module, ["the module cannot be copied, so `trainable`, `lora` and exports change it; create a new module"]
 
 
@@ -206,15 +212,15 @@ def _has_closures(module: Any) -> bool:
     )
 
 
-def _copied(module: Any) -> Any:
+def _copy_module(module: Any) -> Any:
     """Return a copy whose parameters share their memory with the original; a network never writes to it."""
     kind = torch.nn.Parameter
-    known = {id(each): kind(each.data, each.requires_grad) for each in module.parameters() if type(each) is kind}
-    results = (each for layer in module.modules() for each in vars(layer).values() if isinstance(each, torch.Tensor))
-    return copy.deepcopy(module, known | {id(each): each.detach() for each in results if not each.is_leaf})
+    memo = {id(param): kind(param.data, param.requires_grad) for param in module.parameters() if type(param) is kind}
+    tensors = (value for layer in module.modules() for value in vars(layer).values() if isinstance(value, torch.Tensor))
+    return copy.deepcopy(module, memo | {id(tensor): tensor.detach() for tensor in tensors if not tensor.is_leaf})
 
 
-def _fitted(model: Model, network: Network) -> Model:
+def _choose_loss(model: Model, network: TorchNetwork) -> Model:
     """Return the model with the loss that a module's outputs call for, and warn if its samples affect each other."""
     problem = network.problem
     if model.facts.is_language and _mixes_samples(network):
@@ -232,9 +238,9 @@ def _fitted(model: Model, network: Network) -> Model:
     return model
 
 
-def _mixes_samples(network: Network) -> bool:
+def _mixes_samples(network: TorchNetwork) -> bool:
     def outputs(ids: list[int]) -> Any:
-        with computing(0, network.device), torch.no_grad():
+        with torch_scope(0, network.device), torch.no_grad():
             return network.outputs(to_tensor(network.problem.inputs[ids]), is_training=False)[1]
 
     return not torch.allclose(outputs([0, 1]), outputs([1, 1]), rtol=1e-3, atol=1e-5, equal_nan=True)

@@ -14,18 +14,18 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.base.tensors import to_numpy
 from psgdsim.models import weights
-from psgdsim.models.base import STATE, Problem
+from psgdsim.models.base import STATE_KEY, ModelContext
 from psgdsim.models.pytorch import devices, masks
-from psgdsim.models.pytorch.changes import Watch, changed_in_training
-from psgdsim.models.pytorch.tensors import Tensor, Tensors, channels_first, like, to_tensor, torch
-from psgdsim.models.pytorch.worker import Round
-from psgdsim.models.tuning import Lora, Tuning, dotted, listed, matching
+from psgdsim.models.pytorch.changes import MutationWatcher, changed_in_training
+from psgdsim.models.pytorch.tensors import Tensor, Tensors, cast_like, channels_first, to_tensor, torch
+from psgdsim.models.pytorch.worker import RoundFn
+from psgdsim.models.tuning import Lora, Tuning, dotted_name, format_names, match_patterns
 
 _RANDOM_FACTORS: Final = (".lora_a", ".lora_A.weight", ".lora_embedding_B")
 """The factor of an adapter that starts at random; for an embedding, peft calls it B."""
 
 
-class Network:
+class TorchNetwork:
     """A module and its arrays by name. Use it within `computing`.
 
     Args:
@@ -35,23 +35,23 @@ class Network:
         changing: patterns of further buffers and frozen parameters that training changes.
 
     Attributes:
-        asked_device: the argument `device`; a model that is only checked is on the CPU instead.
+        requested_device: the argument `device`; a model that is only checked is on the CPU instead.
         parameters: all parameters, adapters included; a tied one has the first of its names.
         state: the buffers and frozen parameters that training changes, such as running means, by their names among a
             model's parameters.
         output_shape: the shape of one sample's outputs.
-        loss_of: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
+        loss_fn: `(outputs, targets) -> mean loss`, if PyTorch computes the loss.
         notes: notes for the user, one line each.
         warnings: the signs that the module is not computed as meant.
-        round: the user's code for a worker's local steps, if they are one call.
-        held_back: within `holding`, the module's own data of the tensors that it replaces.
-        not_repeatable: the message for the user if two equal calls differ.
+        round_fn: the user's code for a worker's local steps, if they are one call.
+        original_data: within `use_tensors`, the module's own data of the tensors that it replaces.
+        not_repeatable_message: the message for the user if two equal calls differ.
         must_repeat: whether that is an error.
-        classes: as in `Prepared`.
+        classes: as in `PreparedModelInfo`.
         formats_with_units: likewise.
     """
 
-    not_repeatable = (
+    not_repeatable_message = (
         "two calls with the same parameters, samples and seed differ, so the run cannot be repeated and uses one "
         "core. Keep state in buffers, and draw from the global generators of torch, numpy or random"
     )
@@ -59,38 +59,38 @@ class Network:
     classes: tuple[str, ...] = ()
     formats_with_units: tuple[str, ...] = ()
 
-    def __init__(self, module: Any, problem: Problem, device: Any = None, changing: Sequence[str] = ()) -> None:
-        self.asked_device = device
-        self.device = devices.choose(device, module)
+    def __init__(self, module: Any, problem: ModelContext, device: Any = None, changing: Sequence[str] = ()) -> None:
+        self.requested_device = device
+        self.device = devices.choose_device(device, module)
         self.module, self.problem = module.to(self.device), problem
         module.zero_grad()
         self.notes: list[str] = []
         self.warnings: list[str] = []
-        self.loss_of: Any = None
-        self.round: Round | None = None
-        self.held_back: Tensors = {}
+        self.loss_fn: Any = None
+        self.round_fn: RoundFn | None = None
+        self.original_data: Tensors = {}
         self._mode: bool | None = None
         self.output_shape: tuple[int, ...] = ()
-        self._dtype = next((each.dtype for each in module.parameters() if each.is_floating_point()), torch.float32)
-        self.examine()  # first of all, because lazy modules get their parameters in their first call
+        self._dtype = next((param.dtype for param in module.parameters() if param.is_floating_point()), torch.float32)
+        self.inspect_outputs()  # first of all, because lazy modules get their parameters in their first call
         self.parameters: Tensors = dict(module.named_parameters())
         first = {id(parameter): name for name, parameter in self.parameters.items()}
-        self._tied = {name: first[id(each)] for name, each in module.named_parameters(remove_duplicate=False)}
+        self._tied = {name: first[id(param)] for name, param in module.named_parameters(remove_duplicate=False)}
         # Adapters rename what they wrap, so owners are looked up before any is added.
         self._owners = {
             name: self._owner(name) for name in (*self._tied, *dict(module.named_buffers(remove_duplicate=False)))
         }
-        self._saved = [name for name in module.state_dict() if name in self._owners]
+        self._state_dict_names = [name for name in module.state_dict() if name in self._owners]
         changed = changed_in_training(module, lambda: self.probe(is_training=True))
-        changed += matching("state", changing, [*self.parameters, *dict(module.named_buffers())])
-        self.state = [f"{STATE}/{name}" for name in dict.fromkeys(changed)]
+        changed += match_patterns("state", changing, [*self.parameters, *dict(module.named_buffers())])
+        self.state = [f"{STATE_KEY}/{name}" for name in dict.fromkeys(changed)]
         self._adapters: list[tuple[Tensor, Any]] = []
         self._adapted_matrices: list[tuple[Any, str]] = []
         self.loaded: list[str] = []
 
     # --- what subclasses change -------------------------------------------------------------------------------
 
-    def examine(self) -> None:
+    def inspect_outputs(self) -> None:
         """Run the module once to find the shape of its outputs."""
         with torch.no_grad():
             self.output_shape = tuple(self.probe(is_training=False).shape[1:])
@@ -106,17 +106,19 @@ class Network:
             drawn = self.problem.reader.read(to_numpy(ids))
             inputs, targets = (to_tensor(b) if a is None else a for a, b in zip((inputs, targets), drawn, strict=True))
         if not self.problem.has_masks:
-            return self.with_own_terms(self.loss_of(self.outputs(inputs, is_training=True), targets.to(self.device)))
-        counts = targets >= 0
-        logits = masks.counted_logits(self, inputs, counts, is_training=True)
-        loss = self.with_own_terms(self.loss_of(logits, targets[counts].to(self.device)))
-        return masks.with_weight(loss, len(logits) / (len(targets) * self.problem.answer_length))
+            return self.add_auxiliary_loss(
+                self.loss_fn(self.outputs(inputs, is_training=True), targets.to(self.device))
+            )
+        mask = targets >= 0
+        logits = masks.masked_logits(self, inputs, mask, is_training=True)
+        loss = self.add_auxiliary_loss(self.loss_fn(logits, targets[mask].to(self.device)))
+        return masks.scale_gradient(loss, len(logits) / (len(targets) * self.problem.answer_length))
 
-    def with_own_terms(self, loss: Tensor) -> Tensor:
+    def add_auxiliary_loss(self, loss: Tensor) -> Tensor:
         """Add the terms that the module itself has computed in its last forward pass."""
         return loss
 
-    def batch_of(self, ids: np.ndarray) -> Any:
+    def round_batch(self, ids: np.ndarray) -> Any:
         """Return the batch that `round_fn` gets for the training samples `ids`."""
         return ids
 
@@ -132,10 +134,10 @@ class Network:
         kinds = torch.nn.Linear, torch.nn.MultiheadAttention
         linear = [name for name in matrices if isinstance(self._owners[name][0], kinds)]
         added: Tensors = {}
-        for name in dict.fromkeys(map(self._tied.get, lora.chosen(matrices, linear))):
+        for name in dict.fromkeys(map(self._tied.get, lora.select_targets(matrices, linear))):
             weight = self.parameters[str(name)]
             adapter = _adapter_class()(weight, lora).to(self.device)
-            for owner, attribute in {self._owners[each] for each, first in self._tied.items() if first == name}:
+            for owner, attribute in {self._owners[alias] for alias, first in self._tied.items() if first == name}:
                 torch.nn.utils.parametrize.register_parametrization(owner, attribute, adapter)
                 self._adapted_matrices.append((owner, attribute))
             self._adapters.append((weight, adapter))
@@ -151,13 +153,13 @@ class Network:
             torch.nn.utils.parametrize.remove_parametrizations(owner, attribute, leave_parametrized=False)
         self._adapters, self._adapted_matrices = [], []
 
-    def optional(self) -> list[str]:
+    def optional_weights(self) -> list[str]:
         """Return the parameters that a `weights` file need not have."""
         return []
 
     def translate(self, arrays: dict[str, Any], _shapes: weights.Shapes, _folder: Path) -> dict[str, Any]:
         """Rename the arrays of a `state_dict` or of a run to those of this network."""
-        names = {dotted(name): name.partition("/")[2] for name in self.state} | self._tied
+        names = {dotted_name(name): name.partition("/")[2] for name in self.state} | self._tied
         for name, first in self._tied.items():
             if name != first and {name, first} <= arrays.keys() and not np.array_equal(arrays[name], arrays[first]):
                 raise ValueError(f"expected {name} to equal {first}, to which the model ties it")
@@ -171,9 +173,9 @@ class Network:
 
     def tune(self, tuning: Tuning) -> None:
         """Apply a scenario's keys; without them, `requires_grad` says what is trained."""
-        named = [self._tied[name] for name in matching("trainable", tuning.trainable or (), self._tied)]
+        named = [self._tied[name] for name in match_patterns("trainable", tuning.trainable or (), self._tied)]
         if tuning.weights == weights.ZEROS:
-            self.assign({name: np.zeros(each.shape, np.float32) for name, each in self.parameters.items()})
+            self.assign({name: np.zeros(param.shape, np.float32) for name, param in self.parameters.items()})
         adapters = {} if tuning.lora is None else self.add_adapters(tuning.lora)
         self.parameters |= adapters
         if tuning.freezes:
@@ -183,22 +185,24 @@ class Network:
         self.state = [name for name in self.state if name.partition("/")[2] not in self.trained]
         if tuning.weights not in (None, weights.ZEROS):
             frozen = self.parameters.keys() - self.trained  # a module may have loaded them itself
-            self._load(tuning, [*named, *adapters, *frozen, *self.optional()])
+            self._load_weights(tuning, [*named, *adapters, *frozen, *self.optional_weights()])
 
-    def _load(self, tuning: Tuning, optional: list[str]) -> None:
+    def _load_weights(self, tuning: Tuning, optional: list[str]) -> None:
         buffers = [
-            name for name in (*self._saved, *(name.partition("/")[2] for name in self.state)) if name not in self._tied
+            name
+            for name in (*self._state_dict_names, *(name.partition("/")[2] for name in self.state))
+            if name not in self._tied
         ]
         shapes = {name: tuple(self.tensor(name).shape) for name in (*self.parameters, *buffers)}
         arrays, notes = weights.load(
             str(tuning.weights), shapes, [*optional, *buffers], self.translate, tuning.inherited
         )
-        bases = set(self._tied.values()) - arrays.keys() - self.trained.keys() - set(self.optional())
+        bases = set(self._tied.values()) - arrays.keys() - self.trained.keys() - set(self.optional_weights())
         if bases and any(".lora_" in name for name in arrays):
             self.warnings.append(
                 Diagnostic(
                     "weights-mismatch",
-                    f"weights: {tuning.weights} has adapters without the frozen {listed(sorted(bases), 3)}; unless the "
+                    f"weights: {tuning.weights} has adapters without the frozen {format_names(sorted(bases), 3)}; unless the "
                     "module loads these itself, give the folder of the run",
                 )
             )
@@ -209,7 +213,7 @@ class Network:
         """Replace parameters and buffers permanently."""
         for name, array in arrays.items():
             tensor = self.tensor(name)
-            tensor.data = like(to_tensor(array), tensor)
+            tensor.data = cast_like(to_tensor(array), tensor)
         self.loaded += arrays
 
     @functools.cached_property
@@ -219,25 +223,25 @@ class Network:
 
     def tensor(self, name: str) -> Tensor:
         """Return a parameter or a buffer; a module may have replaced a buffer since the last call."""
-        name = name.removeprefix(f"{STATE}/")
+        name = name.removeprefix(f"{STATE_KEY}/")
         name = self._tied.get(name, name)
         return self.parameters[name] if name in self.parameters else getattr(*self._owners[name])
 
     @functools.cached_property
     def constants(self) -> list[str]:
         """The frozen parameters and the saved buffers that training does not change."""
-        names = (*self.parameters, *(name for name in self._saved if name not in self._tied))
+        names = (*self.parameters, *(name for name in self._state_dict_names if name not in self._tied))
         changing = {id(self.tensor(name)) for name in (*self.trained, *self.state)}
         return [name for name in names if id(self.tensor(name)) not in changing]
 
-    def frozen(self) -> dict[str, Any]:
+    def frozen_arrays(self) -> dict[str, Any]:
         """Return the arrays that training does not change."""
         tensors = {name: self.tensor(name) for name in self.constants}
-        return {name: to_numpy(each) for name, each in tensors.items() if each.layout == torch.strided}
+        return {name: to_numpy(tensor) for name, tensor in tensors.items() if tensor.layout == torch.strided}
 
     def _save_state_dict(self, path: Path) -> None:
         self.merge_adapters()
-        weights.save(path, {name: to_numpy(self.tensor(name).to_dense()) for name in self._saved})
+        weights.save(path, {name: to_numpy(self.tensor(name).to_dense()) for name in self._state_dict_names})
 
     def _owner(self, name: str) -> tuple[Any, str]:
         path, _, attribute = name.rpartition(".")
@@ -251,15 +255,15 @@ class Network:
             self._mode = is_training
             self.module.train(is_training)
 
-    def converted(self, tensor: Tensor) -> Tensor:
+    def convert_batch(self, tensor: Tensor) -> Tensor:
         """Return a copy of a batch on the module's device: floats in its precision, integers as int64."""
         return tensor.to(self.device, self._dtype if tensor.is_floating_point() else torch.int64, copy=True)
 
     def outputs(self, inputs: Tensor, *, is_training: bool) -> Tensor:
         """Return the outputs for a batch in psgdsim's layout."""
         self.set_mode(is_training=is_training)
-        found = self.forward(self.converted(inputs))
-        outputs = getattr(found, "logits", found)
+        result = self.forward(self.convert_batch(inputs))
+        outputs = getattr(result, "logits", result)
         if not isinstance(outputs, torch.Tensor) or outputs.shape[:1] != inputs.shape[:1]:
             got = (
                 f"shape {tuple(outputs.shape)}" if isinstance(outputs, torch.Tensor) else f"a {type(outputs).__name__}"
@@ -280,31 +284,31 @@ class Network:
             for parameter in self.trained.values():
                 parameter.grad = None
 
-    def rows_of(self, ids: np.ndarray) -> tuple[Any, Any]:
+    def read_rows(self, ids: np.ndarray) -> tuple[Any, Any]:
         """Return the inputs and targets of the training samples `ids`; None if `loss` draws them anew."""
         if self.problem.reader is not None and not self.problem.has_batches:
             return None, None
         inputs, targets = (to_tensor(rows[ids]) for rows in self.problem.train_rows)
         return inputs, targets.float() if targets.dtype == torch.float64 else targets  # jax has no float64
 
-    def loss_at(self, ids: np.ndarray) -> Tensor:
+    def loss_on_samples(self, ids: np.ndarray) -> Tensor:
         """Return the mean training loss of the training samples `ids`."""
-        return self.loss(*self.rows_of(ids), torch.from_numpy(ids))
+        return self.loss(*self.read_rows(ids), torch.from_numpy(ids))
 
     def learnt_buffers(self) -> list[str]:
         """Return the state that training itself may read: all but the running means of a normalisation."""
         means = ("running_mean", "running_var", "num_batches_tracked")
-        return [name.removeprefix(f"{STATE}/") for name in self.state if not name.endswith(means)]
+        return [name.removeprefix(f"{STATE_KEY}/") for name in self.state if not name.endswith(means)]
 
     def current_state(self) -> Tensors:
         """Return the buffers that training changes."""
         return {name: self.tensor(name).detach() for name in self.state}
 
     @contextlib.contextmanager
-    def unchanged(self, *, may_train: bool = False) -> Iterator[None]:
+    def forbid_mutation(self, *, may_train: bool = False) -> Iterator[None]:
         """Refuse a change to a tensor that nothing would carry to the next step, or that the next worker would see."""
         names = [*self.constants, *(() if may_train else self.trained)]
-        watch = Watch(lambda: {name: self.tensor(name) for name in names}, counts_writes=not may_train)
+        watch = MutationWatcher(lambda: {name: self.tensor(name) for name in names}, counts_writes=not may_train)
         yield
         name = watch.first_changed()
         if name in self.trained:
@@ -320,21 +324,21 @@ class Network:
             )
 
     @contextlib.contextmanager
-    def holding(self, arrays: Tensors, *, is_changed: bool = False) -> Iterator[None]:
+    def use_tensors(self, arrays: Tensors, *, is_changed: bool = False) -> Iterator[None]:
         """Swap `arrays` into the module within a block; other trained and state tensors get temporary copies.
 
         Swapping the memory of a parameter keeps ties, hooks and recomputed activations working. With `may_mutate`, the
         parameters in `arrays` are copied too.
         """
-        own = self.held_back = {name: self.tensor(name).data for name in (*self.trained, *self.state)}
+        originals = self.original_data = {name: self.tensor(name).data for name in (*self.trained, *self.state)}
         try:
-            for name, data in own.items():
-                given = like(arrays.get(name, data), data)
+            for name, data in originals.items():
+                value = cast_like(arrays.get(name, data), data)
                 is_shared = name in arrays and name in self.trained and not is_changed
-                self.tensor(name).data = given if is_shared else given.clone()
+                self.tensor(name).data = value if is_shared else value.clone()
             yield
         finally:
-            for name, data in own.items():
+            for name, data in originals.items():
                 self.tensor(name).data = data
 
 

@@ -8,15 +8,15 @@ from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import shown
-from psgdsim.base.signatures import num_required
+from psgdsim.base.errors import format_value
+from psgdsim.base.signatures import num_required_args
 from psgdsim.base.state.serialiser import UnsavableValueError
-from psgdsim.base.state.snapshots import Snapshots
+from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.base.types import Array
-from psgdsim.models.base import Turn
-from psgdsim.models.pytorch.network import Network
+from psgdsim.models.base import RoundContext
+from psgdsim.models.pytorch.network import TorchNetwork
 from psgdsim.models.pytorch.tensors import Tensor, torch
-from psgdsim.models.pytorch.worker import Batches, Round, Worker
+from psgdsim.models.pytorch.worker import Batches, RoundFn, Worker
 
 MakeOptimizer = Callable[..., Any]
 """`(module)` or `(module, learning_rate)` -> an optimizer, or a tuple of optimizers and their schedulers."""
@@ -24,16 +24,16 @@ MakeOptimizer = Callable[..., Any]
 _STATE_DICTS: Final = ("optimizer", "scheduler")
 
 
-class Steppers(NamedTuple):
+class UserOptimizers(NamedTuple):
     """The optimizers and schedulers that a `MakeOptimizer` returns."""
 
     optimizers: list[Any]
     schedulers: list[Any]
 
-    def pair(self) -> tuple[Any, Any]:
+    def single_pair(self) -> tuple[Any, Any]:
         """Return the only optimizer, and its scheduler or None; raise `ValueError` if there are more."""
         if len(self.optimizers) > 1 or len(self.schedulers) > 1:
-            got = ", ".join(type(each).__name__ for each in (*self.optimizers, *self.schedulers))
+            got = ", ".join(type(stepper).__name__ for stepper in (*self.optimizers, *self.schedulers))
             raise ValueError(f"expected one optimizer and at most one scheduler; got {got}")
         return self.optimizers[0], next(iter(self.schedulers), None)
 
@@ -46,7 +46,7 @@ class Steppers(NamedTuple):
             optimizer.step()
         return loss
 
-    def advance(self, num_steps: int) -> None:
+    def step_schedulers(self, num_steps: int) -> None:
         """Step the schedulers."""
         for _ in range(num_steps if self.schedulers else 0):
             for scheduler in self.schedulers:
@@ -55,43 +55,43 @@ class Steppers(NamedTuple):
 
 @functools.lru_cache(maxsize=16)
 def _needs_closure(step: Callable[..., Any]) -> bool:
-    return num_required(step) > 1
+    return num_required_args(step) > 1
 
 
-def made(make: MakeOptimizer, module: Any, learning_rate: float) -> Steppers:
+def create_optimizers(make: MakeOptimizer, module: Any, learning_rate: float) -> UserOptimizers:
     """Return new optimizers for a module, and their schedulers.
 
     Raises:
         ValueError: the function returns something else.
     """
-    found = make(module, learning_rate) if num_required(make) == 2 else make(module)
-    given = [each for each in (found if isinstance(found, tuple | list) else [found]) if each is not None]
-    optimizers = [each for each in given if hasattr(each, "param_groups")]
-    if not optimizers or not all(map(_can_step, given)):
-        odd = next((each for each in given if not _can_step(each)), found)
+    result = make(module, learning_rate) if num_required_args(make) == 2 else make(module)
+    steppers = [item for item in (result if isinstance(result, tuple | list) else [result]) if item is not None]
+    optimizers = [item for item in steppers if hasattr(item, "param_groups")]
+    if not optimizers or not all(map(_can_step, steppers)):
+        invalid = next((item for item in steppers if not _can_step(item)), result)
         raise ValueError(
             "optimizer: expected it to return an optimizer, or one flat tuple of optimizers and schedulers, all of "
-            f"which step after each batch; got {shown(odd)}{'' if odd is found else ' in it'}"
+            f"which step after each batch; got {format_value(invalid)}{'' if invalid is result else ' in it'}"
         )
-    own = {id(each) for each in module.parameters()}
-    held = (each for optimizer in optimizers for group in optimizer.param_groups for each in group["params"])
-    if any(id(each) not in own and each.requires_grad for each in held):
+    param_ids = {id(param) for param in module.parameters()}
+    optimized = (param for optimizer in optimizers for group in optimizer.param_groups for param in group["params"])
+    if any(id(param) not in param_ids and param.requires_grad for param in optimized):
         raise ValueError("optimizer: expected only parameters of the module that the function is given; got others")
-    if any(isinstance(each, torch.optim.lr_scheduler.ReduceLROnPlateau) for each in given):
+    if any(isinstance(item, torch.optim.lr_scheduler.ReduceLROnPlateau) for item in steppers):
         raise ValueError("optimizer: expected a scheduler that follows the step; got ReduceLROnPlateau. Use train=")
-    return Steppers(optimizers, [each for each in given if not hasattr(each, "param_groups")])
+    return UserOptimizers(optimizers, [item for item in steppers if not hasattr(item, "param_groups")])
 
 
 def _can_step(value: Any) -> bool:
     return callable(getattr(value, "step", None)) and hasattr(value, "__dict__") and not isinstance(value, type)
 
 
-def round_with(make: MakeOptimizer, network: Network) -> Round:
+def make_optimizer_round(make: MakeOptimizer, network: TorchNetwork) -> RoundFn:
     """Return the round that takes one step per batch; the network's batches must be sample ids."""
 
-    def train(batches: Batches, worker: Worker, turn: Turn) -> dict[str, Any]:
-        steppers = made(make, network.module, worker.learning_rate)
-        attributes = None if turn.is_fresh else _Attributes(steppers, network.module)
+    def train(batches: Batches, worker: Worker, turn: RoundContext) -> dict[str, Any]:
+        steppers = create_optimizers(make, network.module, worker.learning_rate)
+        attributes = None if turn.is_fresh else _OptimizerAttributes(steppers, network.module)
         if attributes is not None and "attributes" in worker.state:
             attributes.restore(worker.state["attributes"])
         elif worker.state:  # a checkpoint may have the `state_dict` of an optimizer and of its scheduler instead
@@ -99,11 +99,11 @@ def round_with(make: MakeOptimizer, network: Network) -> Round:
                 stepper.load_state_dict(worker.state[name])
         else:
             with warnings.catch_warnings(action="ignore"):  # PyTorch warns that the optimizer has not stepped yet
-                steppers.advance(turn.step)
+                steppers.step_schedulers(turn.step)
         total = 0.0
         for ids in batches:
             loss = steppers.step(functools.partial(_backward, network, ids, turn.clip_norm))
-            steppers.advance(0 if turn.is_fresh else 1)
+            steppers.step_schedulers(0 if turn.is_fresh else 1)
             total += loss.detach() * len(ids)
         if attributes is not None:
             worker.state = {"attributes": attributes.take()}
@@ -112,31 +112,31 @@ def round_with(make: MakeOptimizer, network: Network) -> Round:
     return train
 
 
-def _backward(network: Network, ids: Any, clip_norm: float | None) -> Tensor:
+def _backward(network: TorchNetwork, ids: Any, clip_norm: float | None) -> Tensor:
     network.module.zero_grad()
-    loss = network.loss_at(ids)
+    loss = network.loss_on_samples(ids)
     loss.backward()
     if clip_norm is not None:
         torch.nn.utils.clip_grad_norm_(network.module.parameters(), clip_norm)
     return loss
 
 
-class _Attributes:
+class _OptimizerAttributes:
     """All attributes of new optimizers and schedulers; a `state_dict` often lacks some, such as Lookahead's weights.
 
     The objects themselves stay, because hooks and wrappers refer to them.
     """
 
-    def __init__(self, steppers: Steppers, module: Any) -> None:
-        owners = [*_owners([*steppers.optimizers, *steppers.schedulers], set())]
-        self._live = {f"{type(each).__name__}[{place}]": vars(each) for place, each in enumerate(owners)}
+    def __init__(self, steppers: UserOptimizers, module: Any) -> None:
+        owners = [*_find_steppers([*steppers.optimizers, *steppers.schedulers], set())]
+        self._live = {f"{type(owner).__name__}[{i}]": vars(owner) for i, owner in enumerate(owners)}
         self._root = SimpleNamespace(**self._live)
         shared = [*owners, *module.modules(), *module.parameters(), *module.buffers()]
-        self._snapshots = _explained(Snapshots, self._root, shared)
+        self._snapshots = _explain_save_errors(ObjectSnapshotter, self._root, shared)
 
     def take(self) -> Array:
         """Return the attributes as bytes."""
-        return _explained(self._snapshots.take)
+        return _explain_save_errors(self._snapshots.take)
 
     def restore(self, snapshot: Array) -> None:
         """Set the attributes to a result of `take`."""
@@ -147,18 +147,18 @@ class _Attributes:
         vars(self._root).update(self._live)
 
 
-def _owners(values: list[Any], seen: set[int]) -> Iterator[Any]:
+def _find_steppers(values: list[Any], seen: set[int]) -> Iterator[Any]:
     """Yield the objects with a method `step` among `values`, and any such objects that they wrap."""
     for value in values:
         if isinstance(value, list | tuple | dict):
-            yield from _owners([*(value.values() if isinstance(value, dict) else value)], seen)
+            yield from _find_steppers([*(value.values() if isinstance(value, dict) else value)], seen)
         elif _can_step(value) and id(value) not in seen and not isinstance(value, torch.nn.Module):
             seen.add(id(value))
             yield value
-            yield from _owners([*vars(value).values()], seen)
+            yield from _find_steppers([*vars(value).values()], seen)
 
 
-def _explained(function: Callable[..., Any], *arguments: Any) -> Any:
+def _explain_save_errors(function: Callable[..., Any], *arguments: Any) -> Any:
     try:
         return function(*arguments)
     except UnsavableValueError as error:

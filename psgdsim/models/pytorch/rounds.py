@@ -13,69 +13,69 @@ from psgdsim.base import rng
 from psgdsim.base.lazy import np
 from psgdsim.base.tensors import to_numpy
 from psgdsim.base.types import Params
-from psgdsim.models.base import OwnRound, Report, Turn
-from psgdsim.models.host import Call, Host, read_only
+from psgdsim.models.base import RoundContext, RoundReport, UserRound
+from psgdsim.models.host import HostCall, HostExecutor, read_only
 from psgdsim.models.pytorch import worker_state
-from psgdsim.models.pytorch.network import Network
-from psgdsim.models.pytorch.tensors import Tensors, like, number_of, torch
-from psgdsim.models.pytorch.worker import Batches, Worker, frozen_copy, lent
+from psgdsim.models.pytorch.network import TorchNetwork
+from psgdsim.models.pytorch.tensors import Tensors, cast_like, to_scalar_tensor, torch
+from psgdsim.models.pytorch.worker import Batches, Worker, frozen_copy, lend_module
 
 ROUND: Final = "round"
-"""The function of the `Call`."""
+"""The function of the `HostCall`."""
 
 
 # --- where PyTorch computes ---------------------------------------------------------------------------------------
 
 
-def turn_of(encoded: np.ndarray) -> Turn:
+def decode_round_context(encoded: np.ndarray) -> RoundContext:
     """Decode the `RoundContext` in the input `.turn` of a call."""
-    return msgspec.msgpack.decode(encoded.tobytes(), type=Turn)
+    return msgspec.msgpack.decode(encoded.tobytes(), type=RoundContext)
 
 
-def make_round(network: Network, given: Tensors) -> dict[str, Any]:
+def run_round(network: TorchNetwork, tensors: Tensors) -> dict[str, Any]:
     """Train the network's module in place, and return the outputs of the call."""
-    turn = turn_of(to_numpy(given[".turn"]))
-    ids = np.split(to_numpy(given[".ids"]), to_numpy(given[".ends"])[:-1])
-    batches = Batches(ids, network.batch_of, turn.num_samples)
-    state = worker_state.unpacked(to_numpy(given[".state"]), network.device)
-    worker = Worker(turn, state, functools.partial(_received, network, given, network.held_back))
-    assert network.round is not None
-    with lent(network.module):
-        values = _values(network.round(batches, worker, turn))
+    turn = decode_round_context(to_numpy(tensors[".turn"]))
+    ids = np.split(to_numpy(tensors[".ids"]), to_numpy(tensors[".ends"])[:-1])
+    batches = Batches(ids, network.round_batch, turn.num_samples)
+    state = worker_state.unpacked(to_numpy(tensors[".state"]), network.device)
+    worker = Worker(turn, state, functools.partial(_start_module_copy, network, tensors, network.original_data))
+    assert network.round_fn is not None
+    with lend_module(network.module):
+        values = _to_metrics(network.round_fn(batches, worker, turn))
         packed = worker_state.packed(worker.state)  # it may refer to gradients, which are dropped afterwards
-    runs = [(rows, len([*alike])) for rows, alike in itertools.groupby(batches.taken)]
-    report = np.frombuffer(msgspec.msgpack.encode(Report(runs, values)), np.uint8)
+    runs = [(rows, len([*group])) for rows, group in itertools.groupby(batches.taken)]
+    report = np.frombuffer(msgspec.msgpack.encode(RoundReport(runs, values)), np.uint8)
     return network.trained | network.current_state() | {".state": packed, ".report": report}
 
 
-def _received(network: Network, given: Tensors, initial: Tensors) -> Any:
+def _start_module_copy(network: TorchNetwork, tensors: Tensors, initial: Tensors) -> Any:
     """Return a frozen copy of the module with the call's `tensors`; missing ones come from `initial`."""
-    before = {id(network.tensor(name)): like(given.get(name, data), data) for name, data in initial.items()}
+    before = {id(network.tensor(name)): cast_like(tensors.get(name, data), data) for name, data in initial.items()}
     return frozen_copy(network.module, before)
 
 
-def _values(found: Any) -> dict[str, float]:
-    """Return the result of a `Train` as named numbers."""
-    if found is None:
+def _to_metrics(result: Any) -> dict[str, float]:
+    """Return the result of a `TrainFn` as named numbers."""
+    if result is None:
         return {}
-    is_state_dict = isinstance(found, Mapping) and any("." in str(name) for name in found)
-    if is_state_dict or isinstance(found, tuple | list | torch.nn.Module):
-        got = "state_dict" if is_state_dict else type(found).__name__
+    is_state_dict = isinstance(result, Mapping) and any("." in str(name) for name in result)
+    if is_state_dict or isinstance(result, tuple | list | torch.nn.Module):
+        got = "state_dict" if is_state_dict else type(result).__name__
         raise ValueError(
             f"train: expected it to return a dict of numbers, the loss, or None; got a {got}. "
             "psgdsim takes the new parameters from the module that it was given"
         )
-    named = found if isinstance(found, Mapping) else {"loss": found}
-    return {name: float(number_of("train", name, value).detach()) for name, value in named.items()}
+    named = result if isinstance(result, Mapping) else {"loss": result}
+    return {name: float(to_scalar_tensor("train", name, value).detach()) for name, value in named.items()}
 
 
 # --- where the strategy runs --------------------------------------------------------------------------------------
 
 
-def own_round_of(network: Network, host: Host, *, is_optimizer: bool) -> OwnRound:
+def make_user_round(network: TorchNetwork, host: HostExecutor, *, is_optimizer: bool) -> UserRound:
     """Return the rounds of a network, which need no jax program."""
 
-    def call(params: Params, state: Any, batches: Sequence[np.ndarray], turn: Turn) -> Call:
+    def call(params: Params, state: Any, batches: Sequence[np.ndarray], turn: RoundContext) -> HostCall:
         seed = rng.derive(network.problem.seed, "round", turn.rank, turn.serial) % 2**31
         inputs = {
             ".ids": np.concatenate(batches),
@@ -84,14 +84,14 @@ def own_round_of(network: Network, host: Host, *, is_optimizer: bool) -> OwnRoun
             ".turn": np.frombuffer(msgspec.msgpack.encode(turn), np.uint8),
             ".seed": seed,
         }
-        arrays = {name: read_only(each) for name, each in (params | inputs).items()}
+        arrays = {name: read_only(array) for name, array in (params | inputs).items()}
         outputs = {name: np.empty_like(arrays[name]) for name in params}
-        return Call(ROUND, arrays, outputs | {".state": None, ".report": None}, turn.rank)
+        return HostCall(ROUND, arrays, outputs | {".state": None, ".report": None}, turn.rank)
 
     def end(*arguments: Any) -> tuple[Params, Any, Any]:
-        found = host.end(call(*arguments))
-        params = {name: read_only(array) for name, array in found.items()}
+        result = host.end(call(*arguments))
+        params = {name: read_only(array) for name, array in result.items()}
         state, report = params.pop(".state"), params.pop(".report")
         return params, state, report
 
-    return OwnRound(lambda *arguments: host.begin(call(*arguments)), end, is_optimizer)
+    return UserRound(lambda *arguments: host.begin(call(*arguments)), end, is_optimizer)

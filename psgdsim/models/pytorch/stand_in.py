@@ -14,23 +14,23 @@ from psgdsim.models.host import only_checking
 from psgdsim.models.pytorch import devices
 from psgdsim.models.pytorch.tensors import torch
 
-_ABOUT_A_GPU: Final = re.compile(r"cuda|gpu|nvidia|triton", re.IGNORECASE)
+_GPU_ERROR: Final = re.compile(r"cuda|gpu|nvidia|triton", re.IGNORECASE)
 
 
-def on_cpu_if_possible(build: Callable[[], Model]) -> Model:
+def build_on_cpu_if_possible(build: Callable[[], Model]) -> Model:
     """Build a model on the CPU; if that fails, as with kernels that only a GPU has, on this machine's accelerator.
 
     Raises:
         ValueError: the model fails on both, or there is no accelerator.
     """
     try:
-        with redirected():
+        with redirect_to_cpu():
             return build()
     except ValueError as error:
         reason = str(error)
         with only_checking(is_on=False):
             has_accelerator = devices.accelerator() is not None
-        if not has_accelerator and _ABOUT_A_GPU.search(reason):
+        if not has_accelerator and _GPU_ERROR.search(reason):
             advice = "this process checks the model on the CPU; if the model cannot run there, start it beside a GPU"
             raise ValueError(f"{reason}; {advice}") from error.__cause__
         if not has_accelerator:
@@ -41,12 +41,12 @@ def on_cpu_if_possible(build: Callable[[], Model]) -> Model:
     return replace(model, setup=replace(model.setup, warnings=(*model.setup.warnings, warning)))
 
 
-def redirected() -> AbstractContextManager[Any]:
+def redirect_to_cpu() -> AbstractContextManager[Any]:
     """Within a block of this thread, keep on the CPU each tensor that is meant for an accelerator."""
     return _mode_class()()  # type: ignore[no-any-return]
 
 
-def _replaced(device: Any) -> Any:
+def _redirect_device(device: Any) -> Any:
     """Return the CPU for an argument that names an accelerator, and any other argument as it is."""
     if type(device) is int:
         return "cpu"
@@ -65,10 +65,10 @@ def _mode_class() -> Any:
             if function in copies:
                 return args[0]
             if function in moves:
-                args = [_replaced(each) for each in args]
+                args = [_redirect_device(arg) for arg in args]
             keywords = dict(kwargs or {})
             if "device" in keywords:
-                keywords["device"] = _replaced(keywords["device"])
+                keywords["device"] = _redirect_device(keywords["device"])
             keywords.pop("pin_memory", None)
             return function(*args, **keywords)
 

@@ -6,7 +6,7 @@ import re
 from types import SimpleNamespace
 from typing import Any, Final
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import LazyModule, np
 
 torch: Any = LazyModule("torch")
@@ -27,23 +27,25 @@ def to_tensor(array: Any) -> Tensor:
     return torch.tensor(array.astype(np.float32) if array.dtype.kind == "V" else array)
 
 
-def view_of(array: Any) -> Tensor:
+def tensor_view(array: Any) -> Tensor:
     """Return a tensor in the memory of an array; a tensor is returned as it is."""
     if not isinstance(array, np.ndarray):
         return array
     if array.dtype.kind == "V":
-        return view_of(array.view(np.int16)).view(torch.bfloat16)
+        return tensor_view(array.view(np.int16)).view(torch.bfloat16)
     if not array.flags.writeable:  # PyTorch has no read-only tensors, and warns
-        told = array.__array_interface__
-        array = np.asarray(SimpleNamespace(__array_interface__=told | {"data": (told["data"][0], False)}, base=array))
+        interface = array.__array_interface__
+        array = np.asarray(
+            SimpleNamespace(__array_interface__=interface | {"data": (interface["data"][0], False)}, base=array)
+        )
     return torch.from_numpy(array)
 
 
-def input_of(array: Any) -> Tensor:
+def to_input_tensor(array: Any) -> Tensor:
     """Return an input of a `Call` as a tensor for a module."""
-    tensor = view_of(array)
-    is_ours = isinstance(array, np.ndarray) and array.flags.writeable
-    is_shared = (is_ours or array.nbytes >= SHARED_NBYTES) and tensor.data_ptr() % ALIGNMENT == 0
+    tensor = tensor_view(array)
+    is_writable = isinstance(array, np.ndarray) and array.flags.writeable
+    is_shared = (is_writable or array.nbytes >= SHARED_NBYTES) and tensor.data_ptr() % ALIGNMENT == 0
     return tensor if is_shared else tensor.clone()
 
 
@@ -54,13 +56,13 @@ def channels_first(images: Tensor) -> Tensor:
     return moved.clone(memory_format=torch.contiguous_format)
 
 
-def like(tensor: Tensor, other: Tensor) -> Tensor:
+def cast_like(tensor: Tensor, other: Tensor) -> Tensor:
     """Cast to the device and dtype of `other`; round for integers, as a mean of equal counters can fall short."""
     is_rounded = tensor.is_floating_point() and not other.is_floating_point()
     return (tensor.round() if is_rounded else tensor).to(other.device, other.dtype)
 
 
-def number_of(function: str, name: Any, value: Any) -> Tensor:
+def to_scalar_tensor(function: str, name: Any, value: Any) -> Tensor:
     """Return a named number that a user's function has returned, as a tensor without axes.
 
     Raises:
@@ -71,6 +73,6 @@ def number_of(function: str, name: Any, value: Any) -> Tensor:
     if isinstance(value, int | float | np.number | np.ndarray):
         value = torch.tensor(np.asarray(value, float))
     if not isinstance(value, torch.Tensor) or value.numel() != 1:
-        got = f"shape {tuple(value.shape)}; take its mean" if isinstance(value, torch.Tensor) else shown(value)
+        got = f"shape {tuple(value.shape)}; take its mean" if isinstance(value, torch.Tensor) else format_value(value)
         raise ValueError(f"{function}: expected one number for {name!r}; got {got}")
     return value.reshape(())

@@ -9,15 +9,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
 from psgdsim.base.lazy import np
-from psgdsim.models.base import Turn
+from psgdsim.models.base import RoundContext
 from psgdsim.models.pytorch.tensors import Tensor, torch
 
-_ONLY_A_LENGTH: Final = "batches.dataset has only a length: iterate over batches, or index your own list by worker.rank"
+_LENGTH_ONLY_MESSAGE: Final = (
+    "batches.dataset has only a length: iterate over batches, or index your own list by worker.rank"
+)
 
-_EXHAUSTED: Final = "next() has found no further batch: a pass over `batches` has only len(batches) of them"
+_EXHAUSTED_MESSAGE: Final = "next() has found no further batch: a pass over `batches` has only len(batches) of them"
 
 
-class Samples:
+class LengthOnlyDataset:
     """Stands for a `Dataset` of which only the length is known."""
 
     def __init__(self, num: int) -> None:
@@ -27,10 +29,10 @@ class Samples:
         return self._num
 
     def __getitem__(self, index: Any) -> NoReturn:
-        raise TypeError(_ONLY_A_LENGTH)
+        raise TypeError(_LENGTH_ONLY_MESSAGE)
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(_ONLY_A_LENGTH)
+        raise AttributeError(_LENGTH_ONLY_MESSAGE)
 
 
 class Batches:
@@ -47,7 +49,7 @@ class Batches:
 
     def __init__(self, ids: Sequence[np.ndarray], read: Callable[[np.ndarray], Any], num_samples: int = 0) -> None:
         self._ids, self._read = ids, read
-        self.dataset = Samples(num_samples or len(np.unique(np.concatenate(ids))))
+        self.dataset = LengthOnlyDataset(num_samples or len(np.unique(np.concatenate(ids))))
         self.batch_size = len(ids[0])
         self.taken: list[int] = []
 
@@ -77,7 +79,7 @@ class Worker:
 
     __slots__ = ("_received", "learning_rate", "num_samples", "rank", "round", "state", "total_samples", "world_size")
 
-    def __init__(self, turn: Turn, state: dict[Any, Any], received: Callable[[], Any]) -> None:
+    def __init__(self, turn: RoundContext, state: dict[Any, Any], received: Callable[[], Any]) -> None:
         self.rank, self.world_size = turn.rank, turn.world_size
         self.round = turn.round
         self.learning_rate = turn.learning_rate
@@ -96,32 +98,32 @@ class Worker:
         return self._received()
 
 
-Train = Callable[[Any, Batches, Worker], Any]
+TrainFn = Callable[[Any, Batches, Worker], Any]
 """`(module, batches, worker)` -> a dict of numbers, the loss, or None."""
 
-Round = Callable[[Batches, Worker, Turn], Any]
-"""A `Train` for the module of a network."""
+RoundFn = Callable[[Batches, Worker, RoundContext], Any]
+"""A `TrainFn` for the module of a network."""
 
 
 def frozen_copy(module: Any, contents: Mapping[int, Tensor]) -> Any:
     """Return a frozen copy of a module in eval mode; `contents` replaces the data of tensors by `id`."""
     copies = {key: data.clone() for key, data in contents.items()}
-    for each in module.parameters():
-        copies[id(each)] = torch.nn.Parameter(copies.get(id(each), each.data), requires_grad=False)
-    results = (each for layer in module.modules() for each in vars(layer).values() if torch.is_tensor(each))
-    copies |= {id(each): each.detach() for each in results if not each.is_leaf}
+    for param in module.parameters():
+        copies[id(param)] = torch.nn.Parameter(copies.get(id(param), param.data), requires_grad=False)
+    tensors = (value for layer in module.modules() for value in vars(layer).values() if torch.is_tensor(value))
+    copies |= {id(tensor): tensor.detach() for tensor in tensors if not tensor.is_leaf}
     return copy.deepcopy(module, copies).eval()
 
 
 @contextlib.contextmanager
-def lent(module: Any, *, is_training: bool = True) -> Iterator[None]:
+def lend_module(module: Any, *, is_training: bool = True) -> Iterator[None]:
     """Lend a module to a user's function; its flags and gradients must not reach the next worker.
 
     Raises:
         ValueError: the function has replaced a parameter, or asked for too many batches.
     """
     parameters = dict(module.named_parameters())
-    flags = [each.requires_grad for each in parameters.values()]
+    flags = [param.requires_grad for param in parameters.values()]
     module.train(is_training)
     try:
         with torch.enable_grad():
@@ -129,7 +131,7 @@ def lent(module: Any, *, is_training: bool = True) -> Iterator[None]:
     except (StopIteration, RuntimeError) as error:
         if not isinstance(error.__cause__ or error, StopIteration):
             raise
-        raise ValueError(_EXHAUSTED).with_traceback(error.__traceback__) from None
+        raise ValueError(_EXHAUSTED_MESSAGE).with_traceback(error.__traceback__) from None
     finally:
         module.train(is_training)
         for parameter, flag in zip(parameters.values(), flags, strict=True):

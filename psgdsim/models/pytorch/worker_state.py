@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.state.serialiser import TreeWriter, filled
+from psgdsim.base.state.serialiser import TreeWriter, from_outline
 from psgdsim.models.pytorch.tensors import torch
 
 
@@ -21,7 +21,7 @@ def packed(state: Any) -> np.ndarray:
         ValueError: it has a value that cannot be saved.
     """
     if not isinstance(state, dict):
-        raise ValueError(f"worker.state: expected a dict; got {shown(state)}")
+        raise ValueError(f"worker.state: expected a dict; got {format_value(state)}")
     if not state:
         return np.zeros(0, np.uint8)
     writer = _WorkerStateWriter()
@@ -34,7 +34,7 @@ def unpacked(data: np.ndarray, device: Any = "cpu") -> dict[Any, Any]:
     if not len(data):
         return {}
     plain, arrays = msgspec.msgpack.decode(np.ascontiguousarray(data).data)
-    state: dict[Any, Any] = filled(plain, [_restored(device, *each) for each in arrays])
+    state: dict[Any, Any] = from_outline(plain, [_restored(device, *each) for each in arrays])
     return state
 
 

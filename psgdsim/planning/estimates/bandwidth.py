@@ -7,10 +7,10 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from psgdsim.report.fidelity.job import unknowns
-from psgdsim.report.fidelity.job.unknowns import Unknown
+from psgdsim.report.fidelity.job.unknowns import FitParameter
 from psgdsim.scenario import Scenario
 
-GOAL: Final = 0.9
+TARGET_UTILISATION: Final = 0.9
 
 UNLIMITED: Final = 1e15
 """A bandwidth that limits nothing [bit/s]."""
@@ -19,21 +19,21 @@ TOLERANCE: Final = 0.02
 MAX_TRIES: Final = 12
 
 
-class Need(NamedTuple):
+class RequiredBandwidth(NamedTuple):
     """The bandwidth [bit/s] for the target utilisation (0: any); if unreachable, the highest utilisation."""
 
     bandwidth: float | None = None
     max_utilisation: float | None = None
 
 
-class _Point(NamedTuple):
+class _SecantPoint(NamedTuple):
     """The time of a bit [s], and by how much a step is then too long, in units of its compute time."""
 
-    pace: float
+    bit_time: float
     excess: float
 
 
-def slowest_links(scenario: Scenario) -> Unknown | None:
+def slowest_links(scenario: Scenario) -> FitParameter | None:
     """Return the setting of the topology that has its lowest bandwidth; the values of a matrix keep their ratios."""
     links = unknowns.bandwidth(scenario)
     if links is None:
@@ -42,48 +42,50 @@ def slowest_links(scenario: Scenario) -> Unknown | None:
     return replace(links, keys={key: ratio for key, ratio in links.keys.items() if key.split(".")[:2] == setting})
 
 
-def needed(utilisation_at: Callable[[float], float], bandwidth: float, utilisation: float) -> Need:
+def required_bandwidth(
+    utilisation_at: Callable[[float], float], bandwidth: float, utilisation: float
+) -> RequiredBandwidth:
     """Find the bandwidth for the target utilisation, given the utilisation at one bandwidth [bit/s].
 
     A step's time is convex and piecewise linear in the time of a bit, so secants from the slow side need few runs.
 
     Example:
-        >>> round(needed(lambda rate: 1 / (1 + 1e9 / rate), 1e9, 0.5).bandwidth / 1e9, 3)
+        >>> round(required_bandwidth(lambda rate: 1 / (1 + 1e9 / rate), 1e9, 0.5).bandwidth / 1e9, 3)
         9.0
     """
 
-    def at(pace: float) -> _Point:
-        return _Point(pace, 1 / utilisation_at(1 / pace) - 1 / GOAL)
+    def evaluate(bit_time: float) -> _SecantPoint:
+        return _SecantPoint(bit_time, 1 / utilisation_at(1 / bit_time) - 1 / TARGET_UTILISATION)
 
-    slow = _Point(1 / bandwidth, 1 / utilisation - 1 / GOAL)
-    fast = slow if slow.excess <= 0 else at(1 / UNLIMITED)
+    slow = _SecantPoint(1 / bandwidth, 1 / utilisation - 1 / TARGET_UTILISATION)
+    fast = slow if slow.excess <= 0 else evaluate(1 / UNLIMITED)
     if fast.excess > 0:
-        return Need(max_utilisation=1 / (fast.excess + 1 / GOAL))
+        return RequiredBandwidth(max_utilisation=1 / (fast.excess + 1 / TARGET_UTILISATION))
     while slow.excess <= 0:
-        if slow.pace >= 1:
-            return Need(0.0)
+        if slow.bit_time >= 1:
+            return RequiredBandwidth(0.0)
         fast = slow
-        slow = at(20 * fast.pace)
-    return Need(1 / _root(at, fast, slow))
+        slow = evaluate(20 * fast.bit_time)
+    return RequiredBandwidth(1 / _find_root(evaluate, fast, slow))
 
 
-def _root(at: Callable[[float], _Point], fast: _Point, slow: _Point) -> float:
-    slower = at(2 * slow.pace)
+def _find_root(evaluate: Callable[[float], _SecantPoint], fast: _SecantPoint, slow: _SecantPoint) -> float:
+    slower = evaluate(2 * slow.bit_time)
     for _ in range(MAX_TRIES):
-        low = _crossing(fast, slow)  # by convexity, the root lies between these two
-        high = _crossing(slow, slower) if slower.excess > slow.excess else low
+        low = _secant_root(fast, slow)  # by convexity, the root lies between these two
+        high = _secant_root(slow, slower) if slower.excess > slow.excess else low
         if abs(high - low) <= TOLERANCE * low:
             return high
-        new = at(high if fast.pace < high < slow.pace else (fast.pace + slow.pace) / 2)
+        new = evaluate(high if fast.bit_time < high < slow.bit_time else (fast.bit_time + slow.bit_time) / 2)
         if abs(new.excess) < 1e-4:
-            return new.pace
+            return new.bit_time
         if new.excess > 0:
             slower = slow
             slow = new
         else:
             fast = new
-    return _crossing(fast, slow)
+    return _secant_root(fast, slow)
 
 
-def _crossing(first: _Point, second: _Point) -> float:
-    return first.pace - first.excess * (second.pace - first.pace) / (second.excess - first.excess)
+def _secant_root(first: _SecantPoint, second: _SecantPoint) -> float:
+    return first.bit_time - first.excess * (second.bit_time - first.bit_time) / (second.excess - first.excess)

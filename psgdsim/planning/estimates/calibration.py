@@ -10,23 +10,23 @@ from typing import Any
 from psgdsim import scenario
 from psgdsim.base.units import TIME
 from psgdsim.planning.estimates.arguments import option
-from psgdsim.planning.estimates.job import Job
-from psgdsim.planning.estimates.methods import OWN, Method
+from psgdsim.planning.estimates.job import EstimateJob
+from psgdsim.planning.estimates.methods import USER_METHOD, EstimateMethod
 from psgdsim.report.fidelity.job import StepFit, fit_steps
 from psgdsim.report.fidelity.job.steps import Steps, read_steps
 from psgdsim.scenario.yaml.writer import write_flow
 
 
-def calibrated(job: Job, method: Method, steps: Steps) -> Job:
+def calibrate_job(job: EstimateJob, method: EstimateMethod, steps: Steps) -> EstimateJob:
     """Return the job with fitted settings. Steps within one site say nothing of the links between sites."""
-    keys = _as_by_default(method).keys(job)
+    keys = _with_library_defaults(method).keys(job)
     cluster = job.cluster
     times, converted = read_steps(steps, scenario.read(keys))
-    rows = {workers: statistics.median(each) for workers, each in times.items()}
+    rows = {workers: statistics.median(seconds) for workers, seconds in times.items()}
     if cluster is not None and cluster.sites > 1 and max(rows) <= cluster.gpus:
         site = {key: cluster.one_site().keys()[key] for key in ("topology", "network")}
         fit = fit_steps(keys | site, rows)
-        fitted = _in_each_site(job, fit.settings)
+        fitted = _as_site_settings(job, fit.settings)
         remark = " All rows are within one site, so the links between sites are as stated."
     else:
         fit = fit_steps(keys, rows)
@@ -37,15 +37,15 @@ def calibrated(job: Job, method: Method, steps: Steps) -> Job:
     }
     if "strategy" in fitted:
         fitted["strategy"] = {**job.keys["strategy"], "round_time": fitted["strategy"]["round_time"]}
-    if any(len(each) > 1 for each in times.values()):
+    if any(len(seconds) > 1 for seconds in times.values()):
         remark += " Rows with equal workers count by their median."
-    stated["fit"] = " ".join([*converted, _described(fit, method) + remark])
+    stated["fit"] = " ".join([*converted, _describe_fit(fit, method) + remark])
     return replace(job, keys={**job.keys, **fitted}, assumptions={**job.assumptions, **stated})
 
 
-def _as_by_default(method: Method) -> Method:
+def _with_library_defaults(method: EstimateMethod) -> EstimateMethod:
     """Return a method with NCCL's ring and DDP's own buckets, as a measured job has them."""
-    if method.name == OWN:
+    if method.name == USER_METHOD:
         return method
     strategy = dict(method.strategy)
     if strategy.pop("group_size", None):
@@ -55,7 +55,7 @@ def _as_by_default(method: Method) -> Method:
     return method._replace(strategy=strategy)
 
 
-def _in_each_site(job: Job, settings: Mapping[str, Any]) -> dict[str, Any]:
+def _as_site_settings(job: EstimateJob, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Apply the settings fitted for a star topology to the local links of the job's sites."""
     if (star := settings.get("topology")) is None:
         return dict(settings)
@@ -63,7 +63,7 @@ def _in_each_site(job: Job, settings: Mapping[str, Any]) -> dict[str, Any]:
     return {**settings, "topology": job.keys["topology"] | local}
 
 
-def _described(fit: StepFit, method: Method) -> str:
+def _describe_fit(fit: StepFit, method: EstimateMethod) -> str:
     worst = max(abs(row.error) for row in fit.rows)
     line = f"The measured steps are taken to be those of {method.name} ({option('measured_with')}), with this batch. "
     line += f"The fit is within {100 * worst:.1f} % of them"

@@ -12,30 +12,38 @@ from psgdsim import scenario
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
 from psgdsim.base.log import log_progress
 from psgdsim.planning.arguments import read_over
-from psgdsim.planning.axis import Axis
+from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure, files, notes
-from psgdsim.planning.estimates.arguments import option, read_tokens, refused
+from psgdsim.planning.estimates.arguments import argument_error, option, read_tokens
 from psgdsim.planning.estimates.bandwidth import slowest_links
-from psgdsim.planning.estimates.calibration import calibrated
+from psgdsim.planning.estimates.calibration import calibrate_job
 from psgdsim.planning.estimates.cluster import ClusterOptions, read_cluster
-from psgdsim.planning.estimates.job import Job, WorkOptions, is_scenario, job_of_options, job_of_scenario
-from psgdsim.planning.estimates.methods import OWN, Method, Shortlist, changed, chosen, compute_seconds, slug_of
-from psgdsim.planning.estimates.models import subject_of
+from psgdsim.planning.estimates.job import EstimateJob, WorkOptions, is_scenario, job_from_options, job_from_scenario
+from psgdsim.planning.estimates.methods import (
+    USER_METHOD,
+    EstimateMethod,
+    MethodShortlist,
+    compute_seconds,
+    find_method,
+    override_method,
+    slug_of,
+)
+from psgdsim.planning.estimates.models import read_model
 from psgdsim.planning.estimates.result import Estimate
-from psgdsim.planning.estimates.rows import Row, fits, row_of, with_break_even
+from psgdsim.planning.estimates.rows import EstimateRow, compute_row, fits_in_memory, with_break_even
 from psgdsim.report.fidelity.job.steps import Steps
 from psgdsim.runs.console import console
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.load import Source
-from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.diagnostics import override_label
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of, section_of
-from psgdsim.sim.garbage import rare_collections
+from psgdsim.sim.garbage import reduced_gc
 
 Over = str | Sequence[str] | Mapping[str, str | Sequence[Any]]
 
 
-@holding_code
+@pins_digests
 def estimate(
     model: Source | float,
     *,
@@ -109,102 +117,116 @@ def estimate(
     work = WorkOptions(context, batch_size, global_batch_size, accumulation, mfu)
     length = read_tokens(tokens)
     names = [methods] if isinstance(methods, str) else list(methods)
-    of_job, of_methods = _divided(assignments_of(overrides), names)
+    job_changes, method_changes = _split_overrides(assignments_of(overrides), names)
     if measured_with is not None and steps is None:
-        raise refused("measured_with", f"expected {option('steps')} beside it")
-    with console(quiet=quiet, announce=announce, progress=progress), rare_collections(0):
-        job = _job(model, machines, work, of_job)
+        raise argument_error("measured_with", f"expected {option('steps')} beside it")
+    with console(quiet=quiet, announce=announce, progress=progress), reduced_gc(0):
+        job = _build_job(model, machines, work, job_changes)
         if steps is not None:
-            job = _calibrated(job, steps, measured_with, island, period)
-        experiment = _plain(job)
-        _check(job, experiment, length)
-        axis = _axis(job, experiment, over)
-        shortlist = Shortlist(job, experiment, island, period)
-        rows, left_out = _rows(job, _wanted(job, shortlist, names, of_methods), length, axis, out)
+            job = _calibrate(job, steps, measured_with, island, period)
+        experiment = _all_reduce_experiment(job)
+        _check_job(job, experiment, length)
+        axis = _read_axis(job, experiment, over)
+        shortlist = MethodShortlist(job, experiment, island, period)
+        rows, left_out = _compute_rows(job, _select_methods(job, shortlist, names, method_changes), length, axis, out)
     folder = rows[0].scenario.parent
     if axis.key:
         figure.save(job.title, rows, axis, folder)
-    said = [*notes.omissions(left_out), *notes.notes(job, experiment, rows, axis)]
+    remarks = [*notes.omissions(left_out), *notes.notes(job, experiment, rows, axis)]
     assumed = {
         **job.assumptions,
-        **notes.of_work(job, experiment),
+        **notes.work_assumptions(job, experiment),
         **shortlist.assumptions([row.method for row in rows]),
     }
-    if of_methods:
-        assumed["changed"] = "; ".join(of_methods)
-    return Estimate(job.title, rows, said, assumed, folder, axis)
+    if method_changes:
+        assumed["changed"] = "; ".join(method_changes)
+    return Estimate(job.title, rows, remarks, assumed, folder, axis)
 
 
-def _divided(overrides: Sequence[str], names: Sequence[str]) -> tuple[list[str], list[str]]:
+def _split_overrides(overrides: Sequence[str], names: Sequence[str]) -> tuple[list[str], list[str]]:
     """Split the overrides into changes of the job and changes of the named methods."""
-    are_usual = bool(names) and slug_of(OWN) not in map(slug_of, map(str, names))
-    of_methods = [each for each in overrides if are_usual and section_of(each) in ("strategy", "codec")]
-    return [each for each in overrides if each not in of_methods], of_methods
+    are_usual = bool(names) and slug_of(USER_METHOD) not in map(slug_of, map(str, names))
+    method_changes = [change for change in overrides if are_usual and section_of(change) in ("strategy", "codec")]
+    return [change for change in overrides if change not in method_changes], method_changes
 
 
-def _job(model: Source | float, machines: ClusterOptions, work: WorkOptions, overrides: Sequence[str]) -> Job:
+def _build_job(
+    model: Source | float, machines: ClusterOptions, work: WorkOptions, overrides: Sequence[str]
+) -> EstimateJob:
     if not is_scenario(model):
         cluster = read_cluster(machines)
-        return job_of_options(subject_of(model), cluster, work, overrides)
+        return job_from_options(read_model(model), cluster, work, overrides)
     for name, value in (machines._asdict() | work._asdict()).items():
         if value is not None:
-            raise refused(name, f"expected none beside a scenario; change its keys with {option('overrides')}")
-    return job_of_scenario(cast(Source, model), overrides)
+            raise argument_error(name, f"expected none beside a scenario; change its keys with {option('overrides')}")
+    return job_from_scenario(cast(Source, model), overrides)
 
 
-def _plain(job: Job) -> Experiment:
+def _all_reduce_experiment(job: EstimateJob) -> Experiment:
     """Return the job with plain all-reduce, whose sizes and times decide the settings of the methods."""
     strategy = {"kind": "all_reduce", "accumulation": job.accumulation}
-    return build(scenario.read(Method("plain", strategy).keys(job)), time.perf_counter)
+    return build(scenario.read(EstimateMethod("plain", strategy).keys(job)), time.perf_counter)
 
 
-def _calibrated(job: Job, steps: Steps, name: str | None, island: int | None, period: int | None) -> Job:
+def _calibrate(job: EstimateJob, steps: Steps, name: str | None, island: int | None, period: int | None) -> EstimateJob:
     log_progress("fitting the measured steps")
-    experiment = _plain(job)
-    usual = "FSDP" if fits(experiment, experiment.memory.total) is False else "DDP"
-    methods = Shortlist(job, experiment, island, period).methods()
-    return calibrated(job, chosen(methods, name or (OWN if job.has_own_method else usual), "measured_with"), steps)
+    experiment = _all_reduce_experiment(job)
+    usual = "FSDP" if fits_in_memory(experiment, experiment.memory.total) is False else "DDP"
+    methods = MethodShortlist(job, experiment, island, period).methods()
+    return calibrate_job(
+        job, find_method(methods, name or (USER_METHOD if job.has_own_method else usual), "measured_with"), steps
+    )
 
 
-def _check(job: Job, experiment: Experiment, tokens: int | None) -> None:
+def _check_job(job: EstimateJob, experiment: Experiment, tokens: int | None) -> None:
     if not compute_seconds(experiment) > 0:
         raise ScenarioError("compute: expected the time of a batch, such as {kind: flops, device: h100}; got none")
     if tokens and job.tokens is None:
-        raise refused("tokens", "expected a scenario that counts tokens, with the context or tokens of compute: flops")
+        raise argument_error(
+            "tokens", "expected a scenario that counts tokens, with the context or tokens of compute: flops"
+        )
 
 
-def _axis(job: Job, experiment: Experiment, over: Over | None) -> Axis:
+def _read_axis(job: EstimateJob, experiment: Experiment, over: Over | None) -> PlanAxis:
     """Return the axis of `over`; values without a key are bandwidths of the slowest links."""
     if over is None:
-        return Axis()
+        return PlanAxis()
     if not isinstance(over, Mapping):
         links = slowest_links(experiment.scenario)
         over = {".".join(next(iter(links.keys)).split(".")[:2]) if links else "topology.bandwidth": over}
     axis = read_over(over)
     if not axis.is_timing:
-        raise refused("over", f"expected a key of the network or of compute, such as topology.latency; got {axis.key}")
+        raise argument_error(
+            "over", f"expected a key of the network or of compute, such as topology.latency; got {axis.key}"
+        )
     for value in axis.values:
         try:
-            scenario.read(Method("plain", {"kind": "all_reduce"}).keys(job), [f"{axis.key}={value}"])
+            scenario.read(EstimateMethod("plain", {"kind": "all_reduce"}).keys(job), [f"{axis.key}={value}"])
         except ScenarioError as error:
-            raise refused("over", str(error).replace(override_label(axis.key), axis.key)) from None
+            raise argument_error("over", str(error).replace(override_label(axis.key), axis.key)) from None
     return axis
 
 
-def _wanted(job: Job, shortlist: Shortlist, names: Sequence[str], overrides: Sequence[str]) -> list[Method]:
+def _select_methods(
+    job: EstimateJob, shortlist: MethodShortlist, names: Sequence[str], overrides: Sequence[str]
+) -> list[EstimateMethod]:
     methods = shortlist.methods()
-    named = [chosen(methods, name, "methods") for name in names]
+    named = [find_method(methods, name, "methods") for name in names]
     wanted = [method for method in methods if method in named] or methods
-    return wanted + [changed(method, job, overrides) for method in wanted if overrides and not method.unfit]
+    return wanted + [override_method(method, job, overrides) for method in wanted if overrides and not method.unfit]
 
 
-def _rows(
-    job: Job, methods: Sequence[Method], tokens: int | None, axis: Axis, out: str | os.PathLike[str] | None
-) -> tuple[list[Row], dict[str, str]]:
+def _compute_rows(
+    job: EstimateJob,
+    methods: Sequence[EstimateMethod],
+    tokens: int | None,
+    axis: PlanAxis,
+    out: str | os.PathLike[str] | None,
+) -> tuple[list[EstimateRow], dict[str, str]]:
     """Return the rows, and the reason for each method that has none."""
     left_out = {method.name: method.unfit for method in methods if method.unfit}
     texts = {}
-    for method in (each for each in methods if not each.unfit):
+    for method in (entry for entry in methods if not entry.unfit):
         with _noting_failure(method, left_out):
             texts[files.file_name(method)] = files.scenario_text(job, method)
     folder = files.write_folder(job, texts, out)
@@ -213,14 +235,14 @@ def _rows(
     for num, method in enumerate(valid, start=1):
         log_progress(f"timing {method.name}, {num} of {len(valid)}")
         with _noting_failure(method, left_out):
-            rows.append(row_of(job, method, folder / files.file_name(method), tokens, axis))
+            rows.append(compute_row(job, method, folder / files.file_name(method), tokens, axis))
     if not rows:
         raise ScenarioError("no method can run this job; {}: {}".format(*next(iter(left_out.items()))))
     return with_break_even(rows), left_out
 
 
 @contextmanager
-def _noting_failure(method: Method, left_out: dict[str, str]) -> Iterator[None]:
+def _noting_failure(method: EstimateMethod, left_out: dict[str, str]) -> Iterator[None]:
     try:
         yield
     except Interrupted:

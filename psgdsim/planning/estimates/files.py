@@ -9,21 +9,21 @@ from pathlib import Path
 from typing import Final
 
 from psgdsim import scenario
-from psgdsim.planning.estimates.arguments import refused
-from psgdsim.planning.estimates.job import Job
-from psgdsim.planning.estimates.methods import Method
+from psgdsim.planning.estimates.arguments import argument_error
+from psgdsim.planning.estimates.job import EstimateJob
+from psgdsim.planning.estimates.methods import EstimateMethod
 from psgdsim.runs.results import write_text
 from psgdsim.scenario.yaml.writer import write_flow
 
 ROUNDS: Final = 3
 
 
-def file_name(method: Method) -> str:
+def file_name(method: EstimateMethod) -> str:
     """Return the name of a method's scenario."""
     return f"{method.slug}.yaml"
 
 
-def scenario_text(job: Job, method: Method) -> str:
+def scenario_text(job: EstimateJob, method: EstimateMethod) -> str:
     """Return a method's scenario for a few rounds; raise `ScenarioError` if it is not valid."""
     keys = method.keys(job)
     keys["max_steps"] = ROUNDS * scenario.read(keys).strategy.build().steps.period
@@ -31,26 +31,26 @@ def scenario_text(job: Job, method: Method) -> str:
     return "\n".join([f"# Question: how long is a step of {job.title} with {method.name}?", *lines, ""])
 
 
-def write_folder(job: Job, texts: Mapping[str, str], out: str | os.PathLike[str] | None) -> Path:
+def write_folder(job: EstimateJob, texts: Mapping[str, str], out: str | os.PathLike[str] | None) -> Path:
     """Write the scenario files and return their folder, by default the first without conflicting files."""
     try:
         folder = _free_folder(job, texts) if out is None else Path(out)
-        if other := _other_file(folder, texts):
-            raise refused("out", f"{other} holds another scenario; choose another folder, or delete this one")
+        if other := _conflicting_file(folder, texts):
+            raise argument_error("out", f"{other} holds another scenario; choose another folder, or delete this one")
         folder.mkdir(parents=True, exist_ok=True)
         for name, text in texts.items():
             write_text(folder / name, text)
     except OSError as error:
-        raise refused("out", f"{error.filename}: cannot be written: {error.strerror}") from None
+        raise argument_error("out", f"{error.filename}: cannot be written: {error.strerror}") from None
     return folder
 
 
-def _free_folder(job: Job, texts: Mapping[str, str]) -> Path:
+def _free_folder(job: EstimateJob, texts: Mapping[str, str]) -> Path:
     stem = f"{job.keys['name']}-estimate"
     folders = (Path("runs", stem if num == 1 else f"{stem}-{num}") for num in itertools.count(1))
-    return next(folder for folder in folders if not _other_file(folder, texts))
+    return next(folder for folder in folders if not _conflicting_file(folder, texts))
 
 
-def _other_file(folder: Path, texts: Mapping[str, str]) -> Path | None:
+def _conflicting_file(folder: Path, texts: Mapping[str, str]) -> Path | None:
     files = {folder / name: text.encode() for name, text in texts.items()}
     return next((file for file, text in files.items() if file.exists() and file.read_bytes() != text), None)

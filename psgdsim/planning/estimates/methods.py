@@ -7,11 +7,11 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.units import SIZE
 from psgdsim.core.backward import FORWARD_SHARE
-from psgdsim.planning.estimates.arguments import option, read_whole, refused
-from psgdsim.planning.estimates.job import Job, as_written, long_latency
+from psgdsim.planning.estimates.arguments import argument_error, option, read_positive_int
+from psgdsim.planning.estimates.job import EstimateJob, long_latency, read_with_keys
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
@@ -19,23 +19,23 @@ from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.catalogue.entry import Keys, Placement
 from psgdsim.strategies.catalogue.methods import METHODS, POWER_SGD_RANK
 
-OWN: Final = "your scenario"
+USER_METHOD: Final = "your scenario"
 
 _ROWS: Final = {entry.estimate.name or entry.title: (entry, entry.estimate) for entry in METHODS if entry.estimate}
 
-EXACT: Final = [name for name, (_, settings) in _ROWS.items() if settings.is_exact]
+EXACT_METHODS: Final = [name for name, (_, settings) in _ROWS.items() if settings.is_exact]
 """The methods that compute what one large GPU would."""
 
-BUCKET: Final = 25 * 2**20
+DDP_BUCKET_NBYTES: Final = 25 * 2**20
 """The default of PyTorch's DDP [byte]."""
 
-ROOM: Final = 0.5
+MAX_MEMORY_SHARE: Final = 0.5
 """The share of a GPU's memory that a default island may fill with the model's state."""
 
 _NCCL: Final = {"channels": 2, "chunk": "1 MiB"}
 
 
-class Method(NamedTuple):
+class EstimateMethod(NamedTuple):
     """A strategy with its codec.
 
     Attributes:
@@ -52,7 +52,7 @@ class Method(NamedTuple):
         """The method's name in files and arguments."""
         return slug_of(self.name)
 
-    def keys(self, job: Job) -> dict[str, Any]:
+    def keys(self, job: EstimateJob) -> dict[str, Any]:
         """Return the method's scenario. Unless the job sets a dtype, shards use FSDP's mixed precision."""
         model = dict(job.keys["model"])
         model.setdefault("dtype", "bfloat16" if self.strategy.get("shard") else "float32")
@@ -61,17 +61,17 @@ class Method(NamedTuple):
         return {key: value for key, value in keys.items() if value not in (None, {})}
 
 
-def changed(method: Method, job: Job, overrides: Sequence[str]) -> Method:
+def override_method(method: EstimateMethod, job: EstimateJob, overrides: Sequence[str]) -> EstimateMethod:
     """Return a method with the user's changes to its strategy and its codec."""
-    _, keys = as_written(method.keys(job), overrides)
-    return _of_user(f"{method.name}, changed", keys)
+    _, keys = read_with_keys(method.keys(job), overrides)
+    return _user_method(f"{method.name}, changed", keys)
 
 
-def _of_user(name: str, keys: Mapping[str, Any]) -> Method:
+def _user_method(name: str, keys: Mapping[str, Any]) -> EstimateMethod:
     strategy: Strategy = read_spec(FAMILIES["strategies"], keys["strategy"]).build()
     is_comparable = strategy.is_lock_step and not strategy.steps.has_epochs
     unfit = None if is_comparable else "its step is not one batch of each worker; run it and compare the throughput"
-    return Method(name, keys["strategy"], keys.get("codec"), unfit)
+    return EstimateMethod(name, keys["strategy"], keys.get("codec"), unfit)
 
 
 def slug_of(name: str) -> str:
@@ -79,41 +79,43 @@ def slug_of(name: str) -> str:
     return re.sub(r"\W+", "_", name.lower())
 
 
-def chosen(methods: Sequence[Method], name: str, argument: str) -> Method:
+def find_method(methods: Sequence[EstimateMethod], name: str, argument: str) -> EstimateMethod:
     """Return the method of a name that the user gave."""
     for method in methods:
         if method.slug.replace("_", "") == slug_of(str(name)).replace("_", ""):
             return method
-    raise refused(argument, f"expected one of {', '.join(each.slug for each in methods)}; got {shown(name)}")
+    raise argument_error(
+        argument, f"expected one of {', '.join(entry.slug for entry in methods)}; got {format_value(name)}"
+    )
 
 
-class Shortlist:
+class MethodShortlist:
     """The methods for a job; `experiment` is the job with plain all-reduce, and the rest is as in `estimate`."""
 
-    def __init__(self, job: Job, experiment: Experiment, island: int | None, period: int | None) -> None:
+    def __init__(self, job: EstimateJob, experiment: Experiment, island: int | None, period: int | None) -> None:
         self._job = job
         self._experiment = experiment
         self._workers = experiment.world_size
-        self._site = job.site
-        self._island = read_whole("island", island, self._usual_island())
+        self._site = job.site_size
+        self._island = read_positive_int("island", island, self._default_island_size())
         if self._workers % self._island:
-            raise refused("island", f"expected a divisor of the number of GPUs, {self._workers}; got {island}")
-        self._period = read_whole("period", period, 0)
+            raise argument_error("island", f"expected a divisor of the number of GPUs, {self._workers}; got {island}")
+        self._period = read_positive_int("period", period, 0)
         self._bucket = SIZE.format(self._bucket_size())
 
-    def methods(self) -> list[Method]:
+    def methods(self) -> list[EstimateMethod]:
         """Return all methods, in the order of the table."""
         methods = [self._method(name) for name in _ROWS]
         if self._workers == 1:
-            methods[1:] = [each._replace(unfit="one GPU sends nothing") for each in methods[1:]]
+            methods[1:] = [entry._replace(unfit="one GPU sends nothing") for entry in methods[1:]]
         accumulation = self._job.accumulation
         if accumulation > 1:
-            methods = [each._replace(strategy={**each.strategy, "accumulation": accumulation}) for each in methods]
+            methods = [entry._replace(strategy={**entry.strategy, "accumulation": accumulation}) for entry in methods]
         if self._job.has_own_method:
-            methods.append(_of_user(OWN, self._job.keys))
+            methods.append(_user_method(USER_METHOD, self._job.keys))
         return methods
 
-    def _method(self, name: str) -> Method:
+    def _method(self, name: str) -> EstimateMethod:
         """Return a method of the catalogue, set up for the job."""
         entry, settings = _ROWS[name]
         strategy = {"kind": entry.strategy["kind"]}
@@ -129,17 +131,17 @@ class Shortlist:
         for key, value in entry.strategy.items():
             strategy.setdefault(key, value)  # an algorithm that follows the sites beats the method's own
         codec = settings.codec or entry.codec
-        return Method(name, strategy, codec, self._unfit_reason(strategy, codec))
+        return EstimateMethod(name, strategy, codec, self._unfit_reason(strategy, codec))
 
     def _placement_keys(self, placement: Placement) -> Keys:
         islands = {"shard": {"stage": 3, "group": self._island}}
         match placement:
             case "buckets" | "one bucket":
-                return self._sum(1)
+                return self._all_reduce_keys(1)
             case "shards":
                 return {"shard": {"stage": 3}, **_NCCL}
             case "islands":
-                return {**islands, **self._sum(self._island), **_NCCL}
+                return {**islands, **self._all_reduce_keys(self._island), **_NCCL}
             case "islands without sum":
                 return islands
 
@@ -150,20 +152,20 @@ class Shortlist:
             return "the model already has 16 bits"
         return None
 
-    def _sum(self, group: int) -> dict[str, Any]:
+    def _all_reduce_keys(self, group: int) -> dict[str, Any]:
         """Return the keys of a sum among groups of this size: within the sites first, or else NCCL's ring."""
         if group < self._site < self._workers and self._site % group == 0:
             return {"algorithm": "hierarchical", "group_size": self._site // group}
         return {} if self._experiment.scenario.network.has_queues else dict(_NCCL)
 
-    def _usual_island(self) -> int:
+    def _default_island_size(self) -> int:
         """Return the GPUs per island: a site, or else the fewest machines (in one machine, GPUs) with room."""
         if self._site < self._workers:
             return self._site
         per_machine = self._experiment.scenario.hosts.ranks_per_host
         unit = per_machine if per_machine < self._workers else 1
         device = self._experiment.compute.device
-        room = ROOM * (device.memory if device and device.memory else math.inf)
+        room = MAX_MEMORY_SHARE * (device.memory if device and device.memory else math.inf)
         sizes = (num for num in range(unit, self._workers, unit) if self._workers % num == 0)
         return next((num for num in sizes if self._experiment.memory.total <= num * room), self._workers)
 
@@ -174,11 +176,11 @@ class Shortlist:
         That is least for n = sqrt(B / L).
         """
         if (latency := long_latency(self._experiment.scenario)) is None:
-            return BUCKET
+            return DDP_BUCKET_NBYTES
         near = self._site if self._site < self._workers else self._experiment.scenario.hosts.ranks_per_host
         ring = 2 * max(1, self._workers // near - 1) * latency
         num = max(1.0, math.sqrt((1 - FORWARD_SHARE) * compute_seconds(self._experiment) / ring))
-        return max(BUCKET, float(f"{self._experiment.memory.gradients / num:.2g}"))
+        return max(DDP_BUCKET_NBYTES, float(f"{self._experiment.memory.gradients / num:.2g}"))
 
     def assumptions(self, names: Collection[str]) -> dict[str, str]:
         """Return the settings in words, as far as they concern the methods with these names."""
@@ -188,11 +190,11 @@ class Shortlist:
             "shards": any("shard" in strategy for strategy in strategies),
             "rounds": any("period" in strategy for strategy in strategies),
         }
-        return {topic: text for topic, text in self._settings().items() if is_used[topic]}
+        return {topic: text for topic, text in self._describe_settings().items() if is_used[topic]}
 
-    def _settings(self) -> dict[str, str]:
+    def _describe_settings(self) -> dict[str, str]:
         dtype = self._job.keys["model"].get("dtype")
-        how = "within each site first" if "algorithm" in self._sum(1) else "in a ring"
+        how = "within each site first" if "algorithm" in self._all_reduce_keys(1) else "in a ring"
         diloco, streaming, sparse = (
             self._method(name).strategy for name in ("DiLoCo", "streaming DiLoCo", "SparseLoCo")
         )

@@ -10,65 +10,67 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import ScenarioError, shown
+from psgdsim.base.errors import ScenarioError, format_value
 from psgdsim.base.layout import matrix_shape
 from psgdsim.base.lazy import jax
 from psgdsim.core.task import Task
 from psgdsim.models import hub
-from psgdsim.models.pytorch.hugging_face.outline import outline_of
+from psgdsim.models.pytorch.hugging_face.outline import read_outline
 from psgdsim.models.sized import transformer_shape
-from psgdsim.planning.estimates.arguments import as_count, count_text
+from psgdsim.planning.estimates.arguments import count_text, parse_count
 
-FEWEST: Final = 10**5
-MOST: Final = 10**13
+MIN_PARAMETERS: Final = 10**5
+MAX_PARAMETERS: Final = 10**13
 """The range of sizes; a smaller number has probably lost its unit."""
 
 
-class Subject(NamedTuple):
+class EstimateModel(NamedTuple):
     """A model's folder name, `model` section, description, and maximum sequence length if known."""
 
     name: str
     keys: dict[str, Any]
-    line: str
+    description: str
     context: int | None = None
 
 
-def subject_of(model: object) -> Subject:
+def read_model(model: object) -> EstimateModel:
     """Return the model of a size, a `config.json`, its folder or a name on the hub."""
-    size = as_count(model)
+    size = parse_count(model)
     is_name = isinstance(model, str | os.PathLike)
     if size is not None and not Path(str(model), hub.CONFIG).is_file():
-        return _of_size(size, model)
+        return _model_from_size(size, model)
     if not is_name:
-        raise ScenarioError(f"model: expected a size such as 8B, a config.json or a scenario; got {shown(model)}")
+        raise ScenarioError(
+            f"model: expected a size such as 8B, a config.json or a scenario; got {format_value(model)}"
+        )
     try:
-        return _of_config(str(model))
+        return _model_from_config(str(model))
     except ValueError as error:
         raise ScenarioError(f"model: {error}; a size such as 8B works without a file") from None
 
 
-def _of_size(parameters: int, given: object) -> Subject:
-    if not FEWEST <= parameters <= MOST:
-        raise ScenarioError(f"model: expected 100k to 10T parameters, such as 8B; got {shown(given)}")
+def _model_from_size(parameters: int, argument: object) -> EstimateModel:
+    if not MIN_PARAMETERS <= parameters <= MAX_PARAMETERS:
+        raise ScenarioError(f"model: expected 100k to 10T parameters, such as 8B; got {format_value(argument)}")
     layers, width = transformer_shape(parameters)
     line = (
         f"{parameters:,} parameters in {layers} equal matrices of width {width}. These understate PowerSGD's bytes "
         "and time; a config.json gives the real arrays."
     )
     keys = {"kind": "sized", "parameters": parameters, "layers": layers, "width": width}
-    return Subject(count_text(parameters), keys, line)
+    return EstimateModel(count_text(parameters), keys, line)
 
 
-def _of_config(name: str) -> Subject:
-    outline = outline_of(hub.config_of(name))
-    keys = _with_arrays(outline.blocks, outline.attention)
+def _model_from_config(name: str) -> EstimateModel:
+    outline = read_outline(hub.config_path(name))
+    keys = _sized_section(outline.blocks, outline.attention)
     line = f"{outline.architecture}, {keys['parameters']:,} parameters in {sum(map(len, outline.blocks)):,} arrays."
-    if outline.idle is None:
+    if outline.idle_parameters is None:
         line += " Its experts per token are unknown, so all count as active; set model.active_parameters."
-    elif outline.idle:
-        keys["active_parameters"] = keys["parameters"] - outline.idle
+    elif outline.idle_parameters:
+        keys["active_parameters"] = keys["parameters"] - outline.idle_parameters
         line += f" A token uses {count_text(keys['active_parameters'])}, but all experts are sent."
-    return Subject(_short_name(name), keys, line, outline.context)
+    return EstimateModel(_short_name(name), keys, line, outline.context)
 
 
 def _short_name(name: str) -> str:
@@ -77,7 +79,7 @@ def _short_name(name: str) -> str:
     return re.sub(r"[^A-Za-z0-9._-]+", "-", stem).strip(".-")[:48] or "model"
 
 
-def like_trained(task: Task) -> dict[str, Any]:
+def sized_model_of_task(task: Task) -> dict[str, Any]:
     """Return a `sized` model with a task's trained arrays, and the frozen values spread evenly among them."""
     leaves = [
         leaf for leaf in jax.tree.leaves(jax.eval_shape(task.model.layout.oriented, task.backward.shapes)) if leaf.size
@@ -88,10 +90,10 @@ def like_trained(task: Task) -> dict[str, Any]:
     if prepared is not None and (frozen := prepared.num_frozen // len(blocks)):
         blocks = [[*block, (frozen,)] for block in blocks]
         keys["trainable"] = ["layers.*.0"]
-    return _with_arrays(blocks, None) | keys
+    return _sized_section(blocks, None) | keys
 
 
-def _with_arrays(blocks: Sequence[Sequence[Sequence[int]]], attention: tuple[int, int] | None) -> dict[str, Any]:
+def _sized_section(blocks: Sequence[Sequence[Sequence[int]]], attention: tuple[int, int] | None) -> dict[str, Any]:
     """Return the section of a model with these shapes in each block, and this number and width of attention layers."""
     parameters = sum(math.prod(shape) for block in blocks for shape in block)
     runs = [{"shapes": [*map(list, block)], "repeat": len([*alike])} for block, alike in itertools.groupby(blocks)]

@@ -8,48 +8,48 @@ from typing import Final
 from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.system import shell
 from psgdsim.base.units import time_text
-from psgdsim.base.wording import for_caller
-from psgdsim.planning.axis import Axis
+from psgdsim.base.wording import cli_or_python
+from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure
 from psgdsim.planning.estimates.arguments import option
 from psgdsim.planning.estimates.bandwidth import slowest_links
-from psgdsim.planning.estimates.job import Job
+from psgdsim.planning.estimates.job import EstimateJob
 from psgdsim.planning.estimates.methods import compute_seconds
-from psgdsim.planning.estimates.rows import Row, baseline_of
+from psgdsim.planning.estimates.rows import EstimateRow, baseline_row
 from psgdsim.report.units import bytes_text
-from psgdsim.scenario.building.flops import TOKENS_OF_BATCH
+from psgdsim.scenario.building.flops import ASSUMED_TOKENS_NOTE
 from psgdsim.scenario.experiment import Experiment
 
-ERROR: Final = (
+EXPECTED_ERROR_NOTE: Final = (
     "Error to expect from data sheets: 8 % in the median on A100 and H100 clusters, from 39 % too fast to 77 % too "
     "slow. On ordinary cloud networks, real steps took twice as long in the median, and up to 5 times."
 )
 """From `benchmarks/estimates.py`."""
 
 
-def notes(job: Job, experiment: Experiment, rows: Sequence[Row], axis: Axis) -> Iterator[str]:
+def notes(job: EstimateJob, experiment: Experiment, rows: Sequence[EstimateRow], axis: PlanAxis) -> Iterator[str]:
     """Yield the paragraphs below the table."""
     if job.cluster and "fit" not in job.assumptions and (warning := job.cluster.warning()):
         yield Diagnostic("uncertain-time", warning)
     caution = "This predicts time, not quality: methods that send less may need more steps."
-    yield f"{caution} {_of_break_even(rows)}".strip()
-    yield f"Utilisation is the share of a step spent computing. {_of_bandwidth(experiment, rows)}".strip()
+    yield f"{caution} {_break_even_note(rows)}".strip()
+    yield f"Utilisation is the share of a step spent computing. {_bandwidth_note(experiment, rows)}".strip()
     if "fit" not in job.assumptions:
-        yield f"{ERROR} {option('steps')} calibrates with your own step times."
+        yield f"{EXPECTED_ERROR_NOTE} {option('steps')} calibrates with your own step times."
     file = min(rows, key=lambda row: row.seconds_per_step).scenario
-    command = for_caller(f"psgdsim run {shell.quote(file)}", f"psgdsim.run({str(file)!r})")
+    command = cli_or_python(f"psgdsim run {shell.quote(file)}", f"psgdsim.run({str(file)!r})")
     yield f"Each row has a scenario to edit and run: {command}"
     if axis.key:
         yield f"The plot is {file.with_name(figure.FILES[0])}"
 
 
-def _of_break_even(rows: Sequence[Row]) -> str:
-    if (baseline := baseline_of(rows)) is None:
+def _break_even_note(rows: Sequence[EstimateRow]) -> str:
+    if (baseline := baseline_row(rows)) is None:
         return ""
     return f"With a break-even of 2, a method beats {baseline.method} unless it needs twice as many steps."
 
 
-def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
+def _bandwidth_note(experiment: Experiment, rows: Sequence[EstimateRow]) -> str:
     links = slowest_links(experiment.scenario)
     is_limited = any(row.max_utilisation is not None for row in rows)
     if links is None or not (is_limited or any(row.bandwidth_for_90 is not None for row in rows)):
@@ -63,39 +63,43 @@ def _of_bandwidth(experiment: Experiment, rows: Sequence[Row]) -> str:
 def omissions(reasons: Mapping[str, str]) -> Iterator[str]:
     """Yield the methods that are left out, by their reason."""
     for reason in dict.fromkeys(reasons.values()):
-        yield f"Left out: {'; '.join(name for name, each in reasons.items() if each == reason)}: {reason}."
+        yield f"Left out: {'; '.join(name for name, other in reasons.items() if other == reason)}: {reason}."
 
 
-def of_work(job: Job, experiment: Experiment) -> dict[str, str]:
+def work_assumptions(job: EstimateJob, experiment: Experiment) -> dict[str, str]:
     """Return the assumptions about a step's batch, time and memory."""
-    return {"batch": _batch(job, experiment), "compute": _compute(job, experiment), "memory": _memory(experiment)}
+    return {
+        "batch": _describe_batch(job, experiment),
+        "compute": _describe_compute(job, experiment),
+        "memory": _describe_memory(experiment),
+    }
 
 
-def _batch(job: Job, experiment: Experiment) -> str:
+def _describe_batch(job: EstimateJob, experiment: Experiment) -> str:
     task = experiment.task
-    each = f"{task.global_rows / experiment.world_size:g}"
+    rows = f"{task.global_rows / experiment.world_size:g}"
     parts = f"in {task.accumulation} micro-batches" if task.accumulation > 1 else "at once"
     if job.tokens is None:
-        return f"{each} samples per worker, {parts}."
+        return f"{rows} samples per worker, {parts}."
     options = f" ({', '.join(map(option, ('batch_size', 'context', 'accumulation')))})" if job.cluster else ""
     return (
-        f"{job.tokens:,} tokens per step; a GPU computes {each} x {job.tokens // task.global_rows:,} {parts}{options}."
+        f"{job.tokens:,} tokens per step; a GPU computes {rows} x {job.tokens // task.global_rows:,} {parts}{options}."
     )
 
 
-def _compute(job: Job, experiment: Experiment) -> str:
+def _describe_compute(job: EstimateJob, experiment: Experiment) -> str:
     counted = next((line for line in experiment.assumptions if line.code == "assumed-compute"), None)
     if counted is None:
         line = f"A batch takes {time_text(compute_seconds(experiment))}."
     else:
-        line = f"A{counted.removeprefix('compute: a').replace(TOKENS_OF_BATCH, '')}."
+        line = f"A{counted.removeprefix('compute: a').replace(ASSUMED_TOKENS_NOTE, '')}."
     if counted and job.cluster:
         line = f"{line.removesuffix('.')} ({option('mfu')})."
     has_time = experiment.codec_device is not None or experiment.scenario.codec_rate is not None
     return f"{line} Codecs take {'' if has_time else 'no '}time. No tensor, pipeline or expert parallelism."
 
 
-def _memory(experiment: Experiment) -> str:
+def _describe_memory(experiment: Experiment) -> str:
     device = experiment.compute.device
     of_device = f"; a GPU has {bytes_text(device.memory)}" if device and device.memory else ""
     state = f"the state of {experiment.scenario.optimizer.kind} and of the method"

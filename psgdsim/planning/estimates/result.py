@@ -7,16 +7,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base.display import Block, Displayed, Table, as_text
-from psgdsim.base.errors import PsgdsimError, nearest
-from psgdsim.base.terminal import FILE, Page
-from psgdsim.base.text_tables import Styled
+from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable, as_text
+from psgdsim.base.errors import PsgdsimError, name_hint
+from psgdsim.base.terminal import FILE_LAYOUT, TextLayout
+from psgdsim.base.text_tables import StyledText
 from psgdsim.base.units import BANDWIDTH, time_text
-from psgdsim.planning.axis import Axis
+from psgdsim.planning.axis import PlanAxis
 from psgdsim.planning.estimates import figure
 from psgdsim.planning.estimates.arguments import count_text
 from psgdsim.planning.estimates.methods import slug_of
-from psgdsim.planning.estimates.rows import Row
+from psgdsim.planning.estimates.rows import EstimateRow
 from psgdsim.report.units import bytes_text, number_text
 from psgdsim.runs.results.frames import data_frame
 
@@ -24,15 +24,15 @@ if TYPE_CHECKING:
     import pandas as pd
     from matplotlib.axes import Axes
 
-NEED: Final = "90 % utilisation at"
+BANDWIDTH_COLUMN: Final = "90 % utilisation at"
 
-_OF_A_STEP: Final = ("step", "utilisation", "tokens/s", "days", "memory", "fits")
-_OF_A_CHOICE: Final = ("break-even", NEED, "library")
+_STEP_COLUMNS: Final = ("step", "utilisation", "tokens/s", "days", "memory", "fits")
+_CHOICE_COLUMNS: Final = ("break-even", BANDWIDTH_COLUMN, "library")
 """The columns of the two tables of a terminal; a notebook has room for one."""
 
 
 @dataclass(frozen=True, repr=False)
-class Estimate(Displayed):
+class Estimate(DisplayableResult):
     """The steady step of a job with each method. It prints as a table, and `estimate["DiLoCo"]` is a row.
 
     Attributes:
@@ -45,25 +45,25 @@ class Estimate(Displayed):
     """
 
     title: str
-    rows: Sequence[Row]
+    rows: Sequence[EstimateRow]
     notes: Sequence[str]
     assumptions: Mapping[str, str]
     folder: Path
-    axis: Axis
+    axis: PlanAxis
 
-    def __iter__(self) -> Iterator[Row]:
+    def __iter__(self) -> Iterator[EstimateRow]:
         return iter(self.rows)
 
     def __len__(self) -> int:
         return len(self.rows)
 
-    def __getitem__(self, method: str | int) -> Row:
+    def __getitem__(self, method: str | int) -> EstimateRow:
         if not isinstance(method, str):
             return self.rows[method]
         for row in self.rows:
             if slug_of(row.method) == slug_of(method):
                 return row
-        raise KeyError(f"no row {method!r}; {nearest(method, [row.method for row in self.rows])}")
+        raise KeyError(f"no row {method!r}; {name_hint(method, [row.method for row in self.rows])}")
 
     def to_list(self) -> list[dict[str, Any]]:
         """Return the rows as `--json` prints them."""
@@ -79,33 +79,33 @@ class Estimate(Displayed):
             raise PsgdsimError('plot: expected an estimate with a range, such as over="1 Gbit/s..1 Tbit/s"')
         return figure.draw(self.title, self.rows, self.axis, ax)
 
-    def remarks(self, page: Page = FILE) -> str:
+    def remarks(self, page: TextLayout = FILE_LAYOUT) -> str:
         """Return the text below the tables."""
-        return as_text([*self.notes, "", *self._assumed()], page)
+        return as_text([*self.notes, "", *self._assumption_blocks()], page)
 
-    def text(self, page: Page) -> str:
+    def text(self, page: TextLayout) -> str:
         """Return the estimate as text for a terminal or a file."""
-        tables = as_text([self.title, self._table(_OF_A_STEP), "", self._table(_OF_A_CHOICE)], page)
+        tables = as_text([self.title, self._table(_STEP_COLUMNS), "", self._table(_CHOICE_COLUMNS)], page)
         return f"{tables}\n\n{self.remarks(page)}"
 
-    def _blocks(self) -> list[Block]:
-        return [self.title, self._table(_OF_A_STEP + _OF_A_CHOICE), *self.notes, *self._assumed()]
+    def _blocks(self) -> list[DisplayBlock]:
+        return [self.title, self._table(_STEP_COLUMNS + _CHOICE_COLUMNS), *self.notes, *self._assumption_blocks()]
 
-    def _assumed(self) -> list[Block]:
-        return [Styled("Assumed:", "head"), Table((), list(self.assumptions.items()))]
+    def _assumption_blocks(self) -> list[DisplayBlock]:
+        return [StyledText("Assumed:", "head"), TextTable((), list(self.assumptions.items()))]
 
-    def _table(self, names: Collection[str]) -> Table:
+    def _table(self, names: Collection[str]) -> TextTable:
         """Return a table of the named columns, highlighting the fastest method that fits in memory."""
         rows = [_cells(row) for row in self.rows]
         fitting = [i for i, row in enumerate(self.rows) if row.fits is not False]
         if len(rows) > 1 and fitting:
             fastest = rows[min(fitting, key=lambda i: self.rows[i].seconds_per_step)]
-            fastest["method"] = Styled(fastest["method"], "good")
+            fastest["method"] = StyledText(fastest["method"], "good")
         head = ["method", *(name for name in rows[0] if name in names and any(row[name] for row in rows))]
-        return Table(head, [[row[name] for name in head] for row in rows])
+        return TextTable(head, [[row[name] for name in head] for row in rows])
 
 
-def _cells(row: Row) -> dict[str, str]:
+def _cells(row: EstimateRow) -> dict[str, str]:
     return {
         "method": row.method,
         "step": time_text(row.seconds_per_step),
@@ -114,7 +114,7 @@ def _cells(row: Row) -> dict[str, str]:
         "days": "" if row.days is None else number_text(row.days),
         "memory": bytes_text(row.memory),
         "fits": {None: "", True: "yes", False: "no"}[row.fits],
-        NEED: _need(row),
+        BANDWIDTH_COLUMN: _bandwidth_cell(row),
         "break-even": "" if row.break_even is None else number_text(row.break_even),
         "library": row.library or "research code",
     }
@@ -124,7 +124,7 @@ def _percent(share: float) -> str:
     return f"{number_text(100 * share, 2)} %"
 
 
-def _need(row: Row) -> str:
+def _bandwidth_cell(row: EstimateRow) -> str:
     if row.max_utilisation is not None:
         return f"never (at most {_percent(min(row.max_utilisation, 0.89))})"  # it must not round to the goal
     if row.bandwidth_for_90 is None:

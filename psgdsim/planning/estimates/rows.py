@@ -9,22 +9,22 @@ from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.base.lazy import jax
-from psgdsim.planning.axis import Axis
-from psgdsim.planning.estimates.bandwidth import Need, needed, slowest_links
-from psgdsim.planning.estimates.job import Job
-from psgdsim.planning.estimates.methods import EXACT, Method
+from psgdsim.planning.axis import PlanAxis
+from psgdsim.planning.estimates.bandwidth import RequiredBandwidth, required_bandwidth, slowest_links
+from psgdsim.planning.estimates.job import EstimateJob
+from psgdsim.planning.estimates.methods import EXACT_METHODS, EstimateMethod
 from psgdsim.planning.libraries import library_of
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.step_time import SteadyStep, StepTimer
 
 DAY: Final = 86_400
 
-COPIES: Final = {"diloco": 2, "streaming_diloco": 2, "sparse_loco": 2, "error_feedback": 1}
+STATE_COPIES: Final = {"diloco": 2, "streaming_diloco": 2, "sparse_loco": 2, "error_feedback": 1}
 """The float32 copies of the model in the state of a strategy or a codec."""
 
 
 @dataclass(frozen=True)
-class Row:
+class EstimateRow:
     """One method in an estimate. A figure that the job does not determine is None.
 
     Attributes:
@@ -58,7 +58,7 @@ class Row:
     over: Mapping[str, float] = field(default_factory=dict)
 
 
-class _Runs:
+class _StepSimulator:
     """The simulations of one scenario on several networks."""
 
     def __init__(self, keys: Mapping[str, Any]) -> None:
@@ -70,23 +70,25 @@ class _Runs:
     def step(self, *overrides: str) -> SteadyStep:
         return self._timer(scenario.read(self._keys, overrides))
 
-    def need(self, utilisation: float) -> Need:
+    def find_bandwidth(self, utilisation: float) -> RequiredBandwidth:
         links = slowest_links(self.scenario)
         if links is None or self.scenario.hosts.num_hosts(self.scenario.num_ranks) == 1:
-            return Need()
-        return needed(
+            return RequiredBandwidth()
+        return required_bandwidth(
             lambda rate: self.step(*links.overrides(1 / rate, digits=6)).utilisation, 1 / links.start, utilisation
         )
 
 
-def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis) -> Row:
+def compute_row(
+    job: EstimateJob, method: EstimateMethod, file: Path, tokens: int | None, axis: PlanAxis
+) -> EstimateRow:
     """Return a method's row, without its break-even; `tokens` are those of the whole training."""
-    runs = _Runs(method.keys(job))
+    runs = _StepSimulator(method.keys(job))
     step = runs.step()
     speed = None if job.tokens is None else job.tokens / step.seconds
-    memory = _memory(runs.experiment)
-    need = runs.need(step.utilisation)
-    return Row(
+    memory = _memory_nbytes(runs.experiment)
+    need = runs.find_bandwidth(step.utilisation)
+    return EstimateRow(
         method=method.name,
         seconds_per_step=step.seconds,
         utilisation=step.utilisation,
@@ -94,7 +96,7 @@ def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis)
         tokens_per_second=speed,
         days=tokens / speed / DAY if tokens and speed else None,
         memory=memory,
-        fits=fits(runs.experiment, memory),
+        fits=fits_in_memory(runs.experiment, memory),
         bandwidth_for_90=need.bandwidth,
         max_utilisation=need.max_utilisation,
         library=library_of(runs.scenario),
@@ -102,28 +104,28 @@ def row_of(job: Job, method: Method, file: Path, tokens: int | None, axis: Axis)
     )
 
 
-def _memory(experiment: Experiment) -> int:
-    copies = sum(COPIES.get(part.kind, 0) for part in (experiment.scenario.strategy, experiment.scenario.codec))
+def _memory_nbytes(experiment: Experiment) -> int:
+    copies = sum(STATE_COPIES.get(part.kind, 0) for part in (experiment.scenario.strategy, experiment.scenario.codec))
     shard = experiment.strategy.models.shard
     group = 1 if shard is None else shard.group_size(experiment.world_size)
     trained = sum(int(leaf.size) for leaf in jax.tree.leaves(experiment.task.backward.shapes))
     return experiment.memory.total + 4 * copies * trained // group
 
 
-def fits(experiment: Experiment, nbytes: int) -> bool | None:
+def fits_in_memory(experiment: Experiment, nbytes: int) -> bool | None:
     """Return whether a worker's device has this much memory; None if that is unknown."""
     device = experiment.compute.device
     return None if device is None or device.memory is None else nbytes <= device.memory
 
 
-def baseline_of(rows: Sequence[Row]) -> Row | None:
+def baseline_row(rows: Sequence[EstimateRow]) -> EstimateRow | None:
     """Return the fastest exact method, if possible among those that fit."""
-    exact = [row for row in rows if row.method in EXACT]
+    exact = [row for row in rows if row.method in EXACT_METHODS]
     return min(exact, key=lambda row: (row.fits is False, row.seconds_per_step), default=None)
 
 
-def with_break_even(rows: Sequence[Row]) -> list[Row]:
+def with_break_even(rows: Sequence[EstimateRow]) -> list[EstimateRow]:
     """Return the rows, each compared with the baseline."""
-    if (baseline := baseline_of(rows)) is None:
+    if (baseline := baseline_row(rows)) is None:
         return list(rows)
     return [replace(row, break_even=baseline.seconds_per_step / row.seconds_per_step) for row in rows]

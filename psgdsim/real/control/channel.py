@@ -9,13 +9,13 @@ from typing import Final
 
 from psgdsim.real.control import envelope, messages
 from psgdsim.real.control.emulation import Notice
-from psgdsim.real.net.connection import Connection, cancel
+from psgdsim.real.net.connection import Connection, cancel_tasks
 
 HEARTBEAT_INTERVAL: Final = 0.25
 _FLUSH_TIMEOUT = 1.0
 
 
-class Channel:
+class ControlChannel:
     """Typed messages over a connection; silence is an error.
 
     Args:
@@ -33,7 +33,7 @@ class Channel:
         self.timeout = timeout
         self.heartbeat: Callable[[], messages.Heartbeat] = messages.Heartbeat
         self.on_notice: Callable[[Notice, float], None] = lambda _notice, _at: None
-        self._beating = asyncio.create_task(self._beat())
+        self._heartbeat_task = asyncio.create_task(self._send_heartbeats())
 
     @property
     def remote(self) -> tuple[str, int]:
@@ -50,11 +50,11 @@ class Channel:
         """The total sent over this channel [byte]."""
         return self._connection.sent["control"]
 
-    def post(self, message: messages.Message) -> None:
+    def post(self, message: messages.ControlMessage) -> None:
         """Send a message without waiting; if the peer is gone, `receive` reports it."""
         self._connection.start_write([envelope.encode(message)], "control")
 
-    async def send(self, message: messages.Message) -> None:
+    async def send(self, message: messages.ControlMessage) -> None:
         """Send a message.
 
         Raises:
@@ -62,7 +62,7 @@ class Channel:
         """
         await self._connection.write([envelope.encode(message)], "control")
 
-    async def receive(self) -> messages.Message:
+    async def receive(self) -> messages.ControlMessage:
         """Return the next message, heartbeats included.
 
         Raises:
@@ -72,15 +72,15 @@ class Channel:
         while True:
             length = envelope.parse_length(await self._connection.read(envelope.LENGTH_NBYTES))
             message = envelope.decode(await self._connection.read(length))
-            if not isinstance(message, messages.Emulated):
+            if not isinstance(message, messages.EmulationMessage):
                 return message
             self.on_notice(message.notice, message.at)
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Send heartbeats while the connection is idle, and abort it when the peer sends none."""
         while True:
             await asyncio.sleep(HEARTBEAT_INTERVAL)
-            if self._connection.silence(HEARTBEAT_INTERVAL) >= self.timeout:
+            if self._connection.track_silence(HEARTBEAT_INTERVAL) >= self.timeout:
                 self._connection.abort(f"it sent no heartbeat for {self.timeout:g} s")
                 return
             if self._connection.is_idle:
@@ -88,7 +88,7 @@ class Channel:
 
     async def close(self) -> None:
         """Close the connection once the writes in progress have finished."""
-        await cancel(self._beating)
+        await cancel_tasks(self._heartbeat_task)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_FLUSH_TIMEOUT):
                 await self._connection.flush()

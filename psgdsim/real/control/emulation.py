@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 
 
-class _Notice(msgspec.Struct, tag=True, forbid_unknown_fields=True, frozen=True):
+class _BaseNotice(msgspec.Struct, tag=True, forbid_unknown_fields=True, frozen=True):
     """Base of all notices."""
 
 
-class Computing(_Notice, frozen=True):
-    """A rank begins a gradient, or a part of one (see `Kernel`); `Done` with the same number is the answer."""
+class ComputeStarted(_BaseNotice, frozen=True):
+    """A rank begins a gradient, or a part of one (see `Kernel`); `WorkDone` with the same number is the answer."""
 
     number: int
     rows: int
@@ -18,7 +18,7 @@ class Computing(_Notice, frozen=True):
     continues: bool = False
 
 
-class Coding(_Notice, frozen=True):
+class CodingStarted(_BaseNotice, frozen=True):
     """A rank begins to encode or decode `nbytes` bytes, or a server begins to sum or apply them."""
 
     number: int
@@ -26,7 +26,7 @@ class Coding(_Notice, frozen=True):
     is_update: bool = False
 
 
-class Sending(_Notice, frozen=True):
+class SendStarted(_BaseNotice, frozen=True):
     """A rank begins to send a frame, to one rank or to a multicast group."""
 
     number: int
@@ -35,44 +35,44 @@ class Sending(_Notice, frozen=True):
     is_group: bool = False
 
 
-class GivenUp(_Notice, frozen=True):
+class ComputeCancelled(_BaseNotice, frozen=True):
     """A rank has cancelled its computation; it has one at a time."""
 
 
-class Beginning(_Notice, frozen=True):
+class FaultStepStarted(_BaseNotice, frozen=True):
     """A rank begins a step at which a fault is scheduled."""
 
     step: int
 
 
-class Behind(_Notice, frozen=True):
+class LagWarning(_BaseNotice, frozen=True):
     """A rank finds that this machine does not keep up."""
 
     text: str
 
 
-class Done(_Notice, frozen=True):
+class WorkDone(_BaseNotice, frozen=True):
     """A rank's work has finished; `loss` gives the cause if the receiver of a frame is lost."""
 
     number: int
     loss: str = ""
 
 
-class Arrived(_Notice, frozen=True):
+class FrameArrived(_BaseNotice, frozen=True):
     """The next frame from a rank has arrived; multicast frames are ordered separately."""
 
     src: int
     is_group: bool = False
 
 
-class Parted(_Notice, frozen=True):
+class PeerPartitioned(_BaseNotice, frozen=True):
     """The links to a rank have carried nothing for too long."""
 
     peer: int
     cause: str
 
 
-class Crash(_Notice, frozen=True):
+class CrashRank(_BaseNotice, frozen=True):
     """A rank is to die; `returns` if it will be started again, to take part from `at_step` if that is given."""
 
     cause: str
@@ -80,25 +80,38 @@ class Crash(_Notice, frozen=True):
     at_step: int | None = None
 
 
-class Freeze(_Notice, frozen=True):
+class FreezeRank(_BaseNotice, frozen=True):
     """A rank's process is to stop; `returns` if the freeze will end."""
 
     returns: bool
 
 
-class Thaw(_Notice, frozen=True):
+class ThawRank(_BaseNotice, frozen=True):
     """A frozen rank may continue."""
 
 
-class Evicted(_Notice, frozen=True):
+class RankEvicted(_BaseNotice, frozen=True):
     """The coordinator has shut a rank out, because it cannot reach `peer`."""
 
     peer: int
 
 
-class Restart(_Notice, frozen=True):
+class RestartRank(_BaseNotice, frozen=True):
     """A rank that has crashed may begin again."""
 
 
-Work = Computing | Coding | Sending
-Notice = Work | GivenUp | Beginning | Behind | Done | Arrived | Parted | Crash | Freeze | Thaw | Evicted | Restart
+WorkStarted = ComputeStarted | CodingStarted | SendStarted
+Notice = (
+    WorkStarted
+    | ComputeCancelled
+    | FaultStepStarted
+    | LagWarning
+    | WorkDone
+    | FrameArrived
+    | PeerPartitioned
+    | CrashRank
+    | FreezeRank
+    | ThawRank
+    | RankEvicted
+    | RestartRank
+)

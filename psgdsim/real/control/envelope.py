@@ -22,7 +22,7 @@ _ENCODER = msgspec.msgpack.Encoder()
 _DECODER: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(messages.AnyMessage)
 
 
-def encode(message: messages.Message) -> bytes:
+def encode(message: messages.ControlMessage) -> bytes:
     """Return a message with its length in front.
 
     Raises:
@@ -47,14 +47,14 @@ def parse_length(data: bytes | bytearray) -> int:
     return length
 
 
-def decode(body: bytes | bytearray) -> messages.Message:
+def decode(body: bytes | bytearray) -> messages.ControlMessage:
     """Return the message that the bytes hold.
 
     Raises:
         ProtocolError: not one of this module's messages.
     """
     try:
-        message: messages.Message = _DECODER.decode(body)
+        message: messages.ControlMessage = _DECODER.decode(body)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
         raise ProtocolError(f"control message: {error}") from None
     return message

@@ -11,7 +11,7 @@ import msgspec
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.base.io.row_file import RowLink
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.protocol import MembershipRequest, View
 from psgdsim.real.control.emulation import Notice
 
 PART_NBYTES: Final = 2**19
@@ -25,15 +25,15 @@ Address = tuple[str, int]
 PartKind = Literal["report", "models", "rank", "record", "best", "personal", "last"]
 
 
-MAX_CAUSE: Final = 10_000
+MAX_CAUSE_LENGTH: Final = 10_000
 """Longest text of a failure [characters]."""
 
 
-class Message(msgspec.Struct, tag=True, forbid_unknown_fields=True):
+class ControlMessage(msgspec.Struct, tag=True, forbid_unknown_fields=True):
     """Base of all control messages."""
 
 
-class Ticket(Message):
+class Ticket(ControlMessage):
     """Permission to reconnect after an outage; the first answer to a worker of a run that takes lost ones back.
 
     Attributes:
@@ -47,7 +47,7 @@ class Ticket(Message):
     rank: int | None = None
 
 
-class Hello(Message, omit_defaults=True):  # so that a coordinator of an earlier release can read the version
+class Hello(ControlMessage, omit_defaults=True):  # so that a coordinator of an earlier release can read the version
     """A process asks to join; the first message of a worker and of the relay.
 
     Attributes:
@@ -69,17 +69,17 @@ class Hello(Message, omit_defaults=True):  # so that a coordinator of an earlier
     ticket: Ticket | None = None
 
 
-class Spare(Message):
+class Spare(ControlMessage):
     """All ranks are taken; the worker waits until one is free."""
 
 
-class Refused(Message):
+class Refused(ControlMessage):
     """The coordinator refuses the process."""
 
     reason: str
 
 
-class Welcome(Message):
+class Welcome(ControlMessage):
     """The coordinator assigns a process its rank; sent when the rendezvous is complete.
 
     Attributes:
@@ -121,13 +121,13 @@ class Welcome(Message):
     relay_neighbours: list[int] = []
 
 
-class Inputs(Message):
+class InputDigests(ControlMessage):
     """The digests of the plugins and the data on a rank's machine (see `real.inputs`); sent before the warm-up."""
 
     digests: Mapping[str, Mapping[str, str]]
 
 
-class Unreached(Message):
+class PeerUnreachable(ControlMessage):
     """A process cannot connect to another one.
 
     Attributes:
@@ -139,7 +139,7 @@ class Unreached(Message):
     cause: str
 
 
-class Reach(Message):
+class ConnectToPeer(ControlMessage):
     """A request to connect to a peer whose own attempt to connect has failed.
 
     Attributes:
@@ -153,7 +153,7 @@ class Reach(Message):
     incarnation: int = 1
 
 
-class Ready(Message):
+class ProcessReady(ControlMessage):
     """The process is connected to all others, and a worker has finished its warm-up.
 
     Attributes:
@@ -167,7 +167,7 @@ class Ready(Message):
     warnings: tuple[str, ...] = ()
 
 
-class Start(Message):
+class StartTraining(ControlMessage):
     """Training starts or resumes now.
 
     Attributes:
@@ -183,23 +183,23 @@ class Start(Message):
     is_late: bool = False
 
 
-class TimeUp(Message):
-    """From a rank: its clock has reached `max_time`. From the coordinator: pass no further step, and send `Passed`."""
+class TimeUp(ControlMessage):
+    """From a rank: its clock has reached `max_time`. From the coordinator: pass no further step, and send `StepPassed`."""
 
 
-class Passed(Message):
+class StepPassed(ControlMessage):
     """The highest step after which a rank has decided to continue."""
 
     step: int
 
 
-class LastStep(Message):
+class LastStep(ControlMessage):
     """The step with which `max_time` ends the run."""
 
     step: int
 
 
-class Barrier(Message):
+class BarrierReached(ControlMessage):
     """A rank has reached a step barrier of the counting ranks.
 
     Attributes:
@@ -213,13 +213,13 @@ class Barrier(Message):
     is_reached: bool = False
 
 
-class Evaluate(Message):
+class EvalRequest(ControlMessage):
     """The first counting rank is asked to evaluate its models."""
 
     step: int
 
 
-class Evaluated(Message):
+class EvalResult(ControlMessage):
     """The first counting rank's evaluation, one row per model; asynchronous runs, and step 0, come unrequested.
 
     Attributes:
@@ -233,7 +233,7 @@ class Evaluated(Message):
     time: float | None = None
 
 
-class Lost(Message):
+class RankLost(ControlMessage):
     """A rank is lost; the run continues without it or until it rejoins.
 
     Attributes:
@@ -247,14 +247,14 @@ class Lost(Message):
     incarnation: int = 1
 
 
-class Ask(Message):
+class QuorumQuery(ControlMessage):
     """A worker's request about the members, in a run whose workers may leave and join."""
 
-    request: Request
+    request: MembershipRequest
 
 
-class Reply(Message):
-    """The answer to `Ask`.
+class QuorumReply(ControlMessage):
+    """The answer to `QuorumQuery`.
 
     Attributes:
         kind: the kind of the request.
@@ -271,17 +271,17 @@ class Reply(Message):
     verdict: str | None = None
 
 
-class Stop(Message):
+class StopTraining(ControlMessage):
     """The target is reached: an asynchronous counting rank is to stop after its step."""
 
 
-class Save(Message):
+class SaveRequest(ControlMessage):
     """A rank is asked to send its state after a step that no rank has finished yet."""
 
     step: int
 
 
-class Resume(Message):
+class ResumeAfterBarrier(ControlMessage):
     """The barrier is released; training continues or ends.
 
     Attributes:
@@ -295,7 +295,7 @@ class Resume(Message):
     pause: float
 
 
-class ServerStepEnded(Message):
+class ServerStepEnded(ControlMessage):
     """A leading server has ended a step without a barrier; the coordinator answers the workers that wait at one.
 
     Attributes:
@@ -307,7 +307,7 @@ class ServerStepEnded(Message):
     continues: bool
 
 
-class Finished(Message):
+class ProgramFinished(ControlMessage):
     """A worker's program has ended.
 
     Attributes:
@@ -321,13 +321,13 @@ class Finished(Message):
     num_engine_calls: int = 0
 
 
-class Collect(Message):
+class CollectResults(ControlMessage):
     """Everyone has finished; a process is asked for its report, and rank `owner` for the run's models."""
 
     owner: int = 0
 
 
-class Part(Message):
+class DataPart(ControlMessage):
     """A piece of something larger than a message: a report (msgpack), a replay record, or a parcel (see `parcels`).
 
     The parcels are a saved rank, its last steps, the best and the final models, and the workers' local parameters.
@@ -340,42 +340,42 @@ class Part(Message):
     is_last: bool
 
 
-class Want(Message):
+class ArrayRequest(ControlMessage):
     """The answer to the offer of a parcel: the names of the arrays to send next; none once no more are needed."""
 
     kind: PartKind
     names: list[str]
 
 
-class NewRows(Message):
+class NewRows(ControlMessage):
     """The rows of a rank's next steps, if they cannot wait for a heartbeat or do not fit into one."""
 
     rows: list[dict[str, float | int | bool | None]]
 
 
-class RowsStored(Message):
+class RowsStored(ControlMessage):
     """The link to the rows of a rank that are on disk, so that the rank can forget them."""
 
     link: RowLink
 
 
-class EvaluationsStored(Message):
+class EvaluationsStored(ControlMessage):
     """The step up to which every checkpoint on disk has the evaluations, so that the rank can forget them."""
 
     step: int
 
 
-class Restored(Message):
+class StateRestored(ControlMessage):
     """A rank has received its saved state."""
 
 
-class RelayReport(Message):
+class RelayReport(ControlMessage):
     """The amount the relay forwarded, by original sender [byte]."""
 
     copied: dict[int, int]
 
 
-class Failed(Message):
+class ProcessFailed(ControlMessage):
     """A process has failed.
 
     Attributes:
@@ -391,7 +391,7 @@ class Failed(Message):
     silence: float = 0.0
 
 
-class Abort(Message):
+class AbortRun(ControlMessage):
     """The run has failed; a worker is asked to stop at once and to report what it has.
 
     Attributes:
@@ -407,20 +407,20 @@ class Abort(Message):
     is_deserted: bool = False
 
 
-class Emulated(Message):
+class EmulationMessage(ControlMessage):
     """A notice of an emulated run, and when it was due by `perf_counter` of its one machine [s]."""
 
     notice: Notice
     at: float
 
 
-class Shutdown(Message):
-    """The process is asked to end; `is_restart` as in `Abort`."""
+class Shutdown(ControlMessage):
+    """The process is asked to end; `is_restart` as in `AbortRun`."""
 
     is_restart: bool = False
 
 
-class Heartbeat(Message):
+class Heartbeat(ControlMessage):
     """A heartbeat, which for a worker includes its progress.
 
     Attributes:
@@ -449,29 +449,29 @@ class Heartbeat(Message):
     has_notice: bool = False
 
 
-AnyMessage: Any = functools.reduce(operator.or_, Message.__subclasses__())
+AnyMessage: Any = functools.reduce(operator.or_, ControlMessage.__subclasses__())
 
 
-def parts(kind: PartKind, data: bytes) -> list[Part]:
+def split_into_parts(kind: PartKind, data: bytes) -> list[DataPart]:
     """Cut data into messages."""
     starts = range(0, max(len(data), 1), PART_NBYTES)
-    return [Part(kind, data[at : at + PART_NBYTES], at + PART_NBYTES >= len(data)) for at in starts]
+    return [DataPart(kind, data[at : at + PART_NBYTES], at + PART_NBYTES >= len(data)) for at in starts]
 
 
-class Joiner:
-    """The inverse of `parts`, for the messages of one sender."""
+class PartAssembler:
+    """The inverse of `split_into_parts`, for the messages of one sender."""
 
     def __init__(self) -> None:
-        self._begun: dict[PartKind, bytearray] = {}
+        self._incomplete: dict[PartKind, bytearray] = {}
 
-    def add(self, part: Part) -> bytearray | None:
+    def add(self, part: DataPart) -> bytearray | None:
         """Take the next part, and return the data if that was its last.
 
         Raises:
             ProtocolError: the data is too large.
         """
-        data = self._begun.setdefault(part.kind, bytearray())
+        data = self._incomplete.setdefault(part.kind, bytearray())
         data += part.data
         if len(data) > MAX_JOINED_NBYTES:
             raise ProtocolError(f"a report of more than {MAX_JOINED_NBYTES} bytes")
-        return self._begun.pop(part.kind) if part.is_last else None
+        return self._incomplete.pop(part.kind) if part.is_last else None

@@ -1,7 +1,8 @@
 """Trees of arrays on a control channel, such as a rank's state: in pieces, so that neither side makes a copy.
 
 A parcel is a run of `Part`s of one kind. Its head names each array after its content. The bytes of all arrays follow
-at once if they are enclosed. Otherwise the parcel is an offer: the receiver asks for those that it lacks, with `Want`.
+at once if they are enclosed. Otherwise the parcel is an offer: the receiver asks for those that it lacks, with
+`ArrayRequest`.
 """
 
 from __future__ import annotations
@@ -17,20 +18,20 @@ from typing import Annotated, Any, Final, NamedTuple, Protocol
 import msgspec
 
 from psgdsim.base.errors import ProtocolError
-from psgdsim.base.io.stored import CODES, Stored, dtype_of
+from psgdsim.base.io.stored import DTYPE_CODES, StoredArray, dtype_from_code
 from psgdsim.base.xla import host_arrays
-from psgdsim.core.run_checkpoints import Packed, pack
+from psgdsim.core.run_checkpoints import PackedTree, pack
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.messages import PartKind
-from psgdsim.real.net.connection import cancel, coalesce
+from psgdsim.real.net.connection import cancel_tasks, coalesce
 
 ENCLOSED_NBYTES: Final = 2**20
 """Up to this size an offer encloses its arrays, which saves a round trip [byte]."""
 
 
-class Entry(msgspec.Struct, array_like=True, frozen=True):
-    """An array in the head of a parcel; `dtype` is a key of `stored.DTYPES`."""
+class ArrayEntry(msgspec.Struct, array_like=True, frozen=True):
+    """An array in the head of a parcel; `dtype` is a key of `to_array.DTYPES`."""
 
     name: str
     dtype: str
@@ -40,39 +41,39 @@ class Entry(msgspec.Struct, array_like=True, frozen=True):
     @property
     def nbytes(self) -> int:
         """The size of the array [byte]."""
-        return math.prod(self.shape) * dtype_of(self.dtype).itemsize
+        return math.prod(self.shape) * dtype_from_code(self.dtype).itemsize
 
-    def stored(self, source: Any) -> Stored:
+    def to_array(self, source: Any) -> StoredArray:
         """Return the array, given its bytes or their place."""
-        return Stored(dtype_of(self.dtype), self.shape, source, self.key_kind, self.name)
+        return StoredArray(dtype_from_code(self.dtype), self.shape, source, self.key_kind, self.name)
 
 
-class _Head(msgspec.Struct, forbid_unknown_fields=True):
-    """A `Packed` without the bytes of its arrays."""
+class _ParcelHead(msgspec.Struct, forbid_unknown_fields=True):
+    """A `PackedTree` without the bytes of its arrays."""
 
     outline: Any
     names: list[str]
-    entries: list[Entry]
+    entries: list[ArrayEntry]
     is_enclosed: bool
 
     def tree(self, arrays: Mapping[str, Any]) -> Any:
         """Return the parcel's tree, given its arrays by name."""
-        return Packed(self.outline, self.names, arrays).tree()
+        return PackedTree(self.outline, self.names, arrays).tree()
 
 
 # --- sending ------------------------------------------------------------------------------------------------------
 
 
-class Sender:
+class ParcelSender:
     """Sends parcels (trees of arrays) over a channel, one of each kind at a time.
 
     A parcel is sent to its end even if its caller is cancelled: the receiver may be waiting for its arrays.
     """
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: ControlChannel) -> None:
         self._channel = channel
-        self._wants: defaultdict[PartKind, asyncio.Queue[list[str]]] = defaultdict(asyncio.Queue)
-        self._turns: defaultdict[PartKind, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._requests: defaultdict[PartKind, asyncio.Queue[list[str]]] = defaultdict(asyncio.Queue)
+        self._locks: defaultdict[PartKind, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks: set[asyncio.Task[None]] = set()
 
     def send(self, kind: PartKind, tree: Any) -> Awaitable[None]:
@@ -90,102 +91,108 @@ class Sender:
         return asyncio.shield(task)
 
     async def _transfer(self, kind: PartKind, tree: Any, max_enclosed: float) -> None:
-        async with self._turns[kind]:
+        async with self._locks[kind]:
             packed = await asyncio.to_thread(pack, tree)
             del tree  # its arrays on an accelerator are now on the host too
             is_enclosed = sum(array.nbytes for array in packed.arrays.values()) <= max_enclosed
             await self._send_head(kind, packed, is_enclosed=is_enclosed)
-            while not is_enclosed and (names := await self._wants[kind].get()):
+            while not is_enclosed and (names := await self._requests[kind].get()):
                 await self._send_arrays(kind, (packed.arrays[name] for name in names))
 
     async def close(self) -> None:
         """Cancel the transfers in flight."""
-        await cancel(*self._tasks)
+        await cancel_tasks(*self._tasks)
 
-    def on_want(self, want: messages.Want) -> None:
+    def on_array_request(self, request: messages.ArrayRequest) -> None:
         """Take the receiver's answer to an offer."""
-        self._wants[want.kind].put_nowait(want.names)
+        self._requests[request.kind].put_nowait(request.names)
 
-    async def _send_head(self, kind: PartKind, packed: Packed, *, is_enclosed: bool) -> None:
+    async def _send_head(self, kind: PartKind, packed: PackedTree, *, is_enclosed: bool) -> None:
         arrays = packed.arrays.values()
-        entries = [Entry(array.name, CODES[array.dtype.name], array.shape, array.key_kind) for array in arrays]
-        head = msgspec.json.encode(_Head(packed.outline, packed.names, entries, is_enclosed))
-        for part in messages.parts(kind, head):
+        entries = [
+            ArrayEntry(array.name, DTYPE_CODES[array.dtype.name], array.shape, array.key_kind) for array in arrays
+        ]
+        head = msgspec.json.encode(_ParcelHead(packed.outline, packed.names, entries, is_enclosed))
+        for part in messages.split_into_parts(kind, head):
             await self._channel.send(part)
         if is_enclosed:
             await self._send_arrays(kind, arrays)
 
-    async def _send_arrays(self, kind: PartKind, arrays: Iterable[Stored]) -> None:
-        for piece in coalesce(itertools.chain.from_iterable(array.pieces() for array in arrays)):
-            await self._channel.send(messages.Part(kind, bytes(piece), is_last=False))
+    async def _send_arrays(self, kind: PartKind, arrays: Iterable[StoredArray]) -> None:
+        for piece in coalesce(itertools.chain.from_iterable(array.iter_pieces() for array in arrays)):
+            await self._channel.send(messages.DataPart(kind, bytes(piece), is_last=False))
 
 
 # --- receiving ----------------------------------------------------------------------------------------------------
 
 
-class Sink(Protocol):
+class ArraySink(Protocol):
     """The destination of the bytes of incoming arrays."""
 
     def add(self, data: bytes) -> None:
         """Take the next bytes."""
 
 
-Read = Callable[[Sequence[Entry], Sink], Awaitable[None]]
+ReadArrays = Callable[[Sequence[ArrayEntry], ArraySink], Awaitable[None]]
 """Asks the sender of an offer for the given arrays, and returns once their bytes are in the sink."""
 
-Fetch = Callable[[PartKind, Sequence[Entry], Read], Awaitable[Mapping[str, Stored] | None]]
+FetchArrays = Callable[[PartKind, Sequence[ArrayEntry], ReadArrays], Awaitable[Mapping[str, StoredArray] | None]]
 """Returns all arrays of an offer by name, and reads those that it lacks; None to do without the parcel."""
 
 
-class _Memory:
-    """A sink that makes a `Stored` in memory of each array."""
+class _MemorySink:
+    """A sink that makes a `StoredArray` in memory of each array."""
 
-    def __init__(self, entries: Sequence[Entry]) -> None:
-        self.arrays = {entry.name: entry.stored(host_arrays.empty(entry.nbytes)) for entry in entries}
-        self._rooms = (memoryview(array.source) for array in self.arrays.values())
-        self._room = memoryview(b"")
+    def __init__(self, entries: Sequence[ArrayEntry]) -> None:
+        self.arrays = {entry.name: entry.to_array(host_arrays.empty(entry.nbytes)) for entry in entries}
+        self._buffers = (memoryview(array.source) for array in self.arrays.values())
+        self._unfilled = memoryview(b"")
 
     def add(self, data: bytes) -> None:
         rest = memoryview(data)
         while rest:
-            while not self._room:
-                self._room = next(self._rooms)
-            count = min(len(rest), len(self._room))
-            self._room[:count] = rest[:count]
-            self._room = self._room[count:]
+            while not self._unfilled:
+                self._unfilled = next(self._buffers)
+            count = min(len(rest), len(self._unfilled))
+            self._unfilled[:count] = rest[:count]
+            self._unfilled = self._unfilled[count:]
             rest = rest[count:]
 
 
-class _Expected(NamedTuple):
+class _ExpectedBytes(NamedTuple):
     """The number of bytes that are still due, their sink, and the call that follows the last of them."""
 
     nbytes: int
-    sink: Sink
+    sink: ArraySink
     on_end: Callable[[], None]
 
 
-class Receiver:
+class ParcelReceiver:
     """Assembles the parcels of one sender.
 
     Args:
         channel: the channel to the sender.
         max_nbytes: the most that the arrays of one parcel may have [byte].
-        deliver: given each parcel's kind and tree, whose arrays are `Stored`.
+        deliver: given each parcel's kind and tree, whose arrays are `StoredArray`.
         fetch: gets the arrays of an offer; None if the sender must enclose all.
     """
 
     def __init__(
-        self, channel: Channel, max_nbytes: int, deliver: Callable[[PartKind, Any], None], fetch: Fetch | None = None
+        self,
+        channel: ControlChannel,
+        max_nbytes: int,
+        deliver: Callable[[PartKind, Any], None],
+        fetch: FetchArrays | None = None,
     ) -> None:
         self._channel = channel
         self._max_nbytes = max_nbytes
         self._deliver = deliver
         self._fetch = fetch
-        self._heads = messages.Joiner()
-        self._expected: dict[PartKind, _Expected] = {}
+        self._heads = messages.PartAssembler()
+        self._expected: dict[PartKind, _ExpectedBytes] = {}
         self._fetching: dict[PartKind, asyncio.Task[None]] = {}
 
-    def take(self, part: messages.Part) -> None:
+    def add_part(self, part: messages.DataPart) -> None:
         """Take the next part of a parcel.
 
         Raises:
@@ -194,16 +201,16 @@ class Receiver:
         expected = self._expected.pop(part.kind, None)
         if expected is None:
             if (head := self._heads.add(part)) is not None:
-                self._open(part.kind, self._parse(head))
+                self._begin_parcel(part.kind, self._parse_head(head))
             return
         if len(part.data) > expected.nbytes:
             raise ProtocolError(f"{len(part.data)} bytes of arrays; {expected.nbytes} were due")
         expected.sink.add(part.data)
         self._expect(part.kind, expected._replace(nbytes=expected.nbytes - len(part.data)))
 
-    def _parse(self, data: bytearray) -> _Head:
+    def _parse_head(self, data: bytearray) -> _ParcelHead:
         try:
-            head = msgspec.json.decode(data, type=_Head)
+            head = msgspec.json.decode(data, type=_ParcelHead)
             by_name = {entry.name: entry for entry in head.entries}
             head.tree(by_name)
             nbytes = sum(entry.nbytes for entry in head.entries)
@@ -215,35 +222,35 @@ class Receiver:
             raise ProtocolError(f"arrays of {nbytes} bytes; real.max_message allows {self._max_nbytes} for all ranks")
         return head
 
-    def _open(self, kind: PartKind, head: _Head) -> None:
+    def _begin_parcel(self, kind: PartKind, head: _ParcelHead) -> None:
         if head.is_enclosed:
-            memory = _Memory(head.entries)
+            memory = _MemorySink(head.entries)
             nbytes = sum(entry.nbytes for entry in head.entries)
-            self._expect(kind, _Expected(nbytes, memory, lambda: self._deliver(kind, head.tree(memory.arrays))))
+            self._expect(kind, _ExpectedBytes(nbytes, memory, lambda: self._deliver(kind, head.tree(memory.arrays))))
         elif self._fetch is None or kind in self._fetching:
             raise ProtocolError(f"an offer of {kind!r} out of order")
         else:
-            self._fetching[kind] = asyncio.create_task(self._accept(kind, head, self._fetch))
+            self._fetching[kind] = asyncio.create_task(self._accept_offer(kind, head, self._fetch))
 
-    def _expect(self, kind: PartKind, expected: _Expected) -> None:
+    def _expect(self, kind: PartKind, expected: _ExpectedBytes) -> None:
         if expected.nbytes:
             self._expected[kind] = expected
         else:
             expected.on_end()
 
-    async def _accept(self, kind: PartKind, head: _Head, fetch: Fetch) -> None:
+    async def _accept_offer(self, kind: PartKind, head: _ParcelHead, fetch: FetchArrays) -> None:
         try:
-            arrays = await fetch(kind, head.entries, partial(self._read, kind))
+            arrays = await fetch(kind, head.entries, partial(self._request_arrays, kind))
             if arrays is not None:
                 self._deliver(kind, head.tree(arrays))
         finally:
             del self._fetching[kind]
-            self._channel.post(messages.Want(kind, []))
+            self._channel.post(messages.ArrayRequest(kind, []))
 
-    async def _read(self, kind: PartKind, entries: Sequence[Entry], sink: Sink) -> None:
+    async def _request_arrays(self, kind: PartKind, entries: Sequence[ArrayEntry], sink: ArraySink) -> None:
         has_arrived = asyncio.Event()
-        self._expect(kind, _Expected(sum(entry.nbytes for entry in entries), sink, has_arrived.set))
-        self._channel.post(messages.Want(kind, [entry.name for entry in entries]))
+        self._expect(kind, _ExpectedBytes(sum(entry.nbytes for entry in entries), sink, has_arrived.set))
+        self._channel.post(messages.ArrayRequest(kind, [entry.name for entry in entries]))
         await has_arrived.wait()
 
     def close(self) -> None:

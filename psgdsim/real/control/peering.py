@@ -11,15 +11,15 @@ from typing import Any, Final
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.real.control import messages
 from psgdsim.real.control.messages import Address
-from psgdsim.real.net.connection import Connection, cancel
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, connect, format_address, is_loopback
+from psgdsim.real.net.connection import Connection, cancel_tasks
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import TcpListener, connect, format_address, is_loopback
 
 NUM_PORTS: Final = 64
 """The number of ports, from the coordinator's port upwards, that a worker tries before it takes any free port."""
 
 
-def secret_of(token: bytes, run_id: str, number: int) -> bytes:
+def peer_secret(token: bytes, run_id: str, number: int) -> bytes:
     """Return the key needed to connect to one process of a run.
 
     Each process has its own key: behind an address that several machines share, the wrong process may answer.
@@ -32,7 +32,7 @@ def secret_of(token: bytes, run_id: str, number: int) -> bytes:
     return hmac.digest(token, f"psgdsim mesh {run_id} {number}".encode(), "sha256")
 
 
-def listen_near(host: str, port: int, taken: int | None = None, *, level: int = logging.DEBUG) -> Listener:
+def listen_near(host: str, port: int, taken: int | None = None, *, level: int = logging.DEBUG) -> TcpListener:
     """Listen on the coordinator's port, or the next one above it that is free.
 
     A firewall then needs to open only a few known ports.
@@ -46,13 +46,13 @@ def listen_near(host: str, port: int, taken: int | None = None, *, level: int = 
     """
     for candidate in range(port + (port == taken), min(port + NUM_PORTS, 2**16)):
         try:
-            return Listener(host, candidate, level=level)
+            return TcpListener(host, candidate, level=level)
         except PsgdsimError:
             continue
-    return Listener(host, 0, level=level)
+    return TcpListener(host, 0, level=level)
 
 
-def listen_within(host: str, ports: range, taken: int | None = None, *, level: int = logging.DEBUG) -> Listener:
+def listen_within(host: str, ports: range, taken: int | None = None, *, level: int = logging.DEBUG) -> TcpListener:
     """Listen on the first port of a range that is free.
 
     Args:
@@ -67,7 +67,7 @@ def listen_within(host: str, ports: range, taken: int | None = None, *, level: i
     last = PsgdsimError(f"port {taken} is the coordinator's")
     for port in (port for port in ports if port != taken):
         try:
-            return Listener(host, port, level=level)
+            return TcpListener(host, port, level=level)
         except PsgdsimError as error:
             last = error
     if len(ports) == 1:
@@ -75,7 +75,7 @@ def listen_within(host: str, ports: range, taken: int | None = None, *, level: i
     raise PsgdsimError(f"no port of {ports[0]}..{ports[-1]} (real.port) can be had; the last: {last}")
 
 
-class Links:
+class PeerConnector:
     """The connections of one process to all others of its run.
 
     In each pair, the process with the higher number connects to the other, unless the other's address refers to a
@@ -87,7 +87,7 @@ class Links:
         coordinator: where the coordinator listens.
         take: called with each peer and its connection; a second connection of a peer replaces the first.
         on_unreachable: sends the coordinator the message about a peer that cannot be reached.
-        renew: called before the first connection of a peer's replacement; the former process is then refused.
+        on_replaced: called before the first connection of a peer's replacement; the former process is then refused.
     """
 
     def __init__(
@@ -97,96 +97,102 @@ class Links:
         coordinator: Address,
         token: bytes,
         take: Callable[[int, Connection], None],
-        on_unreachable: Callable[[messages.Unreached], None],
-        renew: Callable[[int], None] = lambda _: None,
+        on_unreachable: Callable[[messages.PeerUnreachable], None],
+        on_replaced: Callable[[int], None] = lambda _: None,
     ) -> None:
         number, peers = welcome.rank, welcome.peers
         self._number, self._peers, self._coordinator = number, peers, coordinator
-        self._token, self._run_id, self._take = token, welcome.run_id, take
-        self._on_unreachable, self._renew = on_unreachable, renew
+        self._token, self._run_id, self._on_connected = token, welcome.run_id, take
+        self._on_unreachable, self._on_replaced = on_unreachable, on_replaced
         self._incarnation, self._incarnations = welcome.incarnation, dict.fromkeys(range(len(peers)), 1)
         self._missing = set(range(len(peers))).difference([number, *welcome.absent])
         self._is_complete: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def connect(self, listener: Listener) -> None:
+    async def connect(self, listener: TcpListener) -> None:
         """Connect to all others.
 
         Raises:
             ProtocolError: a peer cannot be reached by any route; the message names it.
         """
-        listener.serve(secret_of(self._token, self._run_id, self._number), self._admit)
+        listener.serve(peer_secret(self._token, self._run_id, self._number), self._admit)
         for peer in sorted(self._missing):
-            if self._is_caller(peer):
-                self._start(self._call(peer))
+            if self._is_initiator(peer):
+                self._start_task(self._connect_directly(peer))
         if self._missing:
             await self._is_complete
 
-    def reach(self, request: messages.Reach) -> None:
+    def connect_on_request(self, request: messages.ConnectToPeer) -> None:
         """Connect to a peer that could not connect to this process."""
-        self._note(request.peer, request.incarnation)
-        self._start(self._call(request.peer) if request.detour is None else self._go_round(request))
+        self._record_incarnation(request.peer, request.incarnation)
+        self._start_task(
+            self._connect_directly(request.peer) if request.detour is None else self._connect_via_proxy(request)
+        )
 
-    def _is_caller(self, peer: int) -> bool:
+    def _is_initiator(self, peer: int) -> bool:
         """Whether this process initiates the connection to a peer; a rejoining process connects to all."""
         if self._incarnation > 1:
             return True
         is_hidden, is_peer_hidden = (is_loopback(self._peers[number][0]) for number in (self._number, peer))
         return self._number > peer if is_hidden == is_peer_hidden else is_hidden
 
-    def _start(self, connecting: Coroutine[Any, Any, None]) -> None:
+    def _start_task(self, connecting: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(connecting)
         self._tasks.add(task)
-        task.add_done_callback(self._end)
+        task.add_done_callback(self._on_task_done)
 
-    def _end(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None and not self._is_complete.done():
             self._is_complete.set_exception(error)
 
-    async def _call(self, peer: int) -> None:
-        secret = secret_of(self._token, self._run_id, peer)
+    async def _connect_directly(self, peer: int) -> None:
+        secret = peer_secret(self._token, self._run_id, peer)
         try:
-            connection = await connect(*self._peers[peer], secret, Claim(Role.PEER, self._number, self._incarnation))
+            connection = await connect(
+                *self._peers[peer], secret, IdentityClaim(ConnectionRole.PEER, self._number, self._incarnation)
+            )
         except ProtocolError as error:
-            self._on_unreachable(messages.Unreached(peer, str(error)))
+            self._on_unreachable(messages.PeerUnreachable(peer, str(error)))
         else:
-            self._add(peer, connection)
+            self._add_connection(peer, connection)
 
-    async def _go_round(self, request: messages.Reach) -> None:
+    async def _connect_via_proxy(self, request: messages.ConnectToPeer) -> None:
         assert request.detour is not None
         try:
-            connection = await connect(*self._coordinator, self._token, Claim(Role.PROXY, request.detour))
+            connection = await connect(
+                *self._coordinator, self._token, IdentityClaim(ConnectionRole.PROXY, request.detour)
+            )
         except ProtocolError as error:
             where = format_address(*self._peers[request.peer])
             raise ProtocolError(
                 f"rank {request.peer} at {where} cannot be reached; on the way round: {error}"
             ) from None
-        self._add(request.peer, connection)
+        self._add_connection(request.peer, connection)
 
-    async def _admit(self, connection: Connection, claim: Claim) -> None:
-        is_peer = claim.role == Role.PEER and claim.rank < len(self._peers) and claim.rank != self._number
-        if is_peer and self.is_present(claim.rank, claim.incarnation):
-            self._note(claim.rank, claim.incarnation)
-            self._add(claim.rank, connection)
+    async def _admit(self, connection: Connection, claim: IdentityClaim) -> None:
+        is_peer = claim.role == ConnectionRole.PEER and claim.rank < len(self._peers) and claim.rank != self._number
+        if is_peer and self.is_current(claim.rank, claim.incarnation):
+            self._record_incarnation(claim.rank, claim.incarnation)
+            self._add_connection(claim.rank, connection)
         else:
             await connection.close()
 
-    def is_present(self, peer: int, incarnation: int) -> bool:
+    def is_current(self, peer: int, incarnation: int) -> bool:
         """Whether a process has not been replaced by a later incarnation, as far as is known here."""
         return incarnation >= self._incarnations[peer]
 
-    def _note(self, peer: int, incarnation: int) -> None:
+    def _record_incarnation(self, peer: int, incarnation: int) -> None:
         if incarnation > self._incarnations[peer]:
             self._incarnations[peer] = incarnation
-            self._renew(peer)
+            self._on_replaced(peer)
 
-    def _add(self, peer: int, connection: Connection) -> None:
-        self._take(peer, connection)
-        self.forget(peer)
+    def _add_connection(self, peer: int, connection: Connection) -> None:
+        self._on_connected(peer, connection)
+        self.stop_waiting_for(peer)
 
-    def forget(self, peer: int) -> None:
+    def stop_waiting_for(self, peer: int) -> None:
         """Stop waiting for a connection to a peer; if it is lost, its next process makes one."""
         self._missing.discard(peer)
         if not self._missing and not self._is_complete.done():
@@ -195,4 +201,4 @@ class Links:
     async def close(self) -> None:
         """Stop connecting."""
         self._is_complete.cancel()
-        await cancel(*self._tasks)
+        await cancel_tasks(*self._tasks)

@@ -7,7 +7,7 @@ from psgdsim.real.coordinator.members import Member
 from psgdsim.real.coordinator.membership import Membership
 
 
-class Deadline:
+class DeadlineCoordinator:
     """Names the last step once a rank's clock has reached `max_time`.
 
     Attributes:
@@ -19,24 +19,24 @@ class Deadline:
         self._membership = membership
         self.is_late = False
         self.last_step: int | None = None
-        self._asked: set[Member] = set()
-        self._passed = 0
+        self._unanswered: set[Member] = set()
+        self._max_passed_step = 0
 
-    def on_message(self, member: Member, message: messages.TimeUp | messages.Passed) -> None:
+    def on_message(self, member: Member, message: messages.TimeUp | messages.StepPassed) -> None:
         """Handle a rank's report that time is up, or of the last step that it has passed."""
         if self.last_step is not None:
             self._membership.send_all([member], messages.LastStep(self.last_step))
-        elif isinstance(message, messages.Passed):
-            self._passed = max(self._passed, message.step)
-            self.forget(member)
+        elif isinstance(message, messages.StepPassed):
+            self._max_passed_step = max(self._max_passed_step, message.step)
+            self.stop_waiting_for(member)
         elif not self.is_late:
             self.is_late = True
-            self._asked = {each for each in self._membership.present if not each.is_returning}
-            self._membership.send_all(self._asked, messages.TimeUp())
+            self._unanswered = {other for other in self._membership.present if not other.is_rejoining}
+            self._membership.send_all(self._unanswered, messages.TimeUp())
 
-    def forget(self, member: Member) -> None:
+    def stop_waiting_for(self, member: Member) -> None:
         """Stop waiting for a rank's answer."""
-        self._asked.discard(member)
-        if self.is_late and self.last_step is None and not self._asked:
-            self.last_step = self._passed + 1
+        self._unanswered.discard(member)
+        if self.is_late and self.last_step is None and not self._unanswered:
+            self.last_step = self._max_passed_step + 1
             self._membership.send_all(self._membership.present, messages.LastStep(self.last_step))

@@ -10,7 +10,14 @@ from typing import Final
 
 from psgdsim.base.errors import Interrupted, PsgdsimError, RankFailed
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.members import Event, Exited, Left, Member, Said, Signalled
+from psgdsim.real.coordinator.members import (
+    ChildExited,
+    CoordinatorEvent,
+    Member,
+    MemberLeft,
+    MessageReceived,
+    SignalReceived,
+)
 
 ROOT_CAUSE_TIMEOUT: Final = 2.0
 """How long to wait for the root cause after a rank reports a lost peer [s]."""
@@ -18,20 +25,22 @@ ROOT_CAUSE_TIMEOUT: Final = 2.0
 SAME_ERROR_TIMEOUT: Final = 1.0
 """How long the other workers get to raise the error that one of them has raised [s]."""
 
-_DECISIVE = 3
+_DECISIVE_WEIGHT = 3
 _POLL_SECONDS = 0.02
 
 
-def weight(event: Event) -> int:
+def root_cause_weight(event: CoordinatorEvent) -> int:
     """Return how strongly an event indicates the root cause; 0 if it is not a failure."""
-    if isinstance(event, Signalled | Exited):
-        return _DECISIVE
-    if isinstance(event, Said) and isinstance(event.message, messages.Failed):
-        return _DECISIVE if event.message.lost_peer is None else 1
-    return 2 if isinstance(event, Left) else 0
+    if isinstance(event, SignalReceived | ChildExited):
+        return _DECISIVE_WEIGHT
+    if isinstance(event, MessageReceived) and isinstance(event.message, messages.ProcessFailed):
+        return _DECISIVE_WEIGHT if event.message.lost_peer is None else 1
+    return 2 if isinstance(event, MemberLeft) else 0
 
 
-async def loss(event: Event, expendable: Sequence[Member], members: Sequence[Member]) -> Left | None:
+async def tolerable_loss(
+    event: CoordinatorEvent, expendable: Sequence[Member], members: Sequence[Member]
+) -> MemberLeft | None:
     """Return the loss of an expendable rank if the event implies one.
 
     A rank that reports losing a peer that is still alive is partitioned from it, and counts as lost itself.
@@ -41,16 +50,20 @@ async def loss(event: Event, expendable: Sequence[Member], members: Sequence[Mem
         expendable: the ranks whose loss the run survives.
         members: all ranks that are present.
     """
-    left = event if isinstance(event, Left) else None
-    if isinstance(event, Exited):
+    left = event if isinstance(event, MemberLeft) else None
+    if isinstance(event, ChildExited):
         left = next(
-            (Left(member, event.child.fate) for member in expendable if member.rank == event.child.number), None
+            (MemberLeft(member, event.child.fate) for member in expendable if member.rank == event.child.number), None
         )
-    elif isinstance(event, Said) and event.member in expendable and isinstance(event.message, messages.Failed):
+    elif (
+        isinstance(event, MessageReceived)
+        and event.member in expendable
+        and isinstance(event.message, messages.ProcessFailed)
+    ):
         peer = next((member for member in members if member.rank == event.message.lost_peer), None)
         if peer is not None:
             await _wait_until_gone(peer, ROOT_CAUSE_TIMEOUT - event.member.time_since_failure)
-            left = None if peer.is_gone else Left(event.member, event.message.cause)
+            left = None if peer.is_disconnected else MemberLeft(event.member, event.message.cause)
     return left if left is not None and left.member in expendable else None
 
 
@@ -58,11 +71,11 @@ async def _wait_until_gone(peer: Member, timeout: float) -> None:
     """Wait for at most `timeout` [s], because a peer may have died without the coordinator knowing yet."""
     clock = asyncio.get_running_loop().time
     end = clock() + timeout
-    while clock() < end and not peer.is_gone:
+    while clock() < end and not peer.is_disconnected:
         await asyncio.sleep(_POLL_SECONDS)
 
 
-async def is_common(failed: Member, present: Sequence[Member], former: Sequence[Member]) -> bool:
+async def is_error_on_all_workers(failed: Member, present: Sequence[Member], former: Sequence[Member]) -> bool:
     """Return whether all workers have failed, so that the program is at fault rather than a machine.
 
     Args:
@@ -70,20 +83,23 @@ async def is_common(failed: Member, present: Sequence[Member], former: Sequence[
         present: all workers that are present.
         former: the processes that were lost before, in order.
     """
-    others = [member for member in present if member is not failed and not member.is_returning]
-    if failed.is_returning:
+    others = [member for member in present if member is not failed and not member.is_rejoining]
+    if failed.is_rejoining:
         return False
     if not others:
         return not former or bool(former[-1].failure)
     is_known = bool(former) and former[-1].failure == failed.failure  # the others have had their time then
     end = time.perf_counter() + (0.0 if is_known else SAME_ERROR_TIMEOUT)
-    while time.perf_counter() < end and not all(member.failure or member.is_gone for member in others):
+    while time.perf_counter() < end and not all(member.failure or member.is_disconnected for member in others):
         await asyncio.sleep(_POLL_SECONDS)
     return all(member.failure for member in others)
 
 
-async def find_reason(
-    event: Event, events: asyncio.Queue[Event], is_known: Callable[[Event], bool], members: Sequence[Member]
+async def find_root_cause(
+    event: CoordinatorEvent,
+    events: asyncio.Queue[CoordinatorEvent],
+    is_known: Callable[[CoordinatorEvent], bool],
+    members: Sequence[Member],
 ) -> PsgdsimError:
     """Return the error that describes the root cause of a failure.
 
@@ -93,21 +109,21 @@ async def find_reason(
         is_known: whether an event is about a rank that is lost already.
         members: the run's processes.
     """
-    found = [event]
+    candidates = [event]
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(ROOT_CAUSE_TIMEOUT):
-            while weight(found[-1]) < _DECISIVE:
+            while root_cause_weight(candidates[-1]) < _DECISIVE_WEIGHT:
                 event = await events.get()
                 if not is_known(event):
-                    found.append(event)
-    reason = max(found, key=weight)
-    if isinstance(reason, Signalled):
+                    candidates.append(event)
+    reason = max(candidates, key=root_cause_weight)
+    if isinstance(reason, SignalReceived):
         return Interrupted(reason.signum)
-    if isinstance(reason, Exited):
+    if isinstance(reason, ChildExited):
         member = next((member for member in members if member.rank == reason.child.number), None)
-        where = "start-up" if member is None else member.where
+        where = "start-up" if member is None else member.stage_and_step
         return RankFailed(reason.child.name, where, reason.child.fate)
-    if isinstance(reason, Said) and isinstance(reason.message, messages.Failed):
+    if isinstance(reason, MessageReceived) and isinstance(reason.message, messages.ProcessFailed):
         return RankFailed(reason.member.name, reason.message.where, reason.message.cause)
-    assert isinstance(reason, Left)
-    return RankFailed(reason.member.name, reason.member.where, reason.cause)
+    assert isinstance(reason, MemberLeft)
+    return RankFailed(reason.member.name, reason.member.stage_and_step, reason.cause)

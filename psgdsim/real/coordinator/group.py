@@ -9,16 +9,16 @@ from pathlib import Path
 from psgdsim.base.log import logger
 from psgdsim.real.control import messages
 from psgdsim.real.control.peering import listen_within
-from psgdsim.real.coordinator.launching import Commands, ProcessManager
+from psgdsim.real.coordinator.launching import LaunchCommands, ProcessManager
 from psgdsim.real.coordinator.members import Member
-from psgdsim.real.coordinator.membership import Layout, Membership
-from psgdsim.real.coordinator.proxy import Proxies, ProxyNotices
+from psgdsim.real.coordinator.membership import Membership, ProcessLayout
+from psgdsim.real.coordinator.proxy import ConnectionProxy, ProxyCallbacks
 from psgdsim.real.coordinator.rendezvous import Rendezvous
 from psgdsim.real.coordinator.supervisor import Supervisor
-from psgdsim.real.engine.backends import Store
+from psgdsim.real.engine.backends import RendezvousStore
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.reboots import KnownMachines
-from psgdsim.real.net.tcp import Listener, is_loopback
+from psgdsim.real.net.tcp import TcpListener, is_loopback
 
 
 class ProcessGroup:
@@ -38,7 +38,7 @@ class ProcessGroup:
 
     def __init__(
         self,
-        layout: Layout,
+        layout: ProcessLayout,
         *,
         token: str,
         output: Path | None = None,
@@ -49,28 +49,28 @@ class ProcessGroup:
         self._token = token
         self.membership = Membership(layout)
         self.processes = ProcessManager(layout, self.membership.events, token, output, known)
-        notices = ProxyNotices(self.membership)
-        self._proxies = Proxies(notices.send, notices.warn)
+        notices = ProxyCallbacks(self.membership)
+        self._proxies = ConnectionProxy(notices.send, notices.warn)
         self.supervisor = self._make_supervisor(on_heartbeat)
         self._rendezvous = Rendezvous(self.membership, self._proxies)
-        self._listener: Listener | None = None
-        self._store: Store | None = None
+        self._listener: TcpListener | None = None
+        self._store: RendezvousStore | None = None
 
     def _make_supervisor(self, on_heartbeat: Callable[[Member], None]) -> Supervisor:
         return Supervisor(self.membership, self.processes, self._proxies, on_heartbeat)
 
-    async def start(self, commands: Commands, on_wait: Callable[[int], None] = lambda _: None) -> None:
+    async def start(self, commands: LaunchCommands, on_wait: Callable[[int], None] = lambda _: None) -> None:
         """Listen, start the processes or invite them, and wait for them (see `Rendezvous.wait`)."""
         layout, host = self._layout, await self._choose_host()
         self._listener = listener = self._listen(host)
         listener.serve(self._token.encode(), self._rendezvous.admit)
         self.processes.start(commands, host, listener.port)
         if layout.settings.collectives != "tcp":
-            self._store = await asyncio.to_thread(Store, listener.host)
+            self._store = await asyncio.to_thread(RendezvousStore, listener.host)
         if not layout.is_launched:
-            num_servers = layout.num_servers - len(layout.own_servers)
-            logger.info(launch.invitation(layout.world_size, host, listener.port, num_servers))
-            if layout.own_servers:
+            num_servers = layout.num_servers - len(layout.local_servers)
+            logger.info(launch.join_instructions(layout.world_size, host, listener.port, num_servers))
+            if layout.local_servers:
                 logger.info("the parameter server starts on this machine, and needs no client")
             if listener.is_local and not is_loopback(host):
                 logger.info(
@@ -91,7 +91,7 @@ class ProcessGroup:
     async def _choose_host(self) -> str:
         return await self.processes.choose_host()
 
-    def _listen(self, host: str) -> Listener:
+    def _listen(self, host: str) -> TcpListener:
         return listen_within(host, self._layout.settings.ports, level=self._layout.log_level)
 
     async def stop(self, *, timeout: float, is_restart: bool = False) -> None:
@@ -109,7 +109,7 @@ class ProcessGroup:
             await self._listener.close()
         await self._proxies.close()
         await self.processes.stop(
-            [rank for rank, member in membership.workers.items() if member.is_gone], timeout=timeout
+            [rank for rank, member in membership.workers.items() if member.is_disconnected], timeout=timeout
         )
         await self._rendezvous.close()
         if self._store is not None:

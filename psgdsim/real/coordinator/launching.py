@@ -11,19 +11,19 @@ from pathlib import Path
 
 from psgdsim.base.log import logger
 from psgdsim.base.system import signals
-from psgdsim.real.coordinator.members import Event, Exited, Launched
-from psgdsim.real.coordinator.membership import Layout
+from psgdsim.real.coordinator.members import ChildExited, CoordinatorEvent, LaunchFinished
+from psgdsim.real.coordinator.membership import ProcessLayout
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.devices import environments
 from psgdsim.real.launchers.launch import Child, Launcher
 from psgdsim.real.launchers.reboots import KnownMachines
-from psgdsim.real.launchers.ssh import Machine, is_this_machine
-from psgdsim.real.net.connection import cancel
+from psgdsim.real.launchers.ssh import MachineConnection, is_this_machine
+from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.net.tcp import address_here, format_address, is_loopback, is_unspecified
+from psgdsim.real.net.tcp import format_address, is_loopback, is_unspecified, local_address
 from psgdsim.scenario.cluster.hosts import Host
 
-Commands = tuple[Sequence[str], Sequence[str]]
+LaunchCommands = tuple[Sequence[str], Sequence[str]]
 """The commands that start a worker and the relay; the coordinator's address is appended."""
 
 
@@ -31,7 +31,7 @@ class ProcessManager:
     """The processes that the coordinator starts.
 
     Args:
-        events: receives `Launched` and `Exited`.
+        events: receives `LaunchFinished` and `ChildExited`.
         token: the secret that every process must know.
         output: a folder for one file of output per rank.
         known: the machines that earlier attempts of the run have reached.
@@ -43,38 +43,38 @@ class ProcessManager:
 
     def __init__(
         self,
-        layout: Layout,
-        events: asyncio.Queue[Event],
+        layout: ProcessLayout,
+        events: asyncio.Queue[CoordinatorEvent],
         token: str,
         output: Path | None,
         known: KnownMachines | None = None,
     ) -> None:
-        self._known = KnownMachines(layout.settings.join_timeout) if known is None else known
+        self._known_machines = KnownMachines(layout.settings.join_timeout) if known is None else known
         self.children: list[Child] = []
         self.variables: Callable[[int], dict[str, str]] = lambda _: {}
         self._layout = layout
         self._events = events
         self._token = token
         self._output = output
-        self._places = {place.name: place for place in (layout.relay_place, *layout.placement) if place is not None}
-        self._local_places: set[str] = set()
-        self._machines: list[Machine] = []
+        self._hosts = {place.name: place for place in (layout.relay_host, *layout.placement) if place is not None}
+        self._local_hosts: set[str] = set()
+        self._machines: list[MachineConnection] = []
         self._launcher = Launcher(token, self._write_output, self._report_exit)
-        self._commands: Commands = (), ()
-        self._host, self._port = "", 0
-        self._launching: asyncio.Task[None] | None = None
-        self._restarting: set[asyncio.Task[None]] = set()
+        self._commands: LaunchCommands = (), ()
+        self._listen_host, self._port = "", 0
+        self._launch_task: asyncio.Task[None] | None = None
+        self._restart_tasks: set[asyncio.Task[None]] = set()
         self._restart_lock = asyncio.Lock()
 
     async def choose_host(self) -> str:
         """Return the address to listen on: all addresses if ranks start elsewhere, unless the scenario names one."""
-        found = await gather([asyncio.to_thread(is_this_machine, place) for place in self._places.values()])
-        self._local_places = {name for name, is_local in zip(self._places, found, strict=True) if is_local}
-        if is_loopback(self._layout.settings.host) and not all(found):
+        are_local = await gather([asyncio.to_thread(is_this_machine, host) for host in self._hosts.values()])
+        self._local_hosts = {name for name, is_local in zip(self._hosts, are_local, strict=True) if is_local}
+        if is_loopback(self._layout.settings.host) and not all(are_local):
             return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - joining requires the token
         return self._layout.settings.host
 
-    def start(self, commands: Commands, host: str, port: int) -> None:
+    def start(self, commands: LaunchCommands, host: str, port: int) -> None:
         """Start all processes in the background, so that a signal or a failure can interrupt it.
 
         Args:
@@ -83,30 +83,30 @@ class ProcessManager:
             port: its port.
         """
         self._commands = commands
-        self._host = host
+        self._listen_host = host
         self._port = port
-        for place in self._places.values():
-            if ranks := self._ranks_at(place):
-                self._start_at(place, ranks)
-        if self._layout.relay_place is not None:
-            self._start_at(self._layout.relay_place, [self._layout.num_ranks])
-        self._launching = asyncio.create_task(self._start_all_here())
+        for place in self._hosts.values():
+            if ranks := self._ranks_on_host(place):
+                self._start_on_host(place, ranks)
+        if self._layout.relay_host is not None:
+            self._start_on_host(self._layout.relay_host, [self._layout.num_ranks])
+        self._launch_task = asyncio.create_task(self._start_all_local())
 
     async def wait_until_started(self) -> None:
         """Wait until the processes of this machine are started; raise the error that prevented it, if any."""
-        assert self._launching is not None
-        await self._launching
+        assert self._launch_task is not None
+        await self._launch_task
 
     def restart(self, rank: int) -> None:
         """Start a new process for a rank in the background."""
-        self._restarting.add(asyncio.create_task(self._start_again(rank)))
+        self._restart_tasks.add(asyncio.create_task(self._restart_rank(rank)))
 
-    def is_awaited(self, rank: int) -> bool:
+    def awaits_login(self, rank: int) -> bool:
         """Return whether a rank waits for the login to a machine that the run has reached before."""
         machine = self._machine_of(rank)
         return machine is not None and machine.is_awaited
 
-    def is_given_up(self, rank: int) -> bool:
+    def has_login_failed(self, rank: int) -> bool:
         """Return whether a rank has not started because all logins to its machine have failed."""
         machine = self._machine_of(rank)
         return machine is not None and machine.is_given_up
@@ -121,7 +121,7 @@ class ProcessManager:
                 await machine.forks[rank].wait()
         return machine.is_cut_off(rank)
 
-    def _machine_of(self, rank: int) -> Machine | None:
+    def _machine_of(self, rank: int) -> MachineConnection | None:
         return next((machine for machine in reversed(self._machines) if rank in machine.forks), None)
 
     def kill(self, number: int, signum: int = signals.KILL) -> None:
@@ -137,10 +137,10 @@ class ProcessManager:
             unresponsive: the ranks to kill at once.
             timeout: how long the others may take to exit on their own [s].
         """
-        if self._restarting:  # a fork server that is interrupted cannot serve another run
-            await asyncio.wait(self._restarting, timeout=launch.STOP_TIMEOUT)
-        if self._launching is not None:
-            await cancel(self._launching, *self._restarting)
+        if self._restart_tasks:  # a fork server that is interrupted cannot serve another run
+            await asyncio.wait(self._restart_tasks, timeout=launch.STOP_TIMEOUT)
+        if self._launch_task is not None:
+            await cancel_tasks(self._launch_task, *self._restart_tasks)
         for machine in self._machines:
             machine.stop_waiting()
         for rank in unresponsive:
@@ -149,54 +149,58 @@ class ProcessManager:
         self._launcher.close()
         await gather([machine.close() for machine in self._machines])
 
-    async def _start_all_here(self) -> None:
+    async def _start_all_local(self) -> None:
         layout, (worker, relay) = self._layout, self._commands
         try:
-            for rank, devices in enumerate(environments([], layout.num_ranks if layout.is_launched_here else 0)):
-                await self._start_here(rank, worker, devices)
-            for rank in layout.own_servers:  # even if empty, the variable tells a rank that there are other machines
-                await self._start_here(rank, worker, {launch.PORTS_VARIABLE: os.environ.get(launch.PORTS_VARIABLE, "")})
-            if layout.has_relay and layout.relay_place is None:
-                await self._start_here(layout.num_ranks, relay, {})
+            for rank, devices in enumerate(environments([], layout.num_ranks if layout.is_launched_locally else 0)):
+                await self._start_local(rank, worker, devices)
+            for rank in layout.local_servers:  # even if empty, the variable tells a rank that there are other machines
+                await self._start_local(
+                    rank, worker, {launch.PORTS_VARIABLE: os.environ.get(launch.PORTS_VARIABLE, "")}
+                )
+            if layout.has_relay and layout.relay_host is None:
+                await self._start_local(layout.num_ranks, relay, {})
         finally:
-            self._events.put_nowait(Launched())
+            self._events.put_nowait(LaunchFinished())
 
-    async def _start_again(self, rank: int) -> None:
+    async def _restart_rank(self, rank: int) -> None:
         if self._layout.placement:
-            self._start_at(self._layout.placement[rank], [rank])
+            self._start_on_host(self._layout.placement[rank], [rank])
             return
         async with self._restart_lock:
-            await self._start_here(rank, self._commands[0], environments([], self._layout.num_ranks)[rank])
+            await self._start_local(rank, self._commands[0], environments([], self._layout.num_ranks)[rank])
 
-    async def _start_here(self, number: int, command: Sequence[str], devices: dict[str, str]) -> None:
+    async def _start_local(self, number: int, command: Sequence[str], devices: dict[str, str]) -> None:
         command, variables = [*command, self._address()], {**devices, **self.variables(number)}
         self.children.append(await self._launcher.start(number, self._layout.name(number), command, variables))
 
-    def _start_at(self, place: Host, ranks: Sequence[int]) -> None:
+    def _start_on_host(self, host: Host, ranks: Sequence[int]) -> None:
         is_relay = self._layout.num_ranks in ranks
         worker, relay = self._commands
-        machine = Machine(
-            place,
+        machine = MachineConnection(
+            host,
             ranks,
-            ranks if is_relay else self._ranks_at(place),
+            ranks if is_relay else self._ranks_on_host(host),
             (relay if is_relay else worker)[1:],
-            is_here=place.name in self._local_places,
+            is_here=host.name in self._local_hosts,
             token=self._token,
             ports=self._layout.settings.ports,
             address=self._address,
-            is_again=self._machine_of(ranks[0]) is not None,
-            known=self._known,
+            is_restart=self._machine_of(ranks[0]) is not None,
+            known=self._known_machines,
         )
         self._machines.append(machine)
         for rank, fork in machine.forks.items():
             self.children.append(Child(rank, self._layout.name(rank), fork, self._write_output, self._report_exit))
 
-    def _ranks_at(self, place: Host) -> list[int]:
-        return [rank for rank, other in enumerate(self._layout.placement) if other.name == place.name]
+    def _ranks_on_host(self, host: Host) -> list[int]:
+        return [rank for rank, other in enumerate(self._layout.placement) if other.name == host.name]
 
     def _address(self, caller: str = "") -> str:
         """Return the coordinator's address, for a machine that sees this one as `caller`."""
-        return format_address(caller if caller and is_unspecified(self._host) else address_here(self._host), self._port)
+        return format_address(
+            caller if caller and is_unspecified(self._listen_host) else local_address(self._listen_host), self._port
+        )
 
     def _write_output(self, child: Child, text: str) -> None:
         logger.log(self._layout.log_level, f"[{child.name}] {text}")
@@ -207,4 +211,4 @@ class ProcessManager:
                     file.write(f"{text}\n")
 
     def _report_exit(self, child: Child) -> None:
-        self._events.put_nowait(Exited(child))
+        self._events.put_nowait(ChildExited(child))

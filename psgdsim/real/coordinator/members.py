@@ -12,24 +12,24 @@ import msgspec
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import ProtocolError, RankFailed
-from psgdsim.base.io.row_series import BLOCK_ROWS, RowSeries, chained
-from psgdsim.base.types import Personal
+from psgdsim.base.io.row_series import BLOCK_ROWS, RowSeries, chain_rows
+from psgdsim.base.types import PersonalParams
 from psgdsim.core import run_checkpoints
 from psgdsim.core.process_group import SILENT_SECONDS
 from psgdsim.core.trace import RankReport
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.messages import Address, PartKind
-from psgdsim.real.control.parcels import Fetch, Receiver
+from psgdsim.real.control.parcels import FetchArrays, ParcelReceiver
 from psgdsim.real.launchers.launch import Child
 from psgdsim.real.net.connection import ConnectionEnded
-from psgdsim.real.net.handshake import Role
+from psgdsim.real.net.handshake import ConnectionRole
 
 HELLO_TIMEOUT = 5.0
-ABSENT = "absent"
+ABSENT_STAGE = "absent"
 
 
-def name_of(rank: int, *, is_server: bool, host: str = "") -> str:
+def format_rank_name(rank: int, *, is_server: bool, host: str = "") -> str:
     """Return a rank's name for messages, including its host if that is remote."""
     name = f"rank {rank} (server)" if is_server else f"rank {rank}"
     return f"{name} on {host}" if host else name
@@ -44,12 +44,12 @@ class Member:
         rank: its rank, or the number after the last for the relay.
         channel: its control channel.
         address: where it listens for frames.
-        place: where it runs, for messages.
+        location: where it runs, for messages.
         host: the name of its machine, if there are several.
         is_server: whether it is a server.
         has_models: whether it holds the run's final models.
         has_launcher: whether mpirun, srun or torchrun has started it.
-        is_here: whether it runs on the coordinator's machine.
+        is_local: whether it runs on the coordinator's machine.
         process: its host name and process id.
 
     Attributes:
@@ -67,24 +67,24 @@ class Member:
         failure: the error that its own code has raised, as opposed to the loss of a peer; empty if there is none.
         failed_at: when it reported an error or the loss of a peer, by `perf_counter` [s].
         peer_silence: how long that peer had been silent by then [s].
-        is_gone: whether its channel has ended.
+        is_disconnected: whether its channel has ended.
         is_lost: whether it is gone and the run continues without it.
         incarnation: 1 for the first process with this rank, and one more for each restart.
         nbytes_before: the total sent by earlier incarnations [byte].
         on_rows: called with `rows` and the new ones among them.
-        record: receives the next chunk of its replay record.
+        on_record_chunk: receives the next chunk of its replay record.
     """
 
-    role: Role
+    role: ConnectionRole
     rank: int
-    channel: Channel
+    channel: ControlChannel
     address: Address
-    place: str = ""
+    location: str = ""
     host: str = ""
     is_server: bool = False
     has_models: bool = False
     has_launcher: bool = False
-    is_here: bool = False
+    is_local: bool = False
     process: tuple[str, int] = ("", 0)
     stage: str = "start-up"
     device: str = ""
@@ -96,34 +96,38 @@ class Member:
     num_earlier_processes: int = 0
     report: RankReport | None = None
     models: list[Any] | None = None
-    personal: Personal = field(default_factory=dict)
+    personal: PersonalParams = field(default_factory=dict)
     failure: str = ""
     failed_at: float | None = None
     peer_silence: float = 0.0
-    is_gone: bool = False
+    is_disconnected: bool = False
     is_lost: bool = False
     incarnation: int = 1
     nbytes_before: int = 0
     on_rows: Callable[[RowSeries, Sequence[dict[str, Any]]], None] = lambda _series, _new: None
-    record: Callable[[bytes], None] = lambda _data: None
+    on_record_chunk: Callable[[bytes], None] = lambda _data: None
 
     def __post_init__(self) -> None:
-        self._report = messages.Joiner()
+        self._report_parts = messages.PartAssembler()
         self._num_confirmed = 0
-        self._parcels: Receiver | None = None
+        self._parcels: ParcelReceiver | None = None
 
     @property
     def name(self) -> str:
         """The name of the process in messages."""
-        return "the relay" if self.role == Role.RELAY else name_of(self.rank, is_server=self.is_server, host=self.host)
+        return (
+            "the relay"
+            if self.role == ConnectionRole.RELAY
+            else format_rank_name(self.rank, is_server=self.is_server, host=self.host)
+        )
 
     @property
-    def where(self) -> str:
+    def stage_and_step(self) -> str:
         """The stage and the last step of the process, for messages."""
         return f"{self.stage}, after step {self.progress.step}" if self.progress.step else self.stage
 
     @property
-    def is_reported(self) -> bool:
+    def has_reported(self) -> bool:
         """Whether the final report has arrived, and the models too if the process holds them."""
         return self.report is not None and (self.models is not None or not self.has_models)
 
@@ -144,14 +148,14 @@ class Member:
         return max(self.silence, self.peer_silence + self.time_since_failure)
 
     @property
-    def is_returning(self) -> bool:
+    def is_rejoining(self) -> bool:
         """Whether the process has replaced a lost one and is not training yet."""
         return self.incarnation > 1 and self.stage != "training"
 
     @property
     def lost_rows(self) -> Sequence[dict[str, Any]]:
         """The rows that no report has."""
-        return chained([*self.former_rows, self.rows] if self.report is None else self.former_rows)
+        return chain_rows([*self.former_rows, self.rows] if self.report is None else self.former_rows)
 
     @property
     def lost_nbytes(self) -> int:
@@ -159,13 +163,13 @@ class Member:
         has_rows = self.report is None and len(self.rows) > 0
         return self.nbytes_before + (int(self.rows[-1]["bytes"]) if has_rows else 0)
 
-    def follow(self, former: Member) -> None:
+    def inherit_from(self, former: Member) -> None:
         """Replace a lost process, and inherit its rows and byte count."""
         self.incarnation = former.incarnation + 1
         self.former_rows = [series for series in (*former.former_rows, former.rows) if series]
         self.nbytes_before, self.device = former.lost_nbytes, former.device
 
-    def note_failure(self, failed: messages.Failed) -> None:
+    def record_failure(self, failed: messages.ProcessFailed) -> None:
         """Record that the member's program has failed."""
         self.failed_at = time.perf_counter()
         self.peer_silence = max(self.peer_silence, failed.silence)
@@ -189,119 +193,129 @@ class Member:
     def _confirm_rows(self) -> None:
         """Let the process forget the rows on disk; it keeps the others, in case the coordinator is killed."""
         link = self.rows.link
-        if link.num_rows >= self._num_confirmed + BLOCK_ROWS and not (self.is_gone or self.is_lost):
+        if link.num_rows >= self._num_confirmed + BLOCK_ROWS and not (self.is_disconnected or self.is_lost):
             self._num_confirmed = link.num_rows
             self.channel.post(messages.RowsStored(link))
 
-    def accept_parcels(self, max_nbytes: int, keep: Callable[[int, PartKind, Any], None], fetch: Fetch) -> None:
+    def accept_parcels(self, max_nbytes: int, save: Callable[[int, PartKind, Any], None], fetch: FetchArrays) -> None:
         """Start receiving the member's parcels; `save` gets the rank and each parcel that goes to disk."""
 
         def deliver(kind: PartKind, tree: Any) -> None:
             if kind == "models":
-                self.models = run_checkpoints.in_memory(tree)
+                self.models = run_checkpoints.load_arrays(tree)
             elif kind == "personal":
-                self.personal = run_checkpoints.in_memory(tree)
+                self.personal = run_checkpoints.load_arrays(tree)
             else:
-                keep(self.rank, kind, tree)
+                save(self.rank, kind, tree)
 
-        self._parcels = Receiver(self.channel, max_nbytes, deliver, fetch)
+        self._parcels = ParcelReceiver(self.channel, max_nbytes, deliver, fetch)
 
     def drop_parcels(self) -> None:
         """Stop waiting for the arrays that were requested from the member."""
         if self._parcels is not None:
             self._parcels.close()
 
-    def take_part(self, part: messages.Part) -> None:
+    def add_part(self, part: messages.DataPart) -> None:
         """Accept one part of its report or of a parcel.
 
         Raises:
             ProtocolError: the report or parcel is too large or malformed.
         """
         if part.kind == "report":
-            if (data := self._report.add(part)) is not None:
+            if (data := self._report_parts.add(part)) is not None:
                 self._read_report(data)
         elif self._parcels is None:
             raise ProtocolError("it sent a parcel before its welcome")
         else:
-            self._parcels.take(part)
+            self._parcels.add_part(part)
 
     def _read_report(self, data: bytearray) -> None:
         try:
             self.report = msgspec.msgpack.decode(data, type=RankReport)
         except (msgspec.MsgspecError, RecursionError) as error:
             raise ProtocolError(f"its report: {error}") from None
-        self.report.rows = self.report.rows or chained([self.rows])
+        self.report.rows = self.report.rows or chain_rows([self.rows])
 
 
-class _NoChannel:
+class _NullChannel:
     """The channel of a rank that no process has taken."""
 
-    def post(self, _message: messages.Message) -> None:
+    def post(self, _message: messages.ControlMessage) -> None:
         """Drop a message."""
 
 
-def absent(rank: int, host: str = "") -> Member:
+def absent_member(rank: int, host: str = "") -> Member:
     """Return the record of a worker that has not joined. It counts as lost, so that a later one replaces it."""
-    channel = cast(Channel, _NoChannel())
-    return Member(Role.WORKER, rank, channel, ("", 0), "no process", host, stage=ABSENT, is_gone=True, is_lost=True)
+    channel = cast(ControlChannel, _NullChannel())
+    return Member(
+        ConnectionRole.WORKER,
+        rank,
+        channel,
+        ("", 0),
+        "no process",
+        host,
+        stage=ABSENT_STAGE,
+        is_disconnected=True,
+        is_lost=True,
+    )
 
 
 @dataclass(frozen=True)
-class Joined:
+class MemberJoined:
     """A process has said hello."""
 
     member: Member
 
 
 @dataclass(frozen=True)
-class Said:
+class MessageReceived:
     """A process has sent a message."""
 
     member: Member
-    message: messages.Message
+    message: messages.ControlMessage
 
-    def unexpected(self) -> RankFailed:
+    def to_error(self) -> RankFailed:
         """Return the error for receiving this message out of order."""
         cause = f"it said {type(self.message).__name__} out of order"
-        return RankFailed(self.member.name, self.member.where, cause)
+        return RankFailed(self.member.name, self.member.stage_and_step, cause)
 
 
 @dataclass(frozen=True)
-class Left:
+class MemberLeft:
     """A process's control channel has closed or failed; or, `is_orderly`, the process is dismissed after a notice."""
 
     member: Member
     cause: str
     is_orderly: bool = False
 
-    def unexpected(self) -> RankFailed:
+    def to_error(self) -> RankFailed:
         """Return the error for this loss in a run that needs every rank."""
-        return RankFailed(self.member.name, self.member.where, self.cause)
+        return RankFailed(self.member.name, self.member.stage_and_step, self.cause)
 
 
 @dataclass(frozen=True)
-class Exited:
+class ChildExited:
     """A process on this machine has ended."""
 
     child: Child
 
 
 @dataclass(frozen=True)
-class Signalled:
+class SignalReceived:
     """This process has received a termination signal."""
 
     signum: int
 
 
 @dataclass(frozen=True)
-class Launched:
+class LaunchFinished:
     """All processes of this machine have been started, or one of them cannot be."""
 
 
-Event = Joined | Said | Left | Exited | Signalled | Launched
+CoordinatorEvent = MemberJoined | MessageReceived | MemberLeft | ChildExited | SignalReceived | LaunchFinished
 
 
-async def greet(channel: Channel) -> messages.Hello:
+async def receive_hello(channel: ControlChannel) -> messages.Hello:
     """Return a new process's hello.
 
     Raises:
@@ -320,8 +334,8 @@ async def greet(channel: Channel) -> messages.Hello:
     return message
 
 
-async def listen(member: Member, events: asyncio.Queue[Event]) -> None:
-    """Queue every message from a process, and a `Left` event when its channel ends."""
+async def read_messages(member: Member, events: asyncio.Queue[CoordinatorEvent]) -> None:
+    """Queue every message from a process, and a `MemberLeft` event when its channel ends."""
     try:
         while True:
             message = await member.channel.receive()
@@ -331,22 +345,22 @@ async def listen(member: Member, events: asyncio.Queue[Event]) -> None:
             if isinstance(message, messages.NewRows):
                 member.add_rows(message.rows)
                 continue
-            if isinstance(message, messages.Restored) and member.saved_rows is not None:
+            if isinstance(message, messages.StateRestored) and member.saved_rows is not None:
                 member.rows = member.saved_rows
-            if isinstance(message, messages.Ready):
+            if isinstance(message, messages.ProcessReady):
                 member.device = message.device
-            if isinstance(message, messages.Failed):
-                member.note_failure(message)
-            if isinstance(message, messages.Part) and message.kind in ("rank", "best"):
-                member.take_part(message)
+            if isinstance(message, messages.ProcessFailed):
+                member.record_failure(message)
+            if isinstance(message, messages.DataPart) and message.kind in ("rank", "best"):
+                member.add_part(message)
                 await asyncio.sleep(0)  # a slow disk must not keep the other channels from being read
                 continue
-            if isinstance(message, messages.Part) and message.kind == "record":
-                member.record(message.data)
+            if isinstance(message, messages.DataPart) and message.kind == "record":
+                member.on_record_chunk(message.data)
                 continue
-            events.put_nowait(Said(member, message))
+            events.put_nowait(MessageReceived(member, message))
     except (ConnectionEnded, ProtocolError) as error:
-        member.is_gone = True
-        events.put_nowait(Left(member, str(error)))
+        member.is_disconnected = True
+        events.put_nowait(MemberLeft(member, str(error)))
     finally:
         member.drop_parcels()

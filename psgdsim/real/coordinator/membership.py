@@ -10,16 +10,16 @@ from dataclasses import dataclass, field
 
 from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.core import process_group
-from psgdsim.core.views.groups import Groups
+from psgdsim.core.views.groups import RankGroups
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.coordinator.members import Event, Left, Member, absent, name_of
+from psgdsim.real.control.channel import ControlChannel
+from psgdsim.real.coordinator.members import CoordinatorEvent, Member, MemberLeft, absent_member, format_rank_name
 from psgdsim.scenario.cluster.hosts import Host
 from psgdsim.scenario.fields import RealMode
 
 
 @dataclass(frozen=True)
-class Layout:
+class ProcessLayout:
     """The processes that a run needs, and where they run.
 
     Attributes:
@@ -28,10 +28,10 @@ class Layout:
         num_servers: the number of servers.
         model_rank: the rank whose models are the result of the run.
         has_relay: whether there is a relay; its number is `num_ranks`.
-        relay_place: the machine of the relay, if the hosts file names one.
+        relay_host: the machine of the relay, if the hosts file names one.
         placement: the machine of each rank, if there is a hosts file.
         min_workers: the workers that an elastic run needs to start; None if the run is not elastic.
-        first_ranks: the ranks that workers get first, because the checkpoint has their states.
+        saved_ranks: the ranks that workers get first, because the checkpoint has their states.
         takes_spares: whether a worker that finds all ranks taken may be needed later.
         groups: the ranks of an elastic run that leave and join together.
         starts_servers: whether the coordinator starts the servers, although the workers are started by hand.
@@ -43,18 +43,18 @@ class Layout:
     num_servers: int = 0
     model_rank: int = 0
     has_relay: bool = False
-    relay_place: Host | None = None
+    relay_host: Host | None = None
     placement: Sequence[Host] = ()
     min_workers: int | None = None
-    first_ranks: Collection[int] = ()
+    saved_ranks: Collection[int] = ()
     takes_spares: bool = False
-    groups: Groups = field(default_factory=Groups)
+    groups: RankGroups = field(default_factory=RankGroups)
     starts_servers: bool = False
     ticket: messages.Ticket | None = None
 
     def num_lacking(self, ranks: Collection[int]) -> int:
         """Return how many more ranks must join `ranks` before the run can train."""
-        return self.groups.num_lacking(ranks, self.min_workers or self.num_ranks)
+        return self.groups.num_missing(ranks, self.min_workers or self.num_ranks)
 
     @property
     def num_ranks(self) -> int:
@@ -67,12 +67,12 @@ class Layout:
         return self.settings.processes == "local" or bool(self.placement)
 
     @property
-    def is_launched_here(self) -> bool:
+    def is_launched_locally(self) -> bool:
         """Whether the coordinator starts the ranks on its own machine, without a hosts file."""
         return self.is_launched and not self.placement
 
     @property
-    def own_servers(self) -> range:
+    def local_servers(self) -> range:
         """The ranks that the coordinator starts in a run whose workers are started by hand."""
         return range(self.world_size, self.num_ranks) if self.starts_servers else range(0)
 
@@ -86,7 +86,7 @@ class Layout:
         if number == self.num_ranks:
             return "the relay"
         host = self.placement[number].name if self.placement else ""
-        return name_of(number, is_server=number >= self.world_size, host=host)
+        return format_rank_name(number, is_server=number >= self.world_size, host=host)
 
 
 class Membership:
@@ -104,24 +104,24 @@ class Membership:
         warnings: warnings for the summary of the run.
         has_proxies: whether the coordinator has forwarded the messages of some processes.
         on_join: called with each new member before its first message is read.
-        on_return: called with a member that replaces a lost one; None while no rank may be replaced.
+        on_rejoin: called with a member that replaces a lost one; None while no rank may be replaced.
         on_send: called with each message of `send_all`.
     """
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: ProcessLayout) -> None:
         self.layout = layout
         self.workers: dict[int, Member] = {}
         self.relay: Member | None = None
-        self.spares: list[Channel] = []
-        self.events: asyncio.Queue[Event] = asyncio.Queue()
+        self.spares: list[ControlChannel] = []
+        self.events: asyncio.Queue[CoordinatorEvent] = asyncio.Queue()
         self.expendable: Collection[int] = () if layout.min_workers is None else range(layout.world_size)
-        self.awaited: dict[int, Left] = {}
+        self.awaited: dict[int, MemberLeft] = {}
         self.num_restarts = 0
         self.warnings: list[Diagnostic] = []
         self.has_proxies = False
         self.on_join: Callable[[Member], None] = lambda _: None
-        self.on_return: Callable[[Member], None] | None = None
-        self.on_send: Callable[[messages.Message], None] = lambda _: None
+        self.on_rejoin: Callable[[Member], None] | None = None
+        self.on_send: Callable[[messages.ControlMessage], None] = lambda _: None
         self._waiting_since = 0.0
         self._join_timeout: float | None = None
 
@@ -138,32 +138,32 @@ class Membership:
     @property
     def relay_neighbours(self) -> list[int]:
         """The ranks on the relay's machine."""
-        if (place := self.layout.relay_place) is not None:
+        if (place := self.layout.relay_host) is not None:
             return [rank for rank, other in enumerate(self.layout.placement) if other.name == place.name]
-        return [rank for rank, member in self.workers.items() if member.is_here]
+        return [rank for rank, member in self.workers.items() if member.is_local]
 
     @property
-    def is_by_hand(self) -> bool:
+    def is_manual(self) -> bool:
         """Whether workers come and go one by one, and neither the coordinator nor a launcher starts them."""
         return not (self.layout.is_launched or any(member.has_launcher for member in self.workers.values()))
 
     @property
     def is_incomplete(self) -> bool:
         """Whether the run waits for a rank, or one is about to rejoin."""
-        return bool(self.awaited) or any(member.is_returning for member in self.present)
+        return bool(self.awaited) or any(member.is_rejoining for member in self.present)
 
     @property
-    def state(self) -> process_group.GroupState:
+    def state(self) -> process_group.ProcessGroupState:
         """A snapshot for the functions of `psgdsim.core.process_group`."""
         layout = self.layout
         joined = [*self.workers.values(), *([] if self.relay is None else [self.relay])]
-        return process_group.GroupState(
+        return process_group.ProcessGroupState(
             size=layout.num_ranks + layout.has_relay,
             last_heartbeat={member.rank: member.last_heartbeat for member in joined},
             lost={member.rank for member in joined if member.is_lost},
             awaited=tuple(self.awaited),
             expendable=self.expendable,
-            allows_rejoin=self.on_return is not None,
+            allows_rejoin=self.on_rejoin is not None,
             restarts_left=layout.settings.restarts - self.num_restarts if layout.is_launched else None,
             waiting_since=self._waiting_since,
             join_timeout=self._join_timeout,
@@ -171,7 +171,7 @@ class Membership:
 
     def status(self) -> process_group.GroupStatus:
         """Return the membership at this moment."""
-        return process_group.status(self.state, asyncio.get_running_loop().time())
+        return process_group.group_status(self.state, asyncio.get_running_loop().time())
 
     def expect_join(self, timeout: float) -> None:
         """Give the next missing or awaited process `timeout` seconds from now to join."""
@@ -179,15 +179,15 @@ class Membership:
 
     def mark_absent(self, rank: int) -> Member:
         """Record that the run starts without a worker."""
-        self.workers[rank] = absent(rank, self.layout.placement[rank].name if self.layout.placement else "")
+        self.workers[rank] = absent_member(rank, self.layout.placement[rank].name if self.layout.placement else "")
         return self.workers[rank]
 
-    def wait_for_replacement(self, left: Left) -> None:
+    def wait_for_replacement(self, left: MemberLeft) -> None:
         """Record that the run waits until a lost rank has rejoined."""
         self.awaited[left.member.rank] = left
         self.expect_join(self.layout.settings.join_timeout)
 
-    async def next_event(self) -> Event | None:
+    async def next_event(self) -> CoordinatorEvent | None:
         """Return the next event; None if a missing or awaited process has not joined in time."""
         while self.events.empty():
             status = self.status()
@@ -198,8 +198,8 @@ class Membership:
                     return await self.events.get()
         return self.events.get_nowait()
 
-    def send_all(self, receivers: Iterable[Member], message: messages.Message) -> None:
-        """Send a message without waiting; a broken connection shows up as a `Left` event."""
+    def send_all(self, receivers: Iterable[Member], message: messages.ControlMessage) -> None:
+        """Send a message without waiting; a broken connection shows up as a `MemberLeft` event."""
         for member in list(receivers):
             member.channel.post(message)
         self.on_send(message)

@@ -8,41 +8,43 @@ from collections.abc import Callable
 from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.real.control import messages
 from psgdsim.real.coordinator.membership import Membership
-from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
+from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks
 
 CHUNK_NBYTES = 2**18
 
 
-class Proxies:
+class ConnectionProxy:
     """The proxied connections of one run.
 
     Args:
-        send: sends a message to a process, given its number (see `peering.Links`).
+        send: sends a message to a process, given its number (see `peering.PeerConnector`).
         on_proxy: called with each pair that needs a proxy, and the reason.
     """
 
-    def __init__(self, send: Callable[[int, messages.Reach], None], on_proxy: Callable[[int, int, str], None]) -> None:
+    def __init__(
+        self, send: Callable[[int, messages.ConnectToPeer], None], on_proxy: Callable[[int, int, str], None]
+    ) -> None:
         self._send, self._on_proxy = send, on_proxy
-        self._refused: dict[frozenset[int], str] = {}
+        self._failed_pairs: dict[frozenset[int], str] = {}
         self._ends: dict[int, list[Connection]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def on_unreached(self, number: int, unreached: messages.Unreached) -> None:
+    def on_unreachable(self, number: int, report: messages.PeerUnreachable) -> None:
         """Ask the unreachable peer to connect in the other direction; if that has failed too, proxy the pair."""
-        peer, pair = unreached.peer, frozenset((number, unreached.peer))
-        if pair not in self._refused:
-            self._refused[pair] = unreached.cause
-            self._send(peer, messages.Reach(number))
+        peer, pair = report.peer, frozenset((number, report.peer))
+        if pair not in self._failed_pairs:
+            self._failed_pairs[pair] = report.cause
+            self._send(peer, messages.ConnectToPeer(number))
             return
         proxy_id = len(self._ends) + 1
         self._ends[proxy_id] = []
-        self._on_proxy(min(pair), max(pair), f"{self._refused[pair]}; {unreached.cause}")
-        self._send(peer, messages.Reach(number, proxy_id))
-        self._send(number, messages.Reach(peer, proxy_id))
+        self._on_proxy(min(pair), max(pair), f"{self._failed_pairs[pair]}; {report.cause}")
+        self._send(peer, messages.ConnectToPeer(number, proxy_id))
+        self._send(number, messages.ConnectToPeer(peer, proxy_id))
 
-    def forget(self, number: int) -> None:
+    def forget_failures(self, number: int) -> None:
         """Forget the failed connections of a lost process: they say nothing about the next one."""
-        self._refused = {pair: cause for pair, cause in self._refused.items() if number not in pair}
+        self._failed_pairs = {pair: cause for pair, cause in self._failed_pairs.items() if number not in pair}
 
     async def admit(self, connection: Connection, proxy_id: int) -> None:
         """Accept one end of a proxied connection; start forwarding once both ends have connected."""
@@ -53,29 +55,29 @@ class Proxies:
         ends.append(connection)
         if len(ends) == 2:
             for src, dst in (ends, reversed(ends)):
-                self._tasks.add(asyncio.create_task(_pass_on(src, dst)))
+                self._tasks.add(asyncio.create_task(_forward_bytes(src, dst)))
 
     async def close(self) -> None:
         """Close all proxied connections."""
-        await cancel(*self._tasks)
+        await cancel_tasks(*self._tasks)
         for ends in self._ends.values():
             for connection in ends:
                 await connection.close()
 
 
-class ProxyNotices:
-    """The callbacks of `Proxies` in a run."""
+class ProxyCallbacks:
+    """The callbacks of `ConnectionProxy` in a run."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership, self._num_pairs = membership, 0
 
-    def send(self, number: int, message: messages.Reach) -> None:
+    def send(self, number: int, message: messages.ConnectToPeer) -> None:
         """Ask a process to connect to the current incarnation of a peer."""
         members = self._membership.members
         message.incarnation = next((member.incarnation for member in members if member.rank == message.peer), 1)
         self._membership.send_all([member for member in members if member.rank == number], message)
 
-    def warn(self, one: int, other: int, causes: str) -> None:
+    def warn(self, rank: int, peer: int, causes: str) -> None:
         """Add a warning about a proxied pair; only the first pair is named."""
         membership = self._membership
         names = {member.rank: member.name for member in membership.members}
@@ -85,7 +87,7 @@ class ProxyNotices:
             membership.warnings.append(
                 Diagnostic(
                     "proxied-ranks",
-                    f"{names[one]} and {names[other]} cannot reach each other, so that what they send takes the way "
+                    f"{names[rank]} and {names[peer]} cannot reach each other, so that what they send takes the way "
                     f"through the coordinator, and longer: {causes}",
                 )
             )
@@ -97,7 +99,7 @@ class ProxyNotices:
             )
 
 
-async def _pass_on(src: Connection, dst: Connection) -> None:
+async def _forward_bytes(src: Connection, dst: Connection) -> None:
     buffer = memoryview(bytearray(CHUNK_NBYTES))
     try:
         while True:

@@ -10,32 +10,32 @@ from typing import Final
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
 from psgdsim.base.log import logger
-from psgdsim.core.views.rules import named
+from psgdsim.core.views.rules import describe_ranks
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.coordinator import members
 from psgdsim.real.coordinator.launching import ProcessManager
-from psgdsim.real.coordinator.members import Exited, Joined, Launched, Left, Member
+from psgdsim.real.coordinator.members import ChildExited, LaunchFinished, Member, MemberJoined, MemberLeft
 from psgdsim.real.coordinator.membership import Membership
-from psgdsim.real.coordinator.proxy import Proxies
+from psgdsim.real.coordinator.proxy import ConnectionProxy
 from psgdsim.real.coordinator.supervisor import Supervisor
 from psgdsim.real.launchers import launch
-from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
-from psgdsim.real.net.handshake import Claim, Role
+from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.tcp import format_address, is_loopback
 
-LAST_CALL: Final = 5.0
+LAST_CALL_TIMEOUT: Final = 5.0
 """How long an elastic run that has enough workers waits for the next one, so that all of one launch begin [s]."""
 
 
 class Rendezvous:
     """Admits processes to a run: at its start, and later as replacements for lost ranks."""
 
-    def __init__(self, membership: Membership, proxies: Proxies) -> None:
+    def __init__(self, membership: Membership, proxies: ConnectionProxy) -> None:
         self._membership = membership
         self._layout = membership.layout
         self._proxies = proxies
-        self._readers: dict[asyncio.Task[None], Channel] = {}
+        self._readers: dict[asyncio.Task[None], ControlChannel] = {}
 
     async def wait(self, processes: ProcessManager, supervisor: Supervisor, on_wait: Callable[[int], None]) -> None:
         """Wait until all processes have joined; an elastic run may start without some workers.
@@ -56,28 +56,28 @@ class Rendezvous:
             event = await membership.next_event()
             if event is None:
                 self._start_without_missing(supervisor, timeout)
-            elif isinstance(event, Launched):
+            elif isinstance(event, LaunchFinished):
                 await processes.wait_until_started()
-                if layout.is_launched_here:
+                if layout.is_launched_locally:
                     timeout = launch.join_timeout(layout.num_ranks)
                     membership.expect_join(timeout)
-            elif isinstance(event, Left) and not layout.is_launched and event.member is not membership.relay:
+            elif isinstance(event, MemberLeft) and not layout.is_launched and event.member is not membership.relay:
                 await self._free_rank(event)
-            elif isinstance(event, Joined):
+            elif isinstance(event, MemberJoined):
                 self._report_join(event.member)
-            elif isinstance(event, Exited | Left):
-                await supervisor.lose_at_start(event)
+            elif isinstance(event, ChildExited | MemberLeft):
+                await supervisor.handle_startup_loss(event)
             else:
-                await supervisor.check(event)
-            if isinstance(event, Joined | Left):
-                membership.expect_join(min(timeout, LAST_CALL) if self._is_last_call(processes) else timeout)
+                await supervisor.handle_event(event)
+            if isinstance(event, MemberJoined | MemberLeft):
+                membership.expect_join(min(timeout, LAST_CALL_TIMEOUT) if self._is_last_call(processes) else timeout)
                 on_wait(self._num_needed)
 
     def _is_last_call(self, processes: ProcessManager) -> bool:
         """Return whether the run has enough workers, and the missing ones may take any time."""
         if self._num_needed or self._lacks_relay:
             return False
-        return self._membership.is_by_hand or all(map(processes.is_awaited, self._membership.status().missing))
+        return self._membership.is_manual or all(map(processes.awaits_login, self._membership.status().missing))
 
     @property
     def _num_needed(self) -> int:
@@ -92,16 +92,16 @@ class Rendezvous:
         if self._num_needed or self._lacks_relay:
             raise self._timeout_error(timeout)
         missing = self._membership.status().missing
-        logger.info(f"the run starts without {named(missing)}")
+        logger.info(f"the run starts without {describe_ranks(missing)}")
         for rank in missing:
-            supervisor.give_up(rank)
+            supervisor.start_without(rank)
 
     def _timeout_error(self, timeout: float) -> PsgdsimError:
         membership, layout = self._membership, self._layout
-        if layout.is_launched_here:
+        if layout.is_launched_locally:
             cause = f"its process runs, but has not joined within {timeout:g} s"
             return RankFailed(layout.name(membership.status().missing[0]), "start-up", cause)
-        joined = ", ".join(f"{member.name} at {member.place}" for member in membership.members) or "none"
+        joined = ", ".join(f"{member.name} at {member.location}" for member in membership.members) or "none"
         return PsgdsimError(
             f"{len(membership.workers)} of {layout.num_ranks} ranks have joined, and no others within {timeout:g} s "
             f"(real.join_timeout): {joined}"
@@ -109,38 +109,40 @@ class Rendezvous:
 
     @property
     def _num_missing(self) -> int:
-        return self._layout.num_ranks - len({*self._membership.workers, *self._layout.own_servers})
+        return self._layout.num_ranks - len({*self._membership.workers, *self._layout.local_servers})
 
     def _report_join(self, member: Member) -> None:
         if not self._layout.is_launched:
             rest = f"; waiting for {self._num_missing} more" if self._num_missing else ""
-            if rest and not self._num_needed and self._membership.is_by_hand:
-                rest += f", or for {LAST_CALL:g} s"
-            logger.info(f"{member.name} is at {member.place}{rest}")
+            if rest and not self._num_needed and self._membership.is_manual:
+                rest += f", or for {LAST_CALL_TIMEOUT:g} s"
+            logger.info(f"{member.name} is at {member.location}{rest}")
 
-    async def _free_rank(self, left: Left) -> None:
+    async def _free_rank(self, left: MemberLeft) -> None:
         """Free the rank of a worker that was started by hand and has left before the start."""
         del self._membership.workers[left.member.rank]
         logger.info(f"{left.member.name} left before the start: {left.cause}; waiting for {self._num_missing} more")
         await left.member.channel.close()
 
-    async def admit(self, connection: Connection, claim: Claim) -> None:
+    async def admit(self, connection: Connection, claim: IdentityClaim) -> None:
         """Take an authenticated connection: assign a rank to its process, or refuse it."""
-        if claim.role == Role.PROXY:
+        if claim.role == ConnectionRole.PROXY:
             await self._proxies.admit(connection, claim.rank)
             return
-        channel = Channel(connection, max(self._layout.settings.heartbeat_timeout, members.HELLO_TIMEOUT))
+        channel = ControlChannel(connection, max(self._layout.settings.heartbeat_timeout, members.HELLO_TIMEOUT))
         member: Member | None = None
         remote = channel.remote  # a connection that was reset has no address
         try:
-            hello = await members.greet(channel)
+            hello = await members.receive_hello(channel)
             if hello.ticket is not None:
-                await self._take_back(channel, hello, hello.ticket)
-            elif claim.role == Role.WORKER and self._layout.ticket is not None and not self._layout.is_launched:
+                await self._accept_reconnect(channel, hello, hello.ticket)
+            elif (
+                claim.role == ConnectionRole.WORKER and self._layout.ticket is not None and not self._layout.is_launched
+            ):
                 channel.post(self._layout.ticket)
-            if claim.role == Role.WORKER and hello.rank is None and self._layout.takes_spares:
+            if claim.role == ConnectionRole.WORKER and hello.rank is None and self._layout.takes_spares:
                 await self._keep_as_spare(channel, hello)
-            member = self._add(claim, hello, channel)
+            member = self._add_member(claim, hello, channel)
         except ConnectionEnded as error:
             logger.info(f"the spare at {remote[0]} has left: {error}")
             return
@@ -153,10 +155,10 @@ class Rendezvous:
             if member is None:
                 await channel.close()
         self._membership.on_join(member)
-        self._readers[asyncio.create_task(members.listen(member, self._membership.events))] = channel
-        self._membership.events.put_nowait(Joined(member))
+        self._readers[asyncio.create_task(members.read_messages(member, self._membership.events))] = channel
+        self._membership.events.put_nowait(MemberJoined(member))
 
-    async def _take_back(self, channel: Channel, hello: messages.Hello, ticket: messages.Ticket) -> None:
+    async def _accept_reconnect(self, channel: ControlChannel, hello: messages.Hello, ticket: messages.Ticket) -> None:
         """Wait until a worker that reconnects counts as lost, because it may have noticed the outage first.
 
         Raises:
@@ -164,65 +166,67 @@ class Rendezvous:
         """
         if self._layout.ticket is None or ticket.run_key != self._layout.ticket.run_key:
             raise PsgdsimError("its run has ended, and this is another one")
-        logger.info(f"the worker at {_place(hello, (channel.remote[0], hello.port))} has reconnected")
+        logger.info(f"the worker at {_format_location(hello, (channel.remote[0], hello.port))} has reconnected")
         ranks = ticket.rank, hello.rank
         process = hello.machine, hello.pid
         while any(member.rank in ranks and member.process == process for member in self._membership.present):
             await channel.receive()  # its heartbeats
 
-    async def _keep_as_spare(self, channel: Channel, hello: messages.Hello) -> None:
+    async def _keep_as_spare(self, channel: ControlChannel, hello: messages.Hello) -> None:
         """Wait until a rank is free and all earlier spares have been assigned a rank."""
         spares = self._membership.spares
-        if self._vacant and not spares:
+        if self._vacant_ranks and not spares:
             return
-        logger.info(f"the worker at {_place(hello, (channel.remote[0], hello.port))} waits as a spare")
+        logger.info(f"the worker at {_format_location(hello, (channel.remote[0], hello.port))} waits as a spare")
         channel.post(messages.Spare())
         spares.append(channel)
         try:
-            while not (self._vacant and spares[0] is channel):
+            while not (self._vacant_ranks and spares[0] is channel):
                 await channel.receive()  # its heartbeats
         finally:
             spares.remove(channel)
 
     @property
-    def _vacant(self) -> list[int]:
+    def _vacant_ranks(self) -> list[int]:
         """The free ranks, in the order in which they are given out."""
-        num_open = self._layout.num_ranks - len(self._layout.own_servers)
+        num_open = self._layout.num_ranks - len(self._layout.local_servers)
         vacant = [rank for rank in self._membership.status().vacant if rank < num_open]
         is_elastic = self._layout.min_workers is not None
         groups = self._layout.groups
         gaps = groups.counts(vacant)  # the group with the fewest can train soonest
-        saved = self._layout.first_ranks
-        return sorted(vacant, key=lambda rank: (gaps[groups.of(rank)], is_elastic and rank not in saved))
+        saved = self._layout.saved_ranks
+        return sorted(vacant, key=lambda rank: (gaps[groups.group_of(rank)], is_elastic and rank not in saved))
 
-    def _add(self, claim: Claim, hello: messages.Hello, channel: Channel) -> Member:
+    def _add_member(self, claim: IdentityClaim, hello: messages.Hello, channel: ControlChannel) -> Member:
         membership, layout = self._membership, self._layout
         address = channel.remote[0], hello.port
-        if claim.role == Role.RELAY and hello.rank == layout.num_ranks and membership.relay is None:
-            membership.relay = Member(Role.RELAY, layout.num_ranks, channel, address, _place(hello, address))
+        if claim.role == ConnectionRole.RELAY and hello.rank == layout.num_ranks and membership.relay is None:
+            membership.relay = Member(
+                ConnectionRole.RELAY, layout.num_ranks, channel, address, _format_location(hello, address)
+            )
             return membership.relay
         rank = self._choose_rank(claim, hello)
         host = "" if is_loopback(address[0]) else hello.machine
         if layout.placement:
             host = layout.placement[rank].name
-        member = Member(Role.WORKER, rank, channel, address, _place(hello, address, host), host)
+        member = Member(ConnectionRole.WORKER, rank, channel, address, _format_location(hello, address, host), host)
         member.is_server, member.has_models = rank >= layout.world_size, rank == layout.model_rank
         member.has_launcher = hello.has_launcher
-        member.is_here = channel.is_local and hello.machine == socket.gethostname()  # a tunnel seems local, too
+        member.is_local = channel.is_local and hello.machine == socket.gethostname()  # a tunnel seems local, too
         member.process = hello.machine, hello.pid
         if rank in membership.workers:
-            member.follow(membership.workers[rank])
+            member.inherit_from(membership.workers[rank])
         membership.workers[rank] = member
         return member
 
-    def _choose_rank(self, claim: Claim, hello: messages.Hello) -> int:
+    def _choose_rank(self, claim: IdentityClaim, hello: messages.Hello) -> int:
         """Return the rank that a process asks for, or else the one that it has had, or else the first vacant one."""
         workers = self._membership.workers
         num_ranks = self._layout.num_ranks
-        vacant = self._vacant
-        if claim.role == Role.WORKER and hello.rank in set(self._layout.own_servers) - workers.keys():
+        vacant = self._vacant_ranks
+        if claim.role == ConnectionRole.WORKER and hello.rank in set(self._layout.local_servers) - workers.keys():
             return hello.rank
-        if claim.role != Role.WORKER or not vacant or (hello.rank is None and self._layout.is_launched):
+        if claim.role != ConnectionRole.WORKER or not vacant or (hello.rank is None and self._layout.is_launched):
             raise PsgdsimError(f"all {num_ranks} places of this run are taken")
         if hello.rank is None:
             former = None if hello.ticket is None else hello.ticket.rank
@@ -230,15 +234,15 @@ class Rendezvous:
         if hello.rank in vacant:
             return hello.rank
         if hello.rank in workers:
-            raise PsgdsimError(f"rank {hello.rank} is taken: it is at {workers[hello.rank].place}")
+            raise PsgdsimError(f"rank {hello.rank} is taken: it is at {workers[hello.rank].location}")
         raise PsgdsimError(f"expected a rank of 0 to {num_ranks - 1}; got {hello.rank}")
 
     async def close(self) -> None:
         """Stop reading from the members, and close their channels."""
-        await cancel(*self._readers)
+        await cancel_tasks(*self._readers)
         for channel in self._readers.values():
             await channel.close()
 
 
-def _place(hello: messages.Hello, address: messages.Address, host: str = "") -> str:
+def _format_location(hello: messages.Hello, address: messages.Address, host: str = "") -> str:
     return f"{address[0]} ({host or hello.machine}, process {hello.pid})"

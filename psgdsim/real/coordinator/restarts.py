@@ -9,21 +9,21 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from psgdsim.base.errors import PsgdsimError, RankFailed
-from psgdsim.core.views.downtimes import Downtimes
-from psgdsim.core.views.history import History
-from psgdsim.real.coordinator.barriers import Training
-from psgdsim.real.coordinator.supervisor import Outage, Supervisor
+from psgdsim.core.views.downtimes import DowntimeLog
+from psgdsim.core.views.history import ViewHistory
+from psgdsim.real.coordinator.barriers import TrainingController
+from psgdsim.real.coordinator.supervisor import ScheduledOutage, Supervisor
 from psgdsim.scenario.experiment import Experiment
 
 
-class Loss(NamedTuple):
+class FailureTime(NamedTuple):
     """The end of the last attempt that has trained: its training time, and that of the monotonic clock [s]."""
 
     time: float
     wall: float
 
 
-class Restarts:
+class RestartTracker:
     """The restarts of one run. Each attempt has a new `Coordinator`, which asks whether another one follows.
 
     Args:
@@ -32,10 +32,10 @@ class Restarts:
     Attributes:
         is_due: whether the attempt that has just ended is to be followed by another.
         has_trained: whether that attempt came as far as training.
-        left: the restarts of `real.restarts` that remain.
+        num_left: the restarts of `real.restarts` that remain.
         port: the coordinator's port, which workers that are started by hand rely on; None before the first attempt.
         run_key: tells this run from a later one at the same port.
-        loss: the time of the failure that the run has to recover from; None before the first.
+        last_failure: the time of the failure that the run has to recover from; None before the first.
         outage: the end of that failure, if the scenario's faults have caused it.
         history: the views of an elastic run, in all attempts.
         downtimes: likewise, the absences of lost workers in any other run.
@@ -43,34 +43,40 @@ class Restarts:
     """
 
     def __init__(self, experiment: Experiment, has_checkpoint: Callable[[], bool]) -> None:
-        self._settings, keeping = experiment.scenario.real, experiment.scenario.checkpoint
-        self._is_allowed = keeping is not None and keeping.restart
+        self._settings, checkpoint = experiment.scenario.real, experiment.scenario.checkpoint
+        self._is_allowed = checkpoint is not None and checkpoint.restart
         self._has_checkpoint = has_checkpoint
         self.is_due = self.has_trained = False
-        self.left = self._settings.restarts
+        self.num_left = self._settings.restarts
         self.port: int | None = None
         self.run_key = secrets.token_hex(16)
-        self.loss: Loss | None = None
-        self.outage: Outage | None = None
-        self.history: History | None = None
-        self.downtimes = Downtimes()
+        self.last_failure: FailureTime | None = None
+        self.outage: ScheduledOutage | None = None
+        self.history: ViewHistory | None = None
+        self.downtimes = DowntimeLog()
         self.on_training: Callable[[float], None] = lambda _: None
 
-    def begin(self) -> float | None:
+    def begin_attempt(self) -> float | None:
         """Return the training time at which an attempt begins, which includes the wait [s]; None for the first."""
-        if self.loss is None:
+        if self.last_failure is None:
             return None
-        now = self.loss.time + time.perf_counter() - self.loss.wall if self.outage is None else self.outage.end
+        now = (
+            self.last_failure.time + time.perf_counter() - self.last_failure.wall
+            if self.outage is None
+            else self.outage.end
+        )
         self.on_training(now)
         return now
 
-    def decide(self, error: PsgdsimError, supervisor: Supervisor, training: Training) -> None:
+    def record_failure(self, error: PsgdsimError, supervisor: Supervisor, training: TrainingController) -> None:
         """Record the failure of an attempt, and set `is_due`."""
         self.has_trained = training.has_begun
-        is_loss = self._is_allowed and isinstance(error, RankFailed) and (training.has_begun or self.loss is not None)
+        is_loss = (
+            self._is_allowed and isinstance(error, RankFailed) and (training.has_begun or self.last_failure is not None)
+        )
         has_raised = any(member.failure for member in supervisor.membership.present)
         if training.has_begun:
-            self.loss = Loss(training.time, time.perf_counter())
+            self.last_failure = FailureTime(training.time, time.perf_counter())
             self.outage = supervisor.outage(training.time) if is_loss and not has_raised else None
         if not is_loss or (training.has_begun and supervisor.is_common_error):
             self.is_due = False
@@ -79,8 +85,8 @@ class Restarts:
         elif not training.has_begun and supervisor.lacks_machines:
             self.is_due = False
         elif supervisor.membership.layout.is_launched:
-            self.is_due = self.left > 0 and (not has_raised or self._has_checkpoint())
-            self.left -= self.is_due
+            self.is_due = self.num_left > 0 and (not has_raised or self._has_checkpoint())
+            self.num_left -= self.is_due
         else:  # the scenario has worked before, so an error during start-up lies with a machine
-            is_hopeless = training.has_begun and (has_raised or training.has_timed_out)
-            self.is_due = supervisor.membership.is_by_hand and not is_hopeless
+            is_fatal = training.has_begun and (has_raised or training.has_timed_out)
+            self.is_due = supervisor.membership.is_manual and not is_fatal

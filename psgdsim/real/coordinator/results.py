@@ -8,65 +8,65 @@ from typing import Final
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.real.control import messages
-from psgdsim.real.control.messages import MAX_CAUSE
-from psgdsim.real.coordinator.barriers import Training
-from psgdsim.real.coordinator.members import ABSENT, Event, Left, Said, Signalled
+from psgdsim.real.control.messages import MAX_CAUSE_LENGTH
+from psgdsim.real.coordinator.barriers import TrainingController
+from psgdsim.real.coordinator.members import ABSENT_STAGE, CoordinatorEvent, MemberLeft, MessageReceived, SignalReceived
 from psgdsim.real.coordinator.supervisor import Supervisor
 
 REPORT_TIMEOUT: Final = 30.0
 """How long the ranks of a failed run may all be silent before the missing reports are given up [s]."""
 
 
-class Collector:
+class ReportCollector:
     """The reports of one run.
 
     Args:
         supervisor: reads the events of the run.
         training: receives evaluations that arrive late.
-        heirs: the ranks that hold the run's models, in order of preference.
+        model_holders: the ranks that hold the run's models, in order of preference.
 
     Attributes:
-        copied: the amount the relay forwarded, by original sender [byte]; None without a relay.
+        relayed_nbytes: the amount the relay forwarded, by original sender [byte]; None without a relay.
     """
 
-    def __init__(self, supervisor: Supervisor, training: Training, heirs: Sequence[int]) -> None:
+    def __init__(self, supervisor: Supervisor, training: TrainingController, model_holders: Sequence[int]) -> None:
         self._supervisor, self._membership = supervisor, supervisor.membership
-        self._training, self._heirs = training, heirs
-        self.copied: dict[int, int] | None = None
+        self._training, self._model_holders = training, model_holders
+        self.relayed_nbytes: dict[int, int] | None = None
 
     async def collect(self) -> None:
         """Collect the reports of a run that has finished."""
         membership = self._membership
-        owner = self._training.first
+        owner = self._training.lead_rank
         for member in membership.present:
             member.has_models = member.rank == owner
-        membership.send_all(membership.members, messages.Collect(owner))
-        while not all(member.is_reported for member in membership.present) or (
-            membership.relay is not None and self.copied is None
+        membership.send_all(membership.members, messages.CollectResults(owner))
+        while not all(member.has_reported for member in membership.present) or (
+            membership.relay is not None and self.relayed_nbytes is None
         ):
-            said = await self._supervisor.next()
-            if isinstance(said, Said) and not self._take(said):
-                raise said.unexpected()
-            if isinstance(said, Left) and said.member.has_models and said.member.models is None:
-                self._ask_heir(said)
+            event = await self._supervisor.next_event()
+            if isinstance(event, MessageReceived) and not self._accept_message(event):
+                raise event.to_error()
+            if isinstance(event, MemberLeft) and event.member.has_models and event.member.models is None:
+                self._ask_next_for_models(event)
 
-    def _ask_heir(self, left: Left) -> None:
+    def _ask_next_for_models(self, left: MemberLeft) -> None:
         """Ask the next member for the models, because their owner is lost."""
         present = {member.rank: member for member in self._membership.present}
-        heir = next((present[rank] for rank in self._training.counting if rank in present), None)
-        if heir is None:
-            raise left.unexpected()
-        heir.has_models = True
-        self._membership.send_all([heir], messages.Collect(heir.rank))
+        holder = next((present[rank] for rank in self._training.counting_ranks if rank in present), None)
+        if holder is None:
+            raise left.to_error()
+        holder.has_models = True
+        self._membership.send_all([holder], messages.CollectResults(holder.rank))
 
-    def _take(self, said: Said) -> bool:
+    def _accept_message(self, event: MessageReceived) -> bool:
         """Accept a message if it is part of a report; return whether it was."""
-        if isinstance(said.message, messages.Part):
-            said.member.take_part(said.message)
-        elif isinstance(said.message, messages.RelayReport):
-            self.copied = said.message.copied
-        elif isinstance(said.message, messages.Evaluated):
-            self._training.take(said.message)
+        if isinstance(event.message, messages.DataPart):
+            event.member.add_part(event.message)
+        elif isinstance(event.message, messages.RelayReport):
+            self.relayed_nbytes = event.message.copied
+        elif isinstance(event.message, messages.EvalResult):
+            self._training.record_evaluation(event.message)
         else:
             return False
         return True
@@ -88,58 +88,62 @@ class Collector:
         """
         membership, loop = self._membership, asyncio.get_running_loop()
         awaited = [
-            member for member in membership.present if not (member.is_reported or member.is_gone or member.is_returning)
+            member
+            for member in membership.present
+            if not (member.has_reported or member.is_disconnected or member.is_rejoining)
         ]
         # A process that has replaced another one has no models before its first step.
         fresh = {member.rank for member in awaited if member.incarnation > 1 and not member.rows}
-        heirs = sorted(self._heirs, key=lambda rank: (rank not in self._training.counting, rank in fresh))
-        heir = next((member for rank in heirs for member in awaited if member.rank == rank), None)
+        holders = sorted(
+            self._model_holders, key=lambda rank: (rank not in self._training.counting_ranks, rank in fresh)
+        )
+        holder = next((member for rank in holders for member in awaited if member.rank == rank), None)
         for member in membership.members:
-            member.has_models = member is heir or member.models is not None
+            member.has_models = member is holder or member.models is not None
             membership.send_all(
-                [member], messages.Abort(str(error)[:MAX_CAUSE], member is heir, is_restart, is_deserted)
+                [member], messages.AbortRun(str(error)[:MAX_CAUSE_LENGTH], member is holder, is_restart, is_deserted)
             )
         # A signal to a whole job may reach the workers first. They must still be able to send the model.
         ignores_signal = is_deserted
         end = loop.time() + REPORT_TIMEOUT
         while awaited and loop.time() < end:
-            event = await _next(membership.events, end)
-            if isinstance(event, Signalled):
+            event = await _next_event(membership.events, end)
+            if isinstance(event, SignalReceived):
                 if not ignores_signal:
                     break
                 ignores_signal = False
-            if isinstance(event, Said) and self._take_safely(event) and event.member in awaited:
+            if isinstance(event, MessageReceived) and self._try_accept_message(event) and event.member in awaited:
                 end = loop.time() + REPORT_TIMEOUT  # for all: one may wait for the arrays that another is sending
-            left = event.member if isinstance(event, Left) else None
-            awaited = [member for member in awaited if not (member.is_reported or member is left)]
-        return list(self._missing())
+            left = event.member if isinstance(event, MemberLeft) else None
+            awaited = [member for member in awaited if not (member.has_reported or member is left)]
+        return list(self._describe_missing())
 
-    def _take_safely(self, said: Said) -> bool:
+    def _try_accept_message(self, event: MessageReceived) -> bool:
         try:
-            return self._take(said)
+            return self._accept_message(event)
         except ProtocolError:  # an unreadable report counts as missing
             return False
 
-    def _missing(self) -> Iterator[str]:
+    def _describe_missing(self) -> Iterator[str]:
         members = [member for _, member in sorted(self._membership.workers.items())]
         if not any(member.stage == "training" for member in members):
             return  # training had not started
         silent = [
             member.name
             for member in members
-            if member.report is None and not (member.stage == ABSENT or member.progress.has_notice)
+            if member.report is None and not (member.stage == ABSENT_STAGE or member.progress.has_notice)
         ]
         if silent:
             yield f"steps and bytes of {', '.join(silent)} are missing: there was no report"
         owner = next((member for member in members if member.models is not None), None)
-        first = self._membership.workers[self._training.first].name
+        first = self._membership.workers[self._training.lead_rank].name
         if owner is None:
             yield f"the parameters are missing: {first} could not send them, nor could any other that has them"
         elif owner.name != first:
             yield f"the parameters are those of {owner.name}, for {first} could not send its own"
 
 
-async def _next(events: asyncio.Queue[Event], end: float) -> Event | None:
+async def _next_event(events: asyncio.Queue[CoordinatorEvent], end: float) -> CoordinatorEvent | None:
     """Return the next event, or None if the deadline passes first."""
     try:
         async with asyncio.timeout_at(end):

@@ -14,24 +14,24 @@ from typing import Any, Final
 from psgdsim.base.io.row_file import Row
 from psgdsim.base.io.row_series import RowSeries
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.trace import Journal
+from psgdsim.core.trace import RunJournal
 from psgdsim.real.coordinator.members import Member
 from psgdsim.real.coordinator.membership import Membership
-from psgdsim.real.row_index import RowIndex, origin
+from psgdsim.real.row_index import RowIndex, series_origin
 from psgdsim.scenario.experiment import Experiment
 
 INDEX_INTERVAL: Final = 1.0
 """The time between two writes of the index, apart from those for checkpoints [s]."""
 
 
-class StepRows:
+class StepRowStore:
     """The step rows of one attempt, and the rows that it inherits from earlier attempts.
 
     Args:
         journal: has the file; without one, all rows stay in memory.
     """
 
-    def __init__(self, experiment: Experiment, membership: Membership, journal: Journal | None) -> None:
+    def __init__(self, experiment: Experiment, membership: Membership, journal: RunJournal | None) -> None:
         self._experiment = experiment
         self._membership = membership
         self._file = None if journal is None else journal.row_file
@@ -50,17 +50,17 @@ class StepRows:
         """
         ranks = {}
         for rank, saved in state.ranks.items():
-            series = self._saved[rank] = RowSeries.restored(self._file, saved["log"])
+            series = self._saved[rank] = RowSeries.from_state(self._file, saved["log"])
             series.flush()
-            ranks[rank] = saved | {"log": saved["log"] | series.saved_until(len(series))}
-        known = {origin(series) for series in self._saved.values()}
+            ranks[rank] = saved | {"log": saved["log"] | series.state_until(len(series))}
+        known = {series_origin(series) for series in self._saved.values()}
         for series in () if self._index is None else self._index.read():
-            series.truncate(bisect_right(series, 0, key=partial(self._is_after, state)))
-            if series and origin(series) not in known:
+            series.truncate(bisect_right(series, 0, key=partial(self._is_after_checkpoint, state)))
+            if series and series_origin(series) not in known:
                 self._unsaved.append(series)
         return state._replace(ranks=ranks)
 
-    def _is_after(self, state: RunState, row: Row) -> bool:
+    def _is_after_checkpoint(self, state: RunState, row: Row) -> bool:
         """Whether a row's step is not in a checkpoint. Clocks differ a little, so they decide only as a last resort."""
         if self._is_elastic:
             return bool(row["step"] > state.step)
@@ -77,48 +77,48 @@ class StepRows:
             member.on_rows = self._index.append
         if not self._is_elastic:  # a server's worker may count its steps from 1 again
             last_rows = (series[-1] for series in self._unsaved)
-            own = (row.get("incarnation", 1) for row in last_rows if row["rank"] == member.rank)
-            member.num_earlier_processes = max(own, default=0)
+            incarnations = (row.get("incarnation", 1) for row in last_rows if row["rank"] == member.rank)
+            member.num_earlier_processes = max(incarnations, default=0)
 
     @property
-    def _current(self) -> list[RowSeries]:
+    def _current_series(self) -> list[RowSeries]:
         return [series for member in self._membership.workers.values() for series in (*member.former_rows, member.rows)]
 
     @property
-    def earlier(self) -> list[RowSeries]:
+    def earlier_series(self) -> list[RowSeries]:
         """The series of earlier attempts that no process of this one has continued."""
-        current = set(self._current)
+        current = set(self._current_series)
         return [*self._unsaved, *(series for series in self._saved.values() if series not in current)]
 
     @property
     def all_series(self) -> list[RowSeries]:
         """The series of all processes that the run has had."""
-        return [*self.earlier, *self._current]
+        return [*self.earlier_series, *self._current_series]
 
-    def link(self, rank: int, log: dict[str, Any]) -> None:
+    def link_rows(self, rank: int, log: dict[str, Any]) -> None:
         """Put a link to a rank's rows into a `RankLog.snapshot`; the rank has sent them before that."""
         num_rows = log.pop("num_rows")
         if self._experiment.keeps_rows(rank):
             member = self._membership.workers[rank]
             member.store_rows()
-            log |= member.rows.saved_until(num_rows)
+            log |= member.rows.state_until(num_rows)
 
-    def begin(self) -> None:
+    def reset_index(self) -> None:
         """Take the rows after the checkpoint out of the index, before any step is made again."""
         if self._index is not None:
             saved = [series for rank, series in self._saved.items() if self._experiment.keeps_rows(rank)]
             self._index.write([*self._unsaved, *saved])
 
-    def index_if_due(self) -> None:
+    def write_index_if_due(self) -> None:
         """Write the index, unless it is recent."""
         if time.perf_counter() - self._indexed_at >= INDEX_INTERVAL:
-            self.index()
+            self.write_index()
 
-    def index(self) -> None:
+    def write_index(self) -> None:
         """Write the index, if the run needs one."""
         if self._index is None:
             return
-        series = self.earlier
+        series = self.earlier_series
         for rank, member in self._membership.workers.items():
             if self._experiment.keeps_rows(rank):
                 member.store_rows()

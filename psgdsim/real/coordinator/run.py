@@ -16,34 +16,34 @@ from typing import Any, Final
 
 from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import Interrupted, ProtocolError, PsgdsimError, ScenarioError
-from psgdsim.base.io.row_series import chained
+from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.log import logger
 from psgdsim.base.system import event_loop
-from psgdsim.base.system.interfaces import address_of
+from psgdsim.base.system.interfaces import resolve_interface
 from psgdsim.base.system.processes import module_command
-from psgdsim.base.system.signals import signals_to
-from psgdsim.core.trace import Journal, Outcome, Progress
-from psgdsim.core.views.groups import Groups
-from psgdsim.core.views.rules import named
+from psgdsim.base.system.signals import route_interrupts
+from psgdsim.core.trace import Outcome, ProgressCallback, RunJournal
+from psgdsim.core.views.groups import RankGroups
+from psgdsim.core.views.rules import describe_ranks
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.barriers import Training
-from psgdsim.real.coordinator.checkpoints import Saver
+from psgdsim.real.coordinator.barriers import TrainingController
+from psgdsim.real.coordinator.checkpoints import CheckpointCollector
 from psgdsim.real.coordinator.group import ProcessGroup
-from psgdsim.real.coordinator.health import Findings
-from psgdsim.real.coordinator.launching import Commands
-from psgdsim.real.coordinator.members import Member, Signalled
-from psgdsim.real.coordinator.membership import Layout
-from psgdsim.real.coordinator.restarts import Restarts
-from psgdsim.real.coordinator.results import Collector
-from psgdsim.real.coordinator.rows import StepRows
+from psgdsim.real.coordinator.health import LiveRunStatus
+from psgdsim.real.coordinator.launching import LaunchCommands
+from psgdsim.real.coordinator.members import Member, SignalReceived
+from psgdsim.real.coordinator.membership import ProcessLayout
+from psgdsim.real.coordinator.restarts import RestartTracker
+from psgdsim.real.coordinator.results import ReportCollector
+from psgdsim.real.coordinator.rows import StepRowStore
 from psgdsim.real.coordinator.stall import StallDetector
-from psgdsim.real.inputs import Digests
+from psgdsim.real.inputs import InputDigests
 from psgdsim.real.launchers import launch
 from psgdsim.real.net import tls
 from psgdsim.real.net.tcp import is_loopback
 from psgdsim.real.record_format import RecordFile
-from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.cluster.placement import place
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.cluster.relay import relay_machine
 from psgdsim.scenario.experiment import Experiment
 
@@ -58,14 +58,14 @@ def run_real(
     experiment: Experiment,
     scenario_text: str,
     *,
-    progress: Progress | None = None,
-    journal: Journal | None = None,
-    hosts: Hosts | None = None,
+    progress: ProgressCallback | None = None,
+    journal: RunJournal | None = None,
+    hosts: HostsFile | None = None,
     output: Path | None = None,
-    commands: Commands | None = None,
+    commands: LaunchCommands | None = None,
     make_group: Callable[..., ProcessGroup] = ProcessGroup,
-    restarts: Restarts | None = None,
-    inputs: Digests | None = None,
+    restarts: RestartTracker | None = None,
+    inputs: InputDigests | None = None,
 ) -> Outcome:
     """Run an experiment as processes that talk TCP.
 
@@ -105,7 +105,7 @@ def run_real(
         restarts=restarts,
         inputs=inputs,
     )
-    with signals_to(coordinator.interrupt):
+    with route_interrupts(coordinator.interrupt):
         return _run_in_a_loop(lambda: coordinator.run(commands or default))
 
 
@@ -118,7 +118,7 @@ def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
         raise ScenarioError(str(error)) from None
     if settings.processes == "local" or is_launched:
         return token or secrets.token_hex(32)
-    if not token and not has_certificates and not is_loopback(address_of(settings.host)):
+    if not token and not has_certificates and not is_loopback(resolve_interface(settings.host)):
         raise ScenarioError(
             f"real.host: {settings.host} can be reached from other machines; set {launch.TOKEN_VARIABLE} to the "
             "same secret text here and for the workers, or use real.host: 127.0.0.1"
@@ -126,46 +126,46 @@ def _choose_token(experiment: Experiment, *, is_launched: bool) -> str:
     return token
 
 
-def _layout(experiment: Experiment, hosts: Hosts | None, restarts: Restarts | None) -> Layout:
+def _plan_layout(experiment: Experiment, hosts: HostsFile | None, restarts: RestartTracker | None) -> ProcessLayout:
     """Return the processes that an attempt of a run needs."""
     port = None if restarts is None else restarts.port
     run_key = secrets.token_hex(16) if restarts is None else restarts.run_key
     settings, recovery = experiment.scenario.real, experiment.strategy.recovery
-    placement = () if hosts is None else place(experiment.scenario, hosts)
+    placement = () if hosts is None else place_ranks(experiment.scenario, hosts)
     has_relay = relay_machine(experiment.scenario, hosts) is not None
     is_manual, elasticity = settings.processes == "manual" and not placement, recovery.elasticity
-    address = {"host": address_of(settings.host), **({"port": port} if is_manual and port else {})}
+    address = {"host": resolve_interface(settings.host), **({"port": port} if is_manual and port else {})}
     is_replaced = experiment.server_takes_workers_back
     needed = None
     if elasticity is not None:
         needed = experiment.world_size if elasticity.waits else elasticity.min_workers
-    return Layout(
+    return ProcessLayout(
         experiment.world_size,
         settings if address == {"host": settings.host} else settings.model_copy(update=address),
         num_servers=experiment.num_ranks - experiment.world_size,
         model_rank=experiment.counting_ranks[0],
         has_relay=has_relay,
-        relay_place=hosts.relay if hosts is not None and has_relay else None,
+        relay_host=hosts.relay if hosts is not None and has_relay else None,
         placement=placement,
         min_workers=needed,
-        first_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
+        saved_ranks=() if experiment.resumed is None else tuple(experiment.resumed.ranks),
         takes_spares=is_manual and (elasticity is not None or is_replaced or experiment.task.schedule.is_saved),
-        groups=Groups() if elasticity is None else elasticity.groups,
+        groups=RankGroups() if elasticity is None else elasticity.groups,
         starts_servers=is_manual and experiment.scenario.real.servers == "local",
         ticket=messages.Ticket(run_key, settings.join_timeout) if elasticity is not None or is_replaced else None,
     )
 
 
-def _max_message(experiment: Experiment) -> int:
+def _max_frame_nbytes(experiment: Experiment) -> int:
     """Return the size of the largest frame that a process accepts [byte]."""
     default = MIN_MESSAGE_NBYTES + MODELS_PER_MESSAGE * sum(experiment.task.backward.leaf_nbytes)
     return int(experiment.scenario.real.max_message or default)
 
 
-def _paused(num_needed: int, missing: Sequence[int]) -> str:
+def _paused_stage(num_needed: int, missing: Sequence[int]) -> str:
     """Return the stage of a run that waits for some of its missing ranks."""
     quantity = f"{num_needed} of " if 0 < num_needed < len(missing) else ""
-    return f"{PAUSED}: waiting for {quantity}{named(missing)}"
+    return f"{PAUSED}: waiting for {quantity}{describe_ranks(missing)}"
 
 
 def _run_in_a_loop(run: Callable[[], Coroutine[Any, Any, Outcome]]) -> Outcome:
@@ -199,61 +199,61 @@ class Coordinator:
         text: str,
         *,
         token: str,
-        hosts: Hosts | None = None,
+        hosts: HostsFile | None = None,
         output: Path | None = None,
-        progress: Progress | None,
-        journal: Journal | None = None,
+        progress: ProgressCallback | None,
+        journal: RunJournal | None = None,
         make_group: Callable[..., ProcessGroup] = ProcessGroup,
-        restarts: Restarts | None = None,
-        inputs: Digests | None = None,
+        restarts: RestartTracker | None = None,
+        inputs: InputDigests | None = None,
     ) -> None:
         self._experiment = experiment
-        self._text = text
+        self._scenario_text = text
         self._progress = progress
         self._journal = journal
         self._schedule = experiment.task.schedule
-        self._restarts, self._is_again = restarts, restarts is not None and restarts.loss is not None
+        self._restarts, self._is_restarted = restarts, restarts is not None and restarts.last_failure is not None
         self._signum, self._stage = 0, ""
         self._relay_machine = relay_machine(experiment.scenario, hosts)
-        layout = _layout(experiment, hosts, restarts)
-        self._group = make_group(layout, token=token, output=output, on_heartbeat=self._note_heartbeat)
+        layout = _plan_layout(experiment, hosts, restarts)
+        self._group = make_group(layout, token=token, output=output, on_heartbeat=self._on_heartbeat)
         self._membership = self._group.membership
-        self._stall = StallDetector()
+        self._stall_detector = StallDetector()
         self._inputs = inputs or {}
-        self._rows = StepRows(experiment, self._membership, journal)
+        self._rows = StepRowStore(experiment, self._membership, journal)
         if experiment.resumed is not None:
             experiment = replace(experiment, resumed=self._rows.restore(experiment.resumed))
-        self._training = Training(
+        self._training = TrainingController(
             experiment, self._group.supervisor, inputs, None if journal is None else journal.row_file
         )
         if restarts is not None and (views := self._training.views) is not None:
             views.quorum.history = restarts.history = restarts.history or views.quorum.history
         if restarts is not None:
             self._training.downtimes = restarts.downtimes
-        self._saver = Saver(
+        self._saver = CheckpointCollector(
             experiment,
             journal,
             self._rows,
             self._training.evaluations,
-            lambda: self._training.counting,
+            lambda: self._training.counting_ranks,
             self._confirm_saved,
         )
-        self._findings = Findings(self._membership, self._training, self._rows)
-        heirs = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
-        self._collector = Collector(self._group.supervisor, self._training, heirs)
+        self._live_status = LiveRunStatus(self._membership, self._training, self._rows)
+        model_holders = [*experiment.counting_ranks, *experiment.strategy.replicas(experiment.world_size)]
+        self._collector = ReportCollector(self._group.supervisor, self._training, model_holders)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_id = secrets.token_hex(16)
 
     def interrupt(self, signum: int) -> None:
         """Let a signal end the run; may be called from any thread, at any time."""
-        event, self._signum = Signalled(signum), signum
+        event, self._signum = SignalReceived(signum), signum
         if self._loop is None:
             self._membership.events.put_nowait(event)
             return
         with contextlib.suppress(RuntimeError):  # the loop is closed: the run has ended
             self._loop.call_soon_threadsafe(self._membership.events.put_nowait, event)
 
-    async def run(self, commands: Commands) -> Outcome:
+    async def run(self, commands: LaunchCommands) -> Outcome:
         """Run to the end, or to the first failure; no process outlives it."""
         error: PsgdsimError | None = None
         timeout = 0.0
@@ -262,18 +262,18 @@ class Coordinator:
         self._loop = asyncio.get_running_loop()
         try:
             await self._train(commands)
-            self._enter("collecting reports")
+            self._enter_stage("collecting reports")
             await self._collector.collect()
             self._training.compare_replicas()
             await self._saver.finish()
             timeout = launch.STOP_TIMEOUT
         except PsgdsimError as failure:
-            error, self._membership.on_return = failure, None
-            self._training.fail()
+            error, self._membership.on_rejoin = failure, None
+            self._training.record_failure_time()
             if restarts is not None:
                 restarts.port = self._group.port
-                restarts.decide(failure, self._group.supervisor, self._training)
-                is_restart = restarts.is_due and self._membership.is_by_hand
+                restarts.record_failure(failure, self._group.supervisor, self._training)
+                is_restart = restarts.is_due and self._membership.is_manual
             is_deserted = self._training.views is not None and self._training.views.is_deserted
             missing = await self._collector.collect_partial(failure, is_restart=is_restart, is_deserted=is_deserted)
             self._membership.warnings += with_code("missing-results", missing)
@@ -284,90 +284,92 @@ class Coordinator:
         if self._signum and restarts is not None and restarts.is_due:
             error, restarts.is_due = Interrupted(self._signum), False
         if self._training.has_begun:
-            self._rows.index()
-        return self._outcome(error)
+            self._rows.write_index()
+        return self._build_outcome(error)
 
-    async def _train(self, commands: Commands) -> None:
+    async def _train(self, commands: LaunchCommands) -> None:
         membership, restarts = self._membership, self._restarts
-        self._note_wait(membership.layout.num_lacking(()))
-        await self._group.start(commands, self._note_wait)
-        self._enter("compiling")
+        self._report_rendezvous(membership.layout.num_lacking(()))
+        await self._group.start(commands, self._report_rendezvous)
+        self._enter_stage("compiling")
         for member in sorted(membership.members, key=lambda member: member.rank):
             self._welcome(member)
         if self._training.views is not None:
-            membership.on_return = self._welcome
+            membership.on_rejoin = self._welcome
         await self._training.warm_up()
         if self._experiment.is_server_driven:
-            membership.on_return = self._welcome
-        self._enter("training")
-        self._rows.begin()
+            membership.on_rejoin = self._welcome
+        self._enter_stage("training")
+        self._rows.reset_index()
         outage = None if restarts is None else restarts.outage
-        start_time = None if restarts is None else restarts.begin()
+        start_time = None if restarts is None else restarts.begin_attempt()
         await self._training.run(start_time, outage.down if outage else ())
 
-    def _enter(self, stage: str) -> None:
+    def _enter_stage(self, stage: str) -> None:
         if self._journal is not None and stage != self._stage:
-            self._journal.enter(stage)
+            self._journal.enter_stage(stage)
         self._stage = stage
 
-    def _note_wait(self, num_needed: int) -> None:
+    def _report_rendezvous(self, num_needed: int) -> None:
         """Report the stage of the rendezvous."""
         layout = self._membership.layout
-        if self._is_again and not layout.is_launched and num_needed:
+        if self._is_restarted and not layout.is_launched and num_needed:
             missing = [rank for rank in self._membership.status().missing if rank < layout.num_ranks]
-            self._enter(_paused(num_needed, missing))
+            self._enter_stage(_paused_stage(num_needed, missing))
         else:
             is_local = layout.settings.processes == "local"
-            num_processes = layout.num_ranks - len(layout.own_servers)
-            self._enter(f"{'starting' if is_local else 'waiting for'} {num_processes} processes")
+            num_processes = layout.num_ranks - len(layout.local_servers)
+            self._enter_stage(f"{'starting' if is_local else 'waiting for'} {num_processes} processes")
 
-    def _note_pause(self) -> bool:
+    def _report_pause(self) -> bool:
         """Report whether training is paused, and for whom it waits; return whether it is."""
-        awaited, views = self._training.awaited, self._training.views
-        num_needed = self._membership.layout.num_lacking(views.idle) if awaited and views is not None else 0
-        stage = _paused(num_needed, awaited)
+        awaited, views = self._training.awaited_ranks, self._training.views
+        num_needed = self._membership.layout.num_lacking(views.idle_ranks) if awaited and views is not None else 0
+        stage = _paused_stage(num_needed, awaited)
         if awaited and stage != self._stage:
             logger.info(stage)
         if awaited or self._stage.startswith(PAUSED):
-            self._enter(stage if awaited else "training")
+            self._enter_stage(stage if awaited else "training")
         return bool(awaited)
 
-    def _note_heartbeat(self, member: Member) -> None:
+    def _on_heartbeat(self, member: Member) -> None:
         """Report the counting rank's progress, and check for a deadlock.
 
         Raises:
             Deadlock: no rank can make progress.
         """
-        at, workers = member.progress, self._membership.workers
+        beat, workers = member.progress, self._membership.workers
         beats = {worker.name: worker.progress for _, worker in sorted(workers.items()) if not worker.is_lost}
-        deadlock = None if self._membership.is_incomplete else self._stall.look(beats, time.perf_counter())
+        deadlock = (
+            None if self._membership.is_incomplete else self._stall_detector.find_deadlock(beats, time.perf_counter())
+        )
         if deadlock is not None:
             raise deadlock
         views = self._training.views
-        if views is not None and at.has_notice:
+        if views is not None and beat.has_notice:
             views.on_notice(member)
         elif views is not None and views.quorum.paused_until is not None:
-            views.settle()
-        is_paused = self._training.has_begun and self._note_pause()
-        if self._is_again and not self._training.has_begun:  # the live results are still those of the last attempt
+            views.apply_decisions()
+        is_paused = self._training.has_begun and self._report_pause()
+        if self._is_restarted and not self._training.has_begun:  # the live results are still those of the last attempt
             return
-        is_first = member is workers.get(self._training.first) and at.step > 0
-        if is_first:
-            self._rows.index_if_due()
-            self._ask_to_save(at.step)
-        if is_first and self._progress is not None and not is_paused:
-            loss = workers[0].progress.loss if member.is_server else at.loss  # a server has none
-            self._progress(at.time, at.step, self._schedule.last_step, loss, self._findings.sent_nbytes)
+        is_lead = member is workers.get(self._training.lead_rank) and beat.step > 0
+        if is_lead:
+            self._rows.write_index_if_due()
+            self._request_checkpoint(beat.step)
+        if is_lead and self._progress is not None and not is_paused:
+            loss = workers[0].progress.loss if member.is_server else beat.loss  # a server has none
+            self._progress(beat.time, beat.step, self._schedule.last_step, loss, self._live_status.sent_nbytes)
         if self._journal is not None and self._journal.is_due:
-            self._journal.write(self._findings)
+            self._journal.write(self._live_status)
 
-    def _ask_to_save(self, step: int) -> None:
+    def _request_checkpoint(self, step: int) -> None:
         """Ask all ranks for their state if a checkpoint is due."""
         self._saver.save_complete()
-        last = self._saver.ask(step, time.perf_counter())
+        last = self._saver.schedule_checkpoint(step, time.perf_counter())
         if last is not None:
             self._membership.send_all(
-                [member for member in self._membership.present if not member.is_returning], messages.Save(last)
+                [member for member in self._membership.present if not member.is_rejoining], messages.SaveRequest(last)
             )
 
     def _welcome(self, member: Member) -> None:
@@ -377,8 +379,8 @@ class Coordinator:
         member.channel.timeout = timeout
         member.stage = "warm-up"
         self._rows.attach(member)
-        max_frame = _max_message(self._experiment)
-        member.accept_parcels(max_frame * self._experiment.num_ranks, self._saver.keep, self._saver.fetch)
+        max_frame = _max_frame_nbytes(self._experiment)
+        member.accept_parcels(max_frame * self._experiment.num_ranks, self._saver.on_parcel, self._saver.fetch_arrays)
         if self._journal is not None:
             file = RecordFile(
                 self._journal.run_folder,
@@ -386,7 +388,7 @@ class Coordinator:
                 member.incarnation,
                 lambda text: membership.warnings.append(Diagnostic("missing-results", text)),
             )
-            member.record = file.add
+            member.on_record_chunk = file.add
         others = [
             *(other for _, other in sorted(membership.workers.items())),
             *([membership.relay] if membership.relay else []),
@@ -394,7 +396,7 @@ class Coordinator:
         welcome = messages.Welcome(
             rank=member.rank,
             num_ranks=self._experiment.num_ranks,
-            scenario=self._text,
+            scenario=self._scenario_text,
             name=scenario.name,
             peers=[other.address for other in others],
             run_id=self._run_id,
@@ -418,12 +420,12 @@ class Coordinator:
 
     def _confirm_saved(self, step: int) -> None:
         training = (member for member in self._membership.present if member.stage == "training")
-        evaluating = [member for member in training if member.rank == self._training.first]
+        evaluating = [member for member in training if member.rank == self._training.lead_rank]
         self._membership.send_all(evaluating, messages.EvaluationsStored(step))
 
-    def _outcome(self, error: PsgdsimError | None) -> Outcome:
+    def _build_outcome(self, error: PsgdsimError | None) -> Outcome:
         workers = [member for _, member in sorted(self._membership.workers.items())]
-        copied = self._collector.copied
+        copied = self._collector.relayed_nbytes
         reports = []
         for member in workers:
             if member.report is None:
@@ -438,18 +440,18 @@ class Coordinator:
         return Outcome(
             time=max(self._training.time, self._experiment.end_time(reports)),
             reports=reports,
-            evals=chained([self._training.evaluations.rows]),
+            evals=chain_rows([self._training.evaluations.rows]),
             models=next((member.models for member in workers if member.models), []),
             error=error,
             warnings=self._membership.warnings,
-            machines=[member.place for member in workers],
+            machines=[member.location for member in workers],
             devices=[member.device or "unknown" for member in workers]
             if any(member.device for member in workers)
             else [],
             relay=self._relay_machine,
             is_exact=self._training.is_exact,
-            lost_rows=chained(member.lost_rows for member in workers),
-            earlier_rows=self._rows.earlier,
+            lost_rows=chain_rows(member.lost_rows for member in workers),
+            earlier_rows=self._rows.earlier_series,
             lost_nbytes={member.rank: member.lost_nbytes for member in workers},
             membership=None if self._training.views is None else self._training.views.quorum.history,
             downtimes=list(self._training.downtimes),

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.io.atomic import draft_of
-from psgdsim.base.io.stored import Place, Stored
-from psgdsim.real.control.parcels import Entry, Read
+from psgdsim.base.io.atomic import temp_path_for
+from psgdsim.base.io.stored import FileLocation, StoredArray
+from psgdsim.real.control.parcels import ArrayEntry, ReadArrays
 
 BATCH_NBYTES: Final = 2**26
 """A rank is asked for arrays until they have this size, so that replicas share the work [byte]."""
@@ -20,12 +20,12 @@ MAX_BATCH: Final = 4096
 """The most arrays in one request, so that their names fit into a message."""
 
 
-class _File:
-    """A temporary file that receives arrays. It is removed when the last `Stored` in it is no longer used."""
+class _SpoolFile:
+    """A temporary file that receives arrays. It is removed when the last `StoredArray` in it is no longer used."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(exist_ok=True)
-        self._path = draft_of(folder / "arrays")
+        self._path = temp_path_for(folder / "arrays")
         self._error: OSError | None = None
         weakref.finalize(self, self._path.unlink, missing_ok=True)
 
@@ -40,44 +40,44 @@ class _File:
         except OSError as error:
             self._error = error.with_traceback(None)
 
-    def arrays(self, entries: Sequence[Entry]) -> dict[str, Stored]:
+    def arrays(self, entries: Sequence[ArrayEntry]) -> dict[str, StoredArray]:
         """Return the arrays that were written, or raise `OSError`."""
         if self._error is not None:
             raise OSError(self._error.errno, self._error.strerror)
         arrays = {}
         offset = 0
         for entry in entries:
-            arrays[entry.name] = entry.stored(Place(self, offset))
+            arrays[entry.name] = entry.to_array(FileLocation(self, offset))
             offset += entry.nbytes
         return arrays
 
 
-class Spool:
+class ArraySpool:
     """The arrays that have been fetched into a folder, for as long as a state refers to them."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._arrays = weakref.WeakValueDictionary[str, Stored]()
+        self._arrays = weakref.WeakValueDictionary[str, StoredArray]()
         self._arriving: dict[str, asyncio.Event] = {}
 
-    async def fetch(self, entries: Sequence[Entry], read: Read) -> dict[str, Stored]:
+    async def fetch(self, entries: Sequence[ArrayEntry], read: ReadArrays) -> dict[str, StoredArray]:
         """Return the arrays of one rank's offer; request only the arrays that no other rank is sending.
 
         Raises:
             OSError: they cannot be written.
         """
-        held: dict[str, Stored] = {}
+        arrays: dict[str, StoredArray] = {}
         while entries:
-            held |= {entry.name: array for entry in entries if (array := self._arrays.get(entry.name)) is not None}
-            entries = [entry for entry in entries if entry.name not in held]
-            if batch := _batch(entry for entry in entries if entry.name not in self._arriving):
-                held |= await self._read(batch, read)
+            arrays |= {entry.name: array for entry in entries if (array := self._arrays.get(entry.name)) is not None}
+            entries = [entry for entry in entries if entry.name not in arrays]
+            if batch := _next_batch(entry for entry in entries if entry.name not in self._arriving):
+                arrays |= await self._read_batch(batch, read)
             elif entries:  # if their sender is lost, the next turn asks this rank
                 await self._arriving[entries[0].name].wait()
-        return held
+        return arrays
 
-    async def _read(self, batch: Sequence[Entry], read: Read) -> dict[str, Stored]:
-        file = _File(self._folder)
+    async def _read_batch(self, batch: Sequence[ArrayEntry], read: ReadArrays) -> dict[str, StoredArray]:
+        file = _SpoolFile(self._folder)
         has_ended = asyncio.Event()
         self._arriving |= {entry.name: has_ended for entry in batch}
         try:
@@ -91,8 +91,8 @@ class Spool:
             has_ended.set()
 
 
-def _batch(entries: Iterable[Entry]) -> list[Entry]:
-    batch: list[Entry] = []
+def _next_batch(entries: Iterable[ArrayEntry]) -> list[ArrayEntry]:
+    batch: list[ArrayEntry] = []
     nbytes = 0
     for entry in entries:
         if nbytes >= BATCH_NBYTES or len(batch) == MAX_BATCH:

@@ -21,11 +21,11 @@ class StallDetector:
     """
 
     def __init__(self) -> None:
-        self._seen: Mapping[str, Heartbeat] = {}
-        self._since = 0.0
-        self._heard: dict[str, tuple[Heartbeat, float]] = {}  # each rank's last heartbeat and when it was first seen
+        self._previous_beats: Mapping[str, Heartbeat] = {}
+        self._unchanged_since = 0.0
+        self._arrivals: dict[str, tuple[Heartbeat, float]] = {}  # each rank's last heartbeat and when it was first seen
 
-    def look(self, beats: Mapping[str, Heartbeat], now: float) -> Deadlock | None:
+    def find_deadlock(self, beats: Mapping[str, Heartbeat], now: float) -> Deadlock | None:
         """Check the latest heartbeat of every rank.
 
         Args:
@@ -35,23 +35,23 @@ class StallDetector:
         Returns:
             The error, once the run is known to be stuck.
         """
-        self._heard = {name: self._newer(name, beat, now) for name, beat in beats.items()}
+        self._arrivals = {name: self._with_arrival_time(name, beat, now) for name, beat in beats.items()}
         states = {beat.state for beat in beats.values()}
         in_flight = sum(beat.messages_sent - beat.messages_received for beat in beats.values())
-        if "busy" in states or "waiting" not in states or in_flight or beats != self._seen:
-            self._seen, self._since = dict(beats), now
+        if "busy" in states or "waiting" not in states or in_flight or beats != self._previous_beats:
+            self._previous_beats, self._unchanged_since = dict(beats), now
             return None
         # A silent rank may be about to do anything, or be lost soon. Its last heartbeat is stale, even if it said
         # "ended": the rank may have frozen right after the warm-up.
-        is_silent = any(now - heard > STALL_SECONDS / 2 for _, heard in self._heard.values())
-        return _deadlock(beats) if now - self._since >= STALL_SECONDS and not is_silent else None
+        is_silent = any(now - heard > STALL_SECONDS / 2 for _, heard in self._arrivals.values())
+        return _deadlock_error(beats) if now - self._unchanged_since >= STALL_SECONDS and not is_silent else None
 
-    def _newer(self, name: str, beat: Heartbeat, now: float) -> tuple[Heartbeat, float]:
-        known = self._heard.get(name)
+    def _with_arrival_time(self, name: str, beat: Heartbeat, now: float) -> tuple[Heartbeat, float]:
+        known = self._arrivals.get(name)
         return known if known is not None and known[0] is beat else (beat, now)
 
 
-def _deadlock(beats: Mapping[str, Heartbeat]) -> Deadlock:
+def _deadlock_error(beats: Mapping[str, Heartbeat]) -> Deadlock:
     lines = ["deadlock: nothing is in flight, and"]
     for name, beat in beats.items():
         if beat.state == "waiting":

@@ -16,13 +16,13 @@ from typing import Final, NamedTuple
 import msgspec
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.system.interfaces import address_of, interface_names
+from psgdsim.base.system.interfaces import interface_names, resolve_interface
 from psgdsim.base.system.machine import USUAL_PORT_RANGE, ephemeral_ports
-from psgdsim.real.doctor.visits import Reception, Visitor, Way
+from psgdsim.real.doctor.visits import ConnectResult, ReachabilityClient, ReachabilityServer
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.net.tcp import Listener
-from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.cluster.placement import place
+from psgdsim.real.net.tcp import TcpListener
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.schema import Scenario
 
 INTERFACE_VARIABLE: Final = "GLOO_SOCKET_IFNAME"
@@ -47,7 +47,7 @@ class BackendUse(NamedTuple):
     store_machine: str | None = None
 
 
-def backend_use(scenario: Scenario | None, hosts: Hosts) -> BackendUse | None:
+def backend_use(scenario: Scenario | None, hosts: HostsFile) -> BackendUse | None:
     """Return a scenario's use of torch.distributed, or None for none; without a scenario, assume gloo."""
     names = [host.name for host in hosts.hosts]
     if scenario is None:
@@ -55,7 +55,7 @@ def backend_use(scenario: Scenario | None, hosts: Hosts) -> BackendUse | None:
     if scenario.script is None and scenario.real.collectives == "tcp":
         return None
     with suppress(ScenarioError):  # the run may get another `world_size`
-        names = [host.name for host in place(scenario, hosts)[: scenario.world_size]]
+        names = [host.name for host in place_ranks(scenario, hosts)[: scenario.world_size]]
     if scenario.script is not None:
         return BackendUse("gloo", names, store_machine=names[0])
     return BackendUse(scenario.real.collectives, names)
@@ -87,34 +87,34 @@ class BackendReport(msgspec.Struct):
     """
 
     endpoint: BackendEndpoint
-    ways: dict[int, Way] = {}
-    store: Way | None = None
+    ways: dict[int, ConnectResult] = {}
+    store: ConnectResult | None = None
 
 
-def is_caller(host: str, other: str) -> bool:
+def gloo_may_connect(host: str, other: str) -> bool:
     """Return whether gloo may connect from one address to another; between equal ones, the ports decide.
 
     Example:
-        >>> is_caller("10.0.0.10", "10.0.0.9"), is_caller("10.0.0.9", "10.0.0.10")
+        >>> gloo_may_connect("10.0.0.10", "10.0.0.9"), gloo_may_connect("10.0.0.9", "10.0.0.10")
         (True, False)
     """
     return ipaddress.ip_address(host).packed >= ipaddress.ip_address(other).packed
 
 
 class BackendProbe:
-    """Listens and connects on one machine as a backend would; see `Visitor` for the arguments."""
+    """Listens and connects on one machine as a backend would; see `ReachabilityClient` for the arguments."""
 
     def __init__(self, number: int, secret: bytes, names: Mapping[int, str]) -> None:
         self._number = number
         self._secret = secret
         self._names = names
-        self._receptions: list[Reception] = []
+        self._servers: list[ReachabilityServer] = []
 
     def listen(self, host: str) -> BackendEndpoint:
         """Listen on `NUM_SAMPLES` ports that the kernel picks."""
         for _ in range(NUM_SAMPLES):
-            self._receptions.append(Reception(Listener(host, 0), self._number, self._secret))
-        return BackendEndpoint(host, [reception.port for reception in self._receptions], ephemeral_ports())
+            self._servers.append(ReachabilityServer(TcpListener(host, 0), self._number, self._secret))
+        return BackendEndpoint(host, [server.port for server in self._servers], ephemeral_ports())
 
     def listen_as_gloo(self, host: str) -> BackendEndpoint:
         """Listen on an address, unless the environment names an interface."""
@@ -123,23 +123,25 @@ class BackendProbe:
         if unknown := [name for name in interfaces if name not in known]:
             return BackendEndpoint(trouble=f"{INTERFACE_VARIABLE} names {unknown[0]}; it has {', '.join(known)}")
         try:
-            return self.listen(address_of(interfaces[0]) if interfaces else host)
+            return self.listen(resolve_interface(interfaces[0]) if interfaces else host)
         except PsgdsimError as error:
             return BackendEndpoint(trouble=str(error).removeprefix("real.host: "))
 
-    async def visit(self, number: int, endpoint: BackendEndpoint) -> Way:
+    async def check_endpoint(self, number: int, endpoint: BackendEndpoint) -> ConnectResult:
         """Try all ports of another machine's endpoint; return the first failure, if there is one."""
-        ways: Sequence[Way] = await gather([self._try_port(number, endpoint.host, port) for port in endpoint.ports])
-        return next((way for way in ways if way.trouble), ways[0])
+        results: Sequence[ConnectResult] = await gather(
+            [self._try_port(number, endpoint.host, port) for port in endpoint.ports]
+        )
+        return next((result for result in results if result.trouble), results[0])
 
-    async def _try_port(self, number: int, host: str, port: int) -> Way:
-        visitor = Visitor(self._number, self._secret, self._names)
+    async def _try_port(self, number: int, host: str, port: int) -> ConnectResult:
+        client = ReachabilityClient(self._number, self._secret, self._names)
         try:
-            return await visitor.visit(number, (host, port))
+            return await client.check_host(number, (host, port))
         finally:
-            await visitor.close()
+            await client.close()
 
     async def close(self) -> None:
         """Stop listening."""
-        for reception in self._receptions:
-            await reception.close()
+        for server in self._servers:
+            await server.close()

@@ -14,17 +14,17 @@ import msgspec
 
 from psgdsim._version import __version__
 from psgdsim.base.system import event_loop
-from psgdsim.base.system.interfaces import address_of
+from psgdsim.base.system.interfaces import resolve_interface
 from psgdsim.real.control.messages import Address
 from psgdsim.real.doctor import probe
-from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe, BackendReport, BackendUse, is_caller
+from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe, BackendReport, BackendUse, gloo_may_connect
 from psgdsim.real.doctor.facts import Facts
-from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Way
+from psgdsim.real.doctor.visits import WILDCARD_ADDRESS, ConnectResult, ReachabilityServer
 from psgdsim.real.launchers import launch, ssh
 from psgdsim.real.net import tls
-from psgdsim.real.net.connection import cancel
+from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.net.tcp import Listener, address_here, is_loopback, is_unspecified
+from psgdsim.real.net.tcp import TcpListener, is_loopback, is_unspecified, local_address
 from psgdsim.scenario.cluster.hosts import Host
 from psgdsim.topologies.roles import RELAY
 
@@ -39,10 +39,10 @@ SSH_SECONDS: Final = 4
 
 _NUM_CLOCK_READINGS: Final = 3
 
-Answer = TypeVar("Answer")
+AnswerT = TypeVar("AnswerT")
 
 
-class Unreachable(Exception):
+class HostUnreachable(Exception):
     """A machine did not identify itself or stopped answering; the message quotes its ssh or shell."""
 
 
@@ -71,28 +71,28 @@ class HostReport:
     clock_offset: float = 0.0
     clock_error: float = 0.0
     missing: str = ""
-    home: Way | None = None
-    ways: dict[int, Way] = field(default_factory=dict)
+    home: ConnectResult | None = None
+    ways: dict[int, ConnectResult] = field(default_factory=dict)
     rates: dict[int, float] = field(default_factory=dict)
     backend: BackendReport | None = None
 
 
-class _Line:
+class _ProbeChannel:
     """The connection to the probe on a machine, through ssh or directly."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
-        self._complaints = asyncio.create_task(self._read_complaints())
+        self._stderr = asyncio.create_task(self._read_stderr())
 
-    async def _read_complaints(self) -> str:
+    async def _read_stderr(self) -> str:
         assert self._process.stderr is not None
         return (await self._process.stderr.read()).decode(errors="replace").strip()
 
-    async def receive(self, kind: type[Answer]) -> Answer:
+    async def receive(self, kind: type[AnswerT]) -> AnswerT:
         """Return the next answer, skipping other output such as a login banner.
 
         Raises:
-            Unreachable: no answer will come.
+            HostUnreachable: no answer will come.
         """
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
@@ -100,236 +100,240 @@ class _Line:
                 return msgspec.json.decode(line, type=kind)
             except msgspec.MsgspecError:
                 continue
-        said = (await self._complaints).splitlines()
-        raise Unreachable(said[-1] if said else f"exit code {await self._process.wait()}")
+        errors = (await self._stderr).splitlines()
+        raise HostUnreachable(errors[-1] if errors else f"exit code {await self._process.wait()}")
 
     async def is_dropped(self) -> bool:
         """Return whether the connection, which has ended, was dropped before the login."""
-        return ssh.is_dropped(await self._process.wait(), await self._complaints)
+        return ssh.is_login_dropped(await self._process.wait(), await self._stderr)
 
-    async def ask(self, order: probe.Order, kind: type[Answer]) -> Answer:
+    async def ask(self, request: probe.ProbeRequest, kind: type[AnswerT]) -> AnswerT:
         """Send a request and return the answer."""
         assert self._process.stdin is not None
-        self._process.stdin.write(msgspec.json.encode(order) + b"\n")
+        self._process.stdin.write(msgspec.json.encode(request) + b"\n")
         async with asyncio.timeout(ANSWER_SECONDS):
             return await self.receive(kind)
 
     async def close(self) -> None:
         """Disconnect from the machine."""
-        await cancel(self._complaints)
-        await ssh.let_go(self._process)
+        await cancel_tasks(self._stderr)
+        await ssh.close_process(self._process)
 
 
-class Examination:
+class ClusterExamination:
     """One examination of all machines.
 
     Args:
         hosts: the machines.
-        place: the address and port where the coordinator will listen, as in a scenario.
+        address: the address and port where the coordinator will listen, as in a scenario.
         text: the scenario whose plugins and data are needed, if there is one.
         use: the backend whose ports are needed, if any.
     """
 
-    def __init__(self, hosts: Sequence[Host], place: Address, text: str, use: BackendUse | None = None) -> None:
-        self.patients = [HostReport(host) for host in hosts]
-        self._host, self._port = address_of(place[0]), place[1]
-        self._text = text
-        self._use = use
+    def __init__(self, hosts: Sequence[Host], address: Address, text: str, use: BackendUse | None = None) -> None:
+        self.reports = [HostReport(host) for host in hosts]
+        self._host, self._port = resolve_interface(address[0]), address[1]
+        self._scenario_text = text
+        self._backend_use = use
         self._secret = secrets.token_hex(32)
-        self._lines: dict[int, _Line] = {}
+        self._channels: dict[int, _ProbeChannel] = {}
         self._ports: dict[int, int] = {}
 
     async def run(self) -> list[HostReport]:
         """Return the results for each machine."""
-        here = await gather([asyncio.to_thread(ssh.is_this_machine, patient.host) for patient in self.patients])
-        for patient, is_near in zip(self.patients, here, strict=True):
-            patient.is_here = is_near
-        if is_loopback(self._host) and not all(here):
-            self._host = EVERYWHERE
-        reception = Reception(Listener(self._host, self._port), len(self.patients), self._secret.encode())
+        are_local = await gather([asyncio.to_thread(ssh.is_this_machine, report.host) for report in self.reports])
+        for report, is_local in zip(self.reports, are_local, strict=True):
+            report.is_here = is_local
+        if is_loopback(self._host) and not all(are_local):
+            self._host = WILDCARD_ADDRESS
+        server = ReachabilityServer(TcpListener(self._host, self._port), len(self.reports), self._secret.encode())
         try:
-            await gather([self._reach(number, reception.port) for number in range(len(self.patients))])
-            addresses = self._addresses(reception)
-            await gather([self._visit(number, addresses) for number in addresses])
-            await self._measure()
-            if self._use is not None:
-                await self._try_backend(self._use)
+            await gather([self._examine_host(number, server.port) for number in range(len(self.reports))])
+            addresses = self._addresses(server)
+            await gather([self._check_peers(number, addresses) for number in addresses])
+            await self._measure_bandwidths()
+            if self._backend_use is not None:
+                await self._try_backend(self._backend_use)
         finally:
-            for line in self._lines.values():
-                await line.close()
-            await reception.close()
-        return self.patients
+            for channel in self._channels.values():
+                await channel.close()
+            await server.close()
+        return self.reports
 
     # --- each machine -----------------------------------------------------------------------------------------
 
-    async def _reach(self, number: int, port: int) -> None:
+    async def _examine_host(self, number: int, port: int) -> None:
         """Start a probe, read its facts, and have it connect to this machine."""
-        patient = self.patients[number]
-        line = None
+        report = self.reports[number]
+        channel = None
         try:
-            line = await self._log_in(patient)
-            self._lines[number] = line
-            await self._read_clock(patient, line)
-            names = [*(each.host.name for each in self.patients), "this machine"]
-            is_alone = all(each.is_here for each in self.patients)
-            self._ports[number] = await line.ask(probe.Begin(number, names, port, is_alone, patient.is_here), int)
-            home = self._home_of(patient)
-            ways = await line.ask(probe.Visit({len(self.patients): (home, port)}), dict[int, Way])
-            patient.home = ways[len(self.patients)]
-            if self._text and patient.host.role != (RELAY,):
-                patient.missing = await line.ask(probe.Load(self._text), str)
-        except (Unreachable, TimeoutError, OSError) as error:
-            self._lines.pop(number, None)
-            patient.trouble = str(error) or "it does not answer in time"
-            if line is not None:
-                await line.close()
+            channel = await self._log_in(report)
+            self._channels[number] = channel
+            await self._read_clock(report, channel)
+            names = [*(other.host.name for other in self.reports), "this machine"]
+            is_alone = all(other.is_here for other in self.reports)
+            self._ports[number] = await channel.ask(probe.Begin(number, names, port, is_alone, report.is_here), int)
+            coordinator = self._coordinator_address(report)
+            results = await channel.ask(probe.Visit({len(self.reports): (coordinator, port)}), dict[int, ConnectResult])
+            report.home = results[len(self.reports)]
+            if self._scenario_text and report.host.role != (RELAY,):
+                report.missing = await channel.ask(probe.Load(self._scenario_text), str)
+        except (HostUnreachable, TimeoutError, OSError) as error:
+            self._channels.pop(number, None)
+            report.trouble = str(error) or "it does not answer in time"
+            if channel is not None:
+                await channel.close()
 
-    def _home_of(self, patient: HostReport) -> str:
+    def _coordinator_address(self, report: HostReport) -> str:
         """Return the address at which a machine finds the coordinator."""
-        assert patient.facts is not None
-        caller = patient.facts.caller
-        return caller if caller and is_unspecified(self._host) else address_here(self._host)
+        assert report.facts is not None
+        caller = report.facts.caller
+        return caller if caller and is_unspecified(self._host) else local_address(self._host)
 
-    async def _log_in(self, patient: HostReport) -> _Line:
+    async def _log_in(self, report: HostReport) -> _ProbeChannel:
         """Start a probe and read its facts; retry a login that a busy gateway drops."""
-        variables = {**tls.with_certificates(patient.host).environment, launch.TOKEN_VARIABLE: self._secret}
+        variables = {**tls.with_certificates(report.host).environment, launch.TOKEN_VARIABLE: self._secret}
         pauses = ssh.login_pauses()
         while True:
             process = await ssh.log_in(
-                patient.host, probe.__name__, variables, is_here=patient.is_here, timeout=SSH_SECONDS
+                report.host, probe.__name__, variables, is_here=report.is_here, timeout=SSH_SECONDS
             )
-            line = _Line(process)
+            channel = _ProbeChannel(process)
             try:
                 async with asyncio.timeout(ANSWER_SECONDS):
-                    patient.facts = await line.receive(Facts)
+                    report.facts = await channel.receive(Facts)
             except BaseException as error:
-                pause = next(pauses, None) if isinstance(error, Unreachable) and await line.is_dropped() else None
-                await line.close()
+                pause = (
+                    next(pauses, None) if isinstance(error, HostUnreachable) and await channel.is_dropped() else None
+                )
+                await channel.close()
                 if pause is None:
                     raise
                 await asyncio.sleep(pause)
             else:
-                return line
+                return channel
 
-    async def _read_clock(self, patient: HostReport, line: _Line) -> None:
+    async def _read_clock(self, report: HostReport, channel: _ProbeChannel) -> None:
         """Estimate the clock offset, assuming that the remote clock was read halfway through the round trip."""
         readings = []
         for _ in range(_NUM_CLOCK_READINGS):
-            before, there = time.time(), await line.ask(probe.TellTime(), float)
+            before, remote = time.time(), await channel.ask(probe.TellTime(), float)
             after = time.time()
-            readings.append(((after - before) / 2, there - (before + after) / 2))
-        patient.clock_error, patient.clock_offset = min(readings)
+            readings.append(((after - before) / 2, remote - (before + after) / 2))
+        report.clock_error, report.clock_offset = min(readings)
 
     # --- each pair --------------------------------------------------------------------------------------------
 
-    def _addresses(self, reception: Reception) -> dict[int, Address]:
+    def _addresses(self, server: ReachabilityServer) -> dict[int, Address]:
         """Return each machine's address for the others: the source address of its connection, as in a run."""
         addresses = {}
-        for number in self._lines:
-            facts = self.patients[number].facts
+        for number in self._channels:
+            facts = self.reports[number].facts
             assert facts is not None
-            host = reception.callers.get(number, facts.own_address)
+            host = server.callers.get(number, facts.own_address)
             addresses[number] = host, self._ports[number]
         return addresses
 
-    async def _visit(self, number: int, addresses: dict[int, Address]) -> None:
+    async def _check_peers(self, number: int, addresses: dict[int, Address]) -> None:
         """Have a machine connect to all others."""
-        facts = self.patients[number].facts
+        facts = self.reports[number].facts
         caller = "" if facts is None else facts.caller
         others = {
             other: (caller if is_loopback(host) and caller else host, port)
             for other, (host, port) in addresses.items()
             if other != number
         }
-        self.patients[number].ways = await self._ask(number, probe.Visit(others), dict[int, Way]) or {}
+        self.reports[number].ways = await self._ask(number, probe.Visit(others), dict[int, ConnectResult]) or {}
 
-    async def _ask(self, number: int, order: probe.Order, kind: type[Answer]) -> Answer | None:
+    async def _ask(self, number: int, request: probe.ProbeRequest, kind: type[AnswerT]) -> AnswerT | None:
         """Send a request to a machine that answered earlier; return None if it is gone."""
-        if self.patients[number].trouble:
+        if self.reports[number].trouble:
             return None
         try:
-            return await self._lines[number].ask(order, kind)
-        except (Unreachable, TimeoutError, OSError) as error:
-            self.patients[number].trouble = f"it has stopped to answer: {error}"
+            return await self._channels[number].ask(request, kind)
+        except (HostUnreachable, TimeoutError, OSError) as error:
+            self.reports[number].trouble = f"it has stopped to answer: {error}"
             return None
 
-    async def _measure(self) -> None:
+    async def _measure_bandwidths(self) -> None:
         """Measure each pair; a machine takes part in one measurement at a time."""
         begin = time.perf_counter()
-        for pairs in rounds(sorted(self._lines)):
+        for pairs in round_robin(sorted(self._channels)):
             if time.perf_counter() - begin > MEASURE_SECONDS:
                 return
-            both = [pair for one, other in pairs for pair in ((one, other), (other, one))]
-            ways = list({frozenset(pair): pair for pair in both if self._is_open(*pair)}.values())
-            rates = await gather([self._ask(one, probe.Measure(other), float) for one, other in ways])
-            for (one, other), rate in zip(ways, rates, strict=True):
-                self.patients[one].rates[other] = rate or 0.0
+            both = [pair for src, dst in pairs for pair in ((src, dst), (dst, src))]
+            routes = list({frozenset(pair): pair for pair in both if self._can_connect(*pair)}.values())
+            rates = await gather([self._ask(src, probe.Measure(dst), float) for src, dst in routes])
+            for (src, dst), rate in zip(routes, rates, strict=True):
+                self.reports[src].rates[dst] = rate or 0.0
 
-    def _is_open(self, src: int, dst: int) -> bool:
-        way = self.patients[src].ways.get(dst)
-        return way is not None and not way.trouble
+    def _can_connect(self, src: int, dst: int) -> bool:
+        result = self.reports[src].ways.get(dst)
+        return result is not None and not result.trouble
 
     # --- torch.distributed ------------------------------------------------------------------------------------
 
     async def _try_backend(self, use: BackendUse) -> None:
         """Have the workers' machines make the connections that a backend would."""
-        numbers = [number for number in self._lines if self.patients[number].host.name in use.machines]
+        numbers = [number for number in self._channels if self.reports[number].host.name in use.machines]
         await gather([self._listen_as_backend(number, use) for number in numbers])
-        store = BackendProbe(len(self.patients), self._secret.encode(), {})
+        store = BackendProbe(len(self.reports), self._secret.encode(), {})
         try:
             ports = store.listen(self._host).ports
-            await gather([self._visit_backends(number, use, ports) for number in numbers])
+            await gather([self._check_backend_ports(number, use, ports) for number in numbers])
         finally:
             await store.close()
 
     async def _listen_as_backend(self, number: int, use: BackendUse) -> None:
-        patient = self.patients[number]
-        if patient.facts is None or patient.facts.versions["psgdsim"] != __version__:  # it may not know the request
+        report = self.reports[number]
+        if report.facts is None or report.facts.versions["psgdsim"] != __version__:  # it may not know the request
             return
         host = ""
         if use.store_machine is not None:  # a script's ranks use the network of ssh
-            callers = (other.facts.caller for other in self.patients if other.facts is not None)
-            host = patient.facts.own_address or next(filter(None, callers), "")
+            callers = (other.facts.caller for other in self.reports if other.facts is not None)
+            host = report.facts.own_address or next(filter(None, callers), "")
         endpoint = (
             await self._ask(number, probe.ListenAsBackend(host), BackendEndpoint)
             if use.name == "gloo"
             else BackendEndpoint()
         )
-        patient.backend = None if endpoint is None else BackendReport(endpoint)
+        report.backend = None if endpoint is None else BackendReport(endpoint)
 
-    async def _visit_backends(self, number: int, use: BackendUse, store_ports: list[int]) -> None:
-        patient = self.patients[number]
-        report = patient.backend
+    async def _check_backend_ports(self, number: int, use: BackendUse, store_ports: list[int]) -> None:
+        host_report = self.reports[number]
+        report = host_report.backend
         if report is None or report.endpoint.trouble:
             return
         endpoints = {}
-        for other, peer in enumerate(self.patients):
-            if peer is patient or peer.backend is None or not peer.backend.endpoint.ports:
+        for other, peer in enumerate(self.reports):
+            if peer is host_report or peer.backend is None or not peer.backend.endpoint.ports:
                 continue
-            if peer.host.name == use.store_machine or is_caller(report.endpoint.host, peer.backend.endpoint.host):
+            if peer.host.name == use.store_machine or gloo_may_connect(
+                report.endpoint.host, peer.backend.endpoint.host
+            ):
                 endpoints[other] = peer.backend.endpoint
         if use.store_machine is None:
-            endpoints[len(self.patients)] = BackendEndpoint(self._home_of(patient), store_ports)
-        report.ways = await self._ask(number, probe.VisitBackends(endpoints), dict[int, Way]) or {}
-        report.store = report.ways.pop(len(self.patients), None)
+            endpoints[len(self.reports)] = BackendEndpoint(self._coordinator_address(host_report), store_ports)
+        report.ways = await self._ask(number, probe.VisitBackends(endpoints), dict[int, ConnectResult]) or {}
+        report.store = report.ways.pop(len(self.reports), None)
 
 
-def rounds(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
+def round_robin(numbers: Sequence[int]) -> list[list[tuple[int, int]]]:
     """Return a round-robin schedule: every pair meets once, and each machine is in at most one pair per round.
 
     Example:
-        >>> rounds([0, 1, 2, 3])
+        >>> round_robin([0, 1, 2, 3])
         [[(0, 3), (1, 2)], [(0, 2), (3, 1)], [(0, 1), (2, 3)]]
     """
     ring: list[Any] = [*numbers, *([None] if len(numbers) % 2 else [])]
-    found = []
+    schedule = []
     for _ in range(len(ring) - 1):
         pairs = zip(ring[: len(ring) // 2], reversed(ring), strict=False)
-        found.append([pair for pair in pairs if None not in pair])
+        schedule.append([pair for pair in pairs if None not in pair])
         ring[1:] = [ring[-1], *ring[1:-1]]
-    return found
+    return schedule
 
 
-def examine(hosts: Sequence[Host], place: Address, text: str = "", use: BackendUse | None = None) -> list[HostReport]:
-    """Examine the machines; see `Examination` for the arguments."""
-    return event_loop.run(Examination(hosts, place, text, use).run())
+def examine(hosts: Sequence[Host], address: Address, text: str = "", use: BackendUse | None = None) -> list[HostReport]:
+    """Examine the machines; see `ClusterExamination` for the arguments."""
+    return event_loop.run(ClusterExamination(hosts, address, text, use).run())

@@ -15,7 +15,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.system import machine, signals
 from psgdsim.base.system.limits import num_cores
 from psgdsim.data.reading.files import search_folders
-from psgdsim.data.vision.mnist import FOLDERS
+from psgdsim.data.vision.mnist import SYSTEM_FOLDERS
 from psgdsim.real.launchers import cuda_packages
 from psgdsim.real.launchers.devices import gpus, has_cuda
 
@@ -57,46 +57,48 @@ class Facts(msgspec.Struct, tag=True):
     cuda_command: str = ""
 
 
-def look_around() -> Facts:
+def collect_facts() -> Facts:
     """Return the facts of this machine."""
     caller, _, own_address, *_ = [*os.environ.get("SSH_CONNECTION", "").split(), "", "", ""]
-    clashing = cuda_packages.clashing()
+    clashing = cuda_packages.clashing_packages()
     return Facts(
         machine=socket.gethostname(),
         identity=machine.identity(),
-        versions={"psgdsim": __version__, "Python": platform.python_version(), **_installed()},
+        versions={"psgdsim": __version__, "Python": platform.python_version(), **_library_versions()},
         num_cores=num_cores(),
         num_gpus=len(gpus()),
         can_use_gpus=has_cuda(),
-        datasets=[name for name in FOLDERS if _has_files(name)],
+        datasets=[name for name in SYSTEM_FOLDERS if _has_files(name)],
         caller=caller,
         own_address=own_address,
         gpus=gpus(),
         clashing=clashing,
-        cuda_command=cuda_packages.repair(clashing) if clashing else cuda_packages.install_jax(),
+        cuda_command=cuda_packages.repair_command(clashing) if clashing else cuda_packages.jax_install_command(),
     )
 
 
-def _installed() -> dict[str, str]:
-    found = {}
+def _library_versions() -> dict[str, str]:
+    versions = {}
     for name in _LIBRARIES:
         with suppress(metadata.PackageNotFoundError):
-            found[name] = metadata.version(name)
-    return found
+            versions[name] = metadata.version(name)
+    return versions
 
 
 def _has_files(dataset: str) -> bool:
-    return any(True for folder in search_folders(dataset, *FOLDERS[dataset]) for _ in folder.glob("*-images-idx3-*"))
+    return any(
+        True for folder in search_folders(dataset, *SYSTEM_FOLDERS[dataset]) for _ in folder.glob("*-images-idx3-*")
+    )
 
 
-def what_is_missing(text: str) -> str:
+def scenario_load_error(text: str) -> str:
     """Return why a scenario cannot begin on this machine: a plugin, a data file; empty if it can."""
     from psgdsim import scenario
     from psgdsim.scenario.building.model import load_data
 
     try:
         resolved = scenario.loads(text)
-        with signals.at_most(LOAD_SECONDS):  # a thread that kept reading would distort the measurements
+        with signals.time_limit(LOAD_SECONDS):  # a thread that kept reading would distort the measurements
             load_data(resolved)
     except PsgdsimError as error:
         return str(error)

@@ -18,8 +18,8 @@ from psgdsim.base.system import event_loop
 from psgdsim.real.control.messages import Address
 from psgdsim.real.control.peering import listen_near
 from psgdsim.real.doctor.backend_ports import BackendEndpoint, BackendProbe
-from psgdsim.real.doctor.facts import look_around, what_is_missing
-from psgdsim.real.doctor.visits import EVERYWHERE, Reception, Visitor, Way
+from psgdsim.real.doctor.facts import collect_facts, scenario_load_error
+from psgdsim.real.doctor.visits import WILDCARD_ADDRESS, ConnectResult, ReachabilityClient, ReachabilityServer
 from psgdsim.real.launchers.launch import TOKEN_VARIABLE
 from psgdsim.real.net.tasks import gather
 
@@ -76,64 +76,68 @@ class VisitBackends(msgspec.Struct, tag=True):
     endpoints: dict[int, BackendEndpoint]
 
 
-Order = Begin | Load | Visit | Measure | TellTime | ListenAsBackend | VisitBackends
+ProbeRequest = Begin | Load | Visit | Measure | TellTime | ListenAsBackend | VisitBackends
 
 
-class Probe:
+class HostProbe:
     """The probe's state and request handlers."""
 
     def __init__(self) -> None:
         self._secret = os.environ.get(TOKEN_VARIABLE, "").encode()
-        self._reception: Reception | None = None
-        self._visitor = Visitor(0, self._secret, {})
+        self._server: ReachabilityServer | None = None
+        self._client = ReachabilityClient(0, self._secret, {})
         self._backend = BackendProbe(0, self._secret, {})
 
-    async def obey(self, order: Order) -> object:
+    async def handle_request(self, request: ProbeRequest) -> object:
         """Handle a request and return the answer."""
-        if isinstance(order, Begin):
-            names = dict(enumerate(order.names))
-            self._visitor = Visitor(order.number, self._secret, names)
-            self._backend = BackendProbe(order.number, self._secret, names)
-            host = "127.0.0.1" if order.is_alone else EVERYWHERE
-            listener = listen_near(host, order.port, order.port if order.is_here else None)
-            self._reception = Reception(listener, order.number, self._secret)
-            return self._reception.port
-        if isinstance(order, Load):
-            return what_is_missing(order.text)  # no machine connects until all have answered
-        if isinstance(order, Visit):
-            ways: list[Way] = await gather([self._visitor.visit(*each) for each in order.addresses.items()])
-            return dict(zip(order.addresses, ways, strict=True))
-        if isinstance(order, Measure):
-            return await self._visitor.measure(order.number)
-        if isinstance(order, ListenAsBackend | VisitBackends):
-            return await self._act_as_backend(order)
+        if isinstance(request, Begin):
+            names = dict(enumerate(request.names))
+            self._client = ReachabilityClient(request.number, self._secret, names)
+            self._backend = BackendProbe(request.number, self._secret, names)
+            host = "127.0.0.1" if request.is_alone else WILDCARD_ADDRESS
+            listener = listen_near(host, request.port, request.port if request.is_here else None)
+            self._server = ReachabilityServer(listener, request.number, self._secret)
+            return self._server.port
+        if isinstance(request, Load):
+            return scenario_load_error(request.text)  # no machine connects until all have answered
+        if isinstance(request, Visit):
+            results: list[ConnectResult] = await gather(
+                [self._client.check_host(*target) for target in request.addresses.items()]
+            )
+            return dict(zip(request.addresses, results, strict=True))
+        if isinstance(request, Measure):
+            return await self._client.measure_bandwidth(request.number)
+        if isinstance(request, ListenAsBackend | VisitBackends):
+            return await self._act_as_backend(request)
         return time.time()
 
-    async def _act_as_backend(self, order: ListenAsBackend | VisitBackends) -> object:
-        if isinstance(order, ListenAsBackend):
-            return self._backend.listen_as_gloo(order.host or self._visitor.own_address)
-        ways: list[Way] = await gather([self._backend.visit(*each) for each in order.endpoints.items()])
-        return dict(zip(order.endpoints, ways, strict=True))
+    async def _act_as_backend(self, request: ListenAsBackend | VisitBackends) -> object:
+        if isinstance(request, ListenAsBackend):
+            return self._backend.listen_as_gloo(request.host or self._client.own_address)
+        results: list[ConnectResult] = await gather(
+            [self._backend.check_endpoint(*target) for target in request.endpoints.items()]
+        )
+        return dict(zip(request.endpoints, results, strict=True))
 
     async def close(self) -> None:
         """End all connections."""
-        await self._visitor.close()
+        await self._client.close()
         await self._backend.close()
-        if self._reception is not None:
-            await self._reception.close()
+        if self._server is not None:
+            await self._server.close()
 
 
-def _answer(value: object) -> None:
+def _write_answer(value: object) -> None:
     sys.stdout.buffer.write(msgspec.json.encode(value) + b"\n")
     sys.stdout.buffer.flush()
 
 
 async def _serve() -> None:
-    _answer(look_around())
-    probe = Probe()
+    _write_answer(collect_facts())
+    probe = HostProbe()
     try:
         while line := await asyncio.to_thread(sys.stdin.buffer.readline):
-            _answer(await probe.obey(msgspec.json.decode(line, type=Order)))
+            _write_answer(await probe.handle_request(msgspec.json.decode(line, type=ProbeRequest)))
     finally:
         await probe.close()
 

@@ -12,16 +12,24 @@ import msgspec
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.control.messages import Address
 from psgdsim.real.net.connection import Connection, ConnectionEnded
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, NoAnswer, NotThere, Refused, connect, format_address, is_loopback
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import (
+    ConnectRefused,
+    ConnectTimeout,
+    NotThere,
+    TcpListener,
+    connect,
+    format_address,
+    is_loopback,
+)
 from psgdsim.real.net.tls import CERTS_VARIABLE
 
-VISIT_SECONDS: Final = 7.0
+CHECK_TIMEOUT: Final = 7.0
 """How long to wait for a peer that accepts a connection but stays silent [s]."""
 
 NUM_ROUND_TRIPS: Final = 5
 
-EVERYWHERE: Final = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - clients must know the secret
+WILDCARD_ADDRESS: Final = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - clients must know the secret
 """The wildcard address."""
 
 MEASURE_SECONDS: Final = 0.05
@@ -32,10 +40,10 @@ LARGEST_NBYTES: Final = 2**24
 
 _NUMBER_NBYTES = 4
 
-Trouble = Literal["", "refused", "filtered", "wrong host", "untrusted", "failed"]
+ConnectProblem = Literal["", "refused", "filtered", "wrong host", "untrusted", "failed"]
 
 
-class Way(msgspec.Struct):
+class ConnectResult(msgspec.Struct):
     """The result of connecting from one machine to another.
 
     Attributes:
@@ -44,12 +52,12 @@ class Way(msgspec.Struct):
         seconds: the best round-trip time [s].
     """
 
-    trouble: Trouble = ""
+    trouble: ConnectProblem = ""
     detail: str = ""
     seconds: float = 0.0
 
 
-class Reception:
+class ReachabilityServer:
     """The server that answers test connections on a machine.
 
     Args:
@@ -61,7 +69,7 @@ class Reception:
         callers: the source address of each machine that connected, by its number.
     """
 
-    def __init__(self, listener: Listener, number: int, secret: bytes) -> None:
+    def __init__(self, listener: TcpListener, number: int, secret: bytes) -> None:
         self.callers: dict[int, str] = {}
         self._listener, self._number = listener, number
         listener.serve(secret, self._answer)
@@ -71,11 +79,11 @@ class Reception:
         """The listening port."""
         return self._listener.port
 
-    async def _answer(self, connection: Connection, claim: Claim) -> None:
+    async def _answer(self, connection: Connection, claim: IdentityClaim) -> None:
         """Identify this machine, and acknowledge all data received."""
         self.callers[claim.rank] = connection.remote[0]
         try:
-            await connection.write([_packed(self._number)], "control")
+            await connection.write([_pack_number(self._number)], "control")
             while (size := int.from_bytes(await connection.read(_NUMBER_NBYTES))) <= LARGEST_NBYTES:
                 await connection.read(size)
                 await connection.write([b"."], "control")
@@ -89,11 +97,11 @@ class Reception:
         await self._listener.close()
 
 
-def _packed(number: int) -> bytes:
+def _pack_number(number: int) -> bytes:
     return number.to_bytes(_NUMBER_NBYTES)
 
 
-class Visitor:
+class ReachabilityClient:
     """The client that connects from one machine to others.
 
     Args:
@@ -112,42 +120,44 @@ class Visitor:
         hosts = [connection.local_host for connection in reversed(self._connections.values())]
         return min(hosts, key=is_loopback, default="127.0.0.1")
 
-    async def visit(self, number: int, address: Address) -> Way:
+    async def check_host(self, number: int, address: Address) -> ConnectResult:
         """Try to reach a machine; the connection is kept."""
         where = format_address(*address)
         try:
-            async with asyncio.timeout(VISIT_SECONDS):
-                return await self._visit(number, address)
-        except NoAnswer:
-            way = Way("filtered", f"{where} does not answer, as behind a firewall that drops packets")
-        except Refused:
-            way = Way("refused", f"{where} refuses, as behind a firewall that rejects connections")
+            async with asyncio.timeout(CHECK_TIMEOUT):
+                return await self._connect_and_ping(number, address)
+        except ConnectTimeout:
+            result = ConnectResult("filtered", f"{where} does not answer, as behind a firewall that drops packets")
+        except ConnectRefused:
+            result = ConnectResult("refused", f"{where} refuses, as behind a firewall that rejects connections")
         except TimeoutError:
-            way = Way("wrong host", f"the listener at {where} says nothing")
+            result = ConnectResult("wrong host", f"the listener at {where} says nothing")
         except (NotThere, ConnectionEnded) as error:
-            way = Way("failed", str(error))
+            result = ConnectResult("failed", str(error))
         except ProtocolError as error:
             is_untrusted = CERTS_VARIABLE in str(error)
-            way = (
-                Way("untrusted", str(error))
+            result = (
+                ConnectResult("untrusted", str(error))
                 if is_untrusted
-                else Way("wrong host", f"something else answers at {where}")
+                else ConnectResult("wrong host", f"something else answers at {where}")
             )
-        return way
+        return result
 
-    async def _visit(self, number: int, address: Address) -> Way:
-        connection = await connect(*address, self._secret, Claim(Role.PEER, self._number))
+    async def _connect_and_ping(self, number: int, address: Address) -> ConnectResult:
+        connection = await connect(*address, self._secret, IdentityClaim(ConnectionRole.PEER, self._number))
         self._connections[number] = connection
-        found = int.from_bytes(await connection.read(_NUMBER_NBYTES))
-        if found != number:
-            return Way("wrong host", f"{format_address(*address)} is {self._names.get(found, 'another machine')}")
-        return Way(seconds=min([await _exchange(connection, 0) for _ in range(NUM_ROUND_TRIPS)]))
+        responder = int.from_bytes(await connection.read(_NUMBER_NBYTES))
+        if responder != number:
+            return ConnectResult(
+                "wrong host", f"{format_address(*address)} is {self._names.get(responder, 'another machine')}"
+            )
+        return ConnectResult(seconds=min([await _time_round_trip(connection, 0) for _ in range(NUM_ROUND_TRIPS)]))
 
-    async def measure(self, number: int) -> float:
+    async def measure_bandwidth(self, number: int) -> float:
         """Return the bandwidth to a connected machine [bit/s]; 0 if it is gone."""
         size, connection = SMALLEST_NBYTES, self._connections[number]
         try:
-            while (seconds := await _exchange(connection, size)) < MEASURE_SECONDS and size < LARGEST_NBYTES:
+            while (seconds := await _time_round_trip(connection, size)) < MEASURE_SECONDS and size < LARGEST_NBYTES:
                 size *= 2
         except ConnectionEnded:
             return 0.0
@@ -159,9 +169,9 @@ class Visitor:
             await connection.close()
 
 
-async def _exchange(connection: Connection, size: int) -> float:
+async def _time_round_trip(connection: Connection, size: int) -> float:
     """Return the time needed to send this many bytes and get them acknowledged [s]."""
     begin = asyncio.get_running_loop().time()
-    await connection.write([_packed(size), bytes(size)], "control")
+    await connection.write([_pack_number(size), bytes(size)], "control")
     await connection.read(1)
     return asyncio.get_running_loop().time() - begin

@@ -13,13 +13,13 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.torch_store import serve_store
 from psgdsim.models.pytorch.tensors import torch
 from psgdsim.real.control.messages import Address
-from psgdsim.real.net.tcp import address_here
+from psgdsim.real.net.tcp import local_address
 
 CONNECT_TIMEOUT: Final = timedelta(seconds=60)
 """How long the members of a new group, which are all ready for it, may take to connect."""
 
 
-class Store:
+class RendezvousStore:
     """The coordinator's store, through which the members of a group find each other.
 
     Args:
@@ -38,7 +38,7 @@ class Store:
             is_dual = host == "::" and socket.has_dualstack_ipv6()
             sock = socket.create_server((host, 0), family=family, dualstack_ipv6=is_dual)
             self.port = int(sock.getsockname()[1])
-            self._server = serve_store(address_here(host), self.port, sock.detach())
+            self._server = serve_store(local_address(host), self.port, sock.detach())
         except (OSError, RuntimeError) as error:
             raise PsgdsimError(f"real.collectives: the store cannot listen on {host}: {first_line(error)}") from None
 
@@ -48,7 +48,7 @@ class Store:
 
 
 @dataclass(frozen=True)
-class Backend:
+class ProcessGroupBackend:
     """A rank's factory of process groups.
 
     Attributes:
@@ -65,13 +65,13 @@ class Backend:
         """Import PyTorch, which takes seconds, and raise `PsgdsimError` if it cannot use this backend here."""
         distributed = import_module("torch.distributed")
         if not (distributed.is_available() and getattr(distributed, f"is_{self.name}_available")()):
-            lack = f"PyTorch {torch.__version__} is built without it"
+            reason = f"PyTorch {torch.__version__} is built without it"
         elif self.name == "nccl" and not torch.cuda.is_available():
-            lack = "PyTorch finds no GPU"
+            reason = "PyTorch finds no GPU"
         else:
             return
         others = "gloo or tcp" if self.name == "nccl" else "tcp"
-        raise PsgdsimError(f"real.collectives: {self.name} cannot be used here, because {lack}; choose {others}")
+        raise PsgdsimError(f"real.collectives: {self.name} cannot be used here, because {reason}; choose {others}")
 
     @property
     def device(self) -> str:
@@ -90,7 +90,7 @@ class Backend:
         properties = torch.cuda.get_device_properties(torch.cuda.current_device())
         return f"GPU {properties.uuid} of {socket.gethostname()}"
 
-    def explain(self, error: BaseException) -> str:
+    def explain_error(self, error: BaseException) -> str:
         """Return the cause of a collective's failure in one line, with advice."""
         ports = "all ports open between the machines, unlike real.collectives: tcp"
         if self.name != "nccl":
@@ -98,12 +98,12 @@ class Backend:
         cause = first_line(str(error).partition("Last error:")[2]) or first_line(error)
         return f"{cause}; NCCL_DEBUG=INFO makes it say more; it needs a GPU for each rank, and {ports}"
 
-    def connect(self, name: str, place: int, size: int, host: str) -> Any:
+    def connect(self, name: str, group_rank: int, size: int, host: str) -> Any:
         """Return a new process group, once all its members have called this.
 
         Args:
             name: the same for all members, and for no other group.
-            place: this member's rank in it.
+            group_rank: this member's rank in it.
             size: the number of members.
             host: the address of this machine at which the others reach it.
         """
@@ -112,15 +112,15 @@ class Backend:
         store = distributed.PrefixStore(name, distributed.TCPStore(*self.store, timeout=CONNECT_TIMEOUT))
         if self.name == "nccl":
             os.environ.setdefault("TORCH_NCCL_ASYNC_ERROR_HANDLING", "0")  # or a lost member ends this process too
-            group = distributed.ProcessGroupNCCL(store, place, size, distributed.ProcessGroupNCCL.Options())
+            group = distributed.ProcessGroupNCCL(store, group_rank, size, distributed.ProcessGroupNCCL.Options())
         else:
-            group = distributed.ProcessGroupGloo(store, place, size, _gloo_options(host))
+            group = distributed.ProcessGroupGloo(store, group_rank, size, _gloo_options(host))
         group._set_default_timeout(timedelta(seconds=self.timeout))  # noqa: SLF001 - as torch.distributed does
         return group
 
 
 def device_conflict(devices: dict[int, str]) -> str | None:
-    """Return a refusal if two ranks have the same `Backend.exclusive_device`."""
+    """Return a refusal if two ranks have the same `ProcessGroupBackend.exclusive_device`."""
     owners: dict[str, int] = {}
     for rank, device in devices.items():
         if device and owners.setdefault(device, rank) != rank:

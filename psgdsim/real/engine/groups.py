@@ -11,10 +11,10 @@ from typing import Any, Final
 
 _CLOSE_TIMEOUT: Final = 1.0
 
-Call = Callable[[Any], Any]
+GroupCall = Callable[[Any], Any]
 
 
-class Group:
+class ThreadedProcessGroup:
     """One process group.
 
     A call that waits for a frozen member cannot be interrupted. Its thread is then left behind, so it is a daemon.
@@ -28,12 +28,12 @@ class Group:
         self.name = name
         self._connect = connect
         self._backend: Any = None
-        self._calls: queue.SimpleQueue[tuple[Call, Future[Any]] | None] = queue.SimpleQueue()
+        self._calls: queue.SimpleQueue[tuple[GroupCall, Future[Any]] | None] = queue.SimpleQueue()
         self._is_busy = False
         self._thread = threading.Thread(target=self._serve, name="collectives", daemon=True)
         self._thread.start()
 
-    def submit(self, call: Call) -> Future[Any]:
+    def submit(self, call: GroupCall) -> Future[Any]:
         """Call a function with the process group, after all earlier ones; one that is cancelled in time is skipped."""
         result: Future[Any] = Future()
         self._calls.put((call, result))
@@ -56,7 +56,7 @@ class Group:
                 result.set_exception(error)
         return True
 
-    def _call(self, call: Call) -> Any:
+    def _call(self, call: GroupCall) -> Any:
         self._is_busy = True
         try:
             if self._backend is None:

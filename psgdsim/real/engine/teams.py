@@ -10,34 +10,34 @@ from functools import partial
 from typing import Any, Final
 
 from psgdsim.base.errors import PeerLost
-from psgdsim.real.engine.backends import Backend
-from psgdsim.real.engine.groups import Group
+from psgdsim.real.engine.backends import ProcessGroupBackend
+from psgdsim.real.engine.groups import ThreadedProcessGroup
 from psgdsim.real.engine.order import CollectiveOrder
-from psgdsim.real.net.connection import cancel
-from psgdsim.real.net.mesh import Mesh
+from psgdsim.real.net.connection import cancel_tasks
+from psgdsim.real.net.mesh import PeerMesh
 
-MAX_TEAMS: Final = 32
+MAX_SLOTS: Final = 32
 """A rank disconnects its least recently used idle groups beyond this number."""
 
 
 @dataclass(eq=False)
-class Team:
+class ProcessGroupSlot:
     """This rank's state for the collectives of one set of ranks.
 
     Attributes:
         token: random. The members' tokens name the process group, so if one of them starts afresh, all connect anew.
         group: the process group, after the first collective.
         tasks: the collectives in progress.
-        loss: the error for the collectives that `Engine.drop` has cancelled.
+        error: the error for the collectives that `ProcessGroupPool.drop` has cancelled.
     """
 
     token: str = field(default_factory=lambda: secrets.token_hex(8))
-    group: Group | None = None
+    group: ThreadedProcessGroup | None = None
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)
-    loss: PeerLost | None = None
+    error: PeerLost | None = None
 
 
-class Engine:
+class ProcessGroupPool:
     """The process groups of a rank, which its warm-up and its training share.
 
     Args:
@@ -47,51 +47,51 @@ class Engine:
         exclusive_device: the device that no other member of a group may use; empty if the backend has no such rule.
     """
 
-    def __init__(self, backend: Backend, mesh: Mesh, grace: float, exclusive_device: str) -> None:
+    def __init__(self, backend: ProcessGroupBackend, mesh: PeerMesh, grace: float, exclusive_device: str) -> None:
         self.backend = backend
         self.grace = grace
         self.exclusive_device = exclusive_device
         self.order = CollectiveOrder(mesh.rank)
         self._mesh = mesh
-        self._teams: dict[tuple[int, ...], Team] = {}
+        self._slots: dict[tuple[int, ...], ProcessGroupSlot] = {}
 
-    def team(self, members: tuple[int, ...]) -> Team:
+    def slot_for(self, members: tuple[int, ...]) -> ProcessGroupSlot:
         """Return the slot of a set of ranks, and mark it as the most recently used."""
-        team = self._teams.pop(members, None) or Team()
-        if len(self._teams) >= MAX_TEAMS:
-            idle = [ranks for ranks, each in self._teams.items() if not each.tasks]
-            if idle and (group := self._teams.pop(idle[0]).group) is not None:
+        slot = self._slots.pop(members, None) or ProcessGroupSlot()
+        if len(self._slots) >= MAX_SLOTS:
+            idle = [ranks for ranks, other in self._slots.items() if not other.tasks]
+            if idle and (group := self._slots.pop(idle[0]).group) is not None:
                 group.close()
-        self._teams[members] = team
-        return team
+        self._slots[members] = slot
+        return slot
 
-    def group(self, team: Team, members: Sequence[int], name: str) -> Group:
+    def ensure_group(self, slot: ProcessGroupSlot, members: Sequence[int], name: str) -> ThreadedProcessGroup:
         """Return the slot's process group of this name, replacing a group of another name."""
-        if team.group is not None and team.group.name == name:
-            return team.group
-        if team.group is not None:
-            team.group.close()
-        place = members.index(self._mesh.rank)
+        if slot.group is not None and slot.group.name == name:
+            return slot.group
+        if slot.group is not None:
+            slot.group.close()
+        group_rank = members.index(self._mesh.rank)
         host = self._mesh.address_for(members)
-        team.group = Group(name, partial(self.backend.connect, name, place, len(members), host))
-        return team.group
+        slot.group = ThreadedProcessGroup(name, partial(self.backend.connect, name, group_rank, len(members), host))
+        return slot.group
 
     def drop(self, peer: int | None, cause: str) -> None:
         """Drop the slots that include `peer`, or all for None; their collectives fail with `PeerLost`."""
-        for members in [members for members in self._teams if peer is None or peer in members]:
-            team = self._teams.pop(members)
+        for members in [members for members in self._slots if peer is None or peer in members]:
+            slot = self._slots.pop(members)
             other = next(rank for rank in members if rank != self._mesh.rank)
-            team.loss = PeerLost(self._mesh.rank, other if peer is None else peer, cause)
-            for task in team.tasks:
+            slot.error = PeerLost(self._mesh.rank, other if peer is None else peer, cause)
+            for task in slot.tasks:
                 task.cancel()
-            if team.group is not None:
-                team.group.abort()
+            if slot.group is not None:
+                slot.group.abort()
 
     async def close(self) -> None:
         """Disconnect all groups."""
-        teams = list(self._teams.values())
+        slots = list(self._slots.values())
         self.drop(None, "the run has ended")
-        for team in teams:
-            await cancel(*team.tasks)
-            if team.group is not None:
-                await asyncio.to_thread(team.group.wait_closed)
+        for slot in slots:
+            await cancel_tasks(*slot.tasks)
+            if slot.group is not None:
+                await asyncio.to_thread(slot.group.wait_closed)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.base.copies import sent_tensor
+from psgdsim.base.copies import sent_tensor_class
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.tensors import to_numpy
 from psgdsim.base.types import Array
 from psgdsim.base.xla import host_arrays
-from psgdsim.core.wire.layout import DTYPES, dtype_of
-from psgdsim.models.pytorch.tensors import Tensor, torch, view_of
+from psgdsim.core.wire.layout import DTYPES, dtype_from_code
+from psgdsim.models.pytorch.tensors import Tensor, tensor_view, torch
 from psgdsim.real import fingerprint
 
 SUMMED_AS: Final = {
@@ -22,7 +22,7 @@ SUMMED_AS: Final = {
 """The dtypes that both backends can add, and those in which they get the same bits. Others travel as bytes."""
 
 
-class Layout(NamedTuple):
+class ArrayLayout(NamedTuple):
     """The metadata of an array.
 
     Attributes:
@@ -36,11 +36,11 @@ class Layout(NamedTuple):
     kind: Literal["device", "tensor", "host"]
 
     @classmethod
-    def of(cls, array: Array) -> Layout:
+    def from_array(cls, array: Array) -> ArrayLayout:
         """Return the layout of an array."""
         if isinstance(array, jax.Array) and not fingerprint.is_on_host():
             return cls(array.dtype.name, array.shape, "device")
-        return cls(array.dtype.name, array.shape, "tensor" if type(array) is sent_tensor() else "host")
+        return cls(array.dtype.name, array.shape, "tensor" if type(array) is sent_tensor_class() else "host")
 
     @property
     def nbytes(self) -> int:
@@ -48,37 +48,37 @@ class Layout(NamedTuple):
         return math.prod(self.shape) * int(_dtype(self.dtype).itemsize)
 
     @property
-    def carrier(self) -> str:
+    def transport_dtype(self) -> str:
         """The name of the dtype of its flat tensor."""
         return SUMMED_AS.get(self.dtype, "uint8")
 
 
 def flat_tensor(array: Array) -> Tensor:
     """Return a tensor `(n,)` in the memory of an array, even of a read-only one."""
-    layout = Layout.of(array)
+    layout = ArrayLayout.from_array(array)
     if layout.kind == "device":
-        return torch.from_dlpack(array.reshape(-1).view(_dtype(layout.carrier)))
+        return torch.from_dlpack(array.reshape(-1).view(_dtype(layout.transport_dtype)))
     numbers = np.ascontiguousarray(array, _dtype(layout.dtype))
-    return view_of(numbers.reshape(-1).view(_dtype(layout.carrier)))
+    return tensor_view(numbers.reshape(-1).view(_dtype(layout.transport_dtype)))
 
 
 def copy_to(flat: Tensor, device: str) -> Tensor:
     """Return a copy of a flat tensor; on the CPU in reused memory, because fresh pages can cost as much as a sum."""
     if device != "cpu" or not len(flat):
         return flat.to(device, copy=True)
-    return view_of(host_arrays.transient(flat.nbytes)).view(flat.dtype).copy_(flat)
+    return tensor_view(host_arrays.empty_pooled(flat.nbytes)).view(flat.dtype).copy_(flat)
 
 
-def array_of(flat: Tensor, layout: Layout) -> Array:
+def tensor_to_array(flat: Tensor, layout: ArrayLayout) -> Array:
     """Return an array with the bits of a flat tensor, on jax's device if that is where both are."""
-    flat = flat.contiguous().view(getattr(torch, layout.carrier))
+    flat = flat.contiguous().view(getattr(torch, layout.transport_dtype))
     if layout.kind == "device" and flat.device.type == _jax_device():
-        return jax.dlpack.from_dlpack(_aligned(flat)).view(_dtype(layout.dtype)).reshape(layout.shape)
+        return jax.dlpack.from_dlpack(_ensure_aligned(flat)).view(_dtype(layout.dtype)).reshape(layout.shape)
     array = to_numpy(flat).view(_dtype(layout.dtype)).reshape(layout.shape)
-    return array.view(sent_tensor()) if layout.kind == "tensor" else array
+    return array.view(sent_tensor_class()) if layout.kind == "tensor" else array
 
 
-def _aligned(flat: Tensor) -> Tensor:
+def _ensure_aligned(flat: Tensor) -> Tensor:
     """Return a tensor, or a copy of a slice that XLA would refuse; jaxlib makes that copy only on the CPU."""
     return flat.clone() if flat.data_ptr() % host_arrays.ALIGNMENT else flat
 
@@ -90,4 +90,4 @@ def _jax_device() -> str:
 
 
 def _dtype(name: str) -> Any:
-    return dtype_of(DTYPES.index(name))
+    return dtype_from_code(DTYPES.index(name))

@@ -26,9 +26,9 @@ from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.devices import environments
 from psgdsim.real.launchers.launch import Child, Launcher
 from psgdsim.real.launchers.survey import Survey, SurveyRequest, survey_machine
-from psgdsim.real.net.connection import cancel
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import wait_for
+from psgdsim.real.net.connection import cancel_tasks
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import connect_with_retry
 
 MAX_LINE_NBYTES: Final = 2**20
 
@@ -129,14 +129,14 @@ class Ended(msgspec.Struct, tag=True):
     reason: str = ""
 
 
-Order = Start | Signal | Spawn | StreamData | KillGroup | SurveyRequest
-Report = Here | Unreached | Printed | Ended | Spawned | StreamData | Survey
+AgentRequest = Start | Signal | Spawn | StreamData | KillGroup | SurveyRequest
+AgentReport = Here | Unreached | Printed | Ended | Spawned | StreamData | Survey
 
 
 class _ForwardedProcess(asyncio.SubprocessProtocol):
     """Reports the output of a spawned process, and then its exit."""
 
-    def __init__(self, number: int, report: Callable[[Report], None]) -> None:
+    def __init__(self, number: int, report: Callable[[AgentReport], None]) -> None:
         self._number = number
         self._report = report
         self._has_ended = asyncio.Event()
@@ -170,7 +170,7 @@ class _ForwardedProcess(asyncio.SubprocessProtocol):
 class Agent:
     """The agent that runs the ranks of this machine."""
 
-    def __init__(self, report: Callable[[Report], None]) -> None:
+    def __init__(self, report: Callable[[AgentReport], None]) -> None:
         self._report = report
         self._children: dict[int, Child] = {}
         self._spawned: dict[int, _ForwardedProcess] = {}
@@ -178,102 +178,107 @@ class Agent:
         self._are_started = False
         self._has_ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._token = os.environ.get(launch.TOKEN_VARIABLE, "")
-        self._launcher = Launcher(self._token, lambda child, text: report(Printed(child.number, text)), self._note_end)
+        self._launcher = Launcher(
+            self._token, lambda child, text: report(Printed(child.number, text)), self._report_exit
+        )
 
-    async def serve(self, orders: asyncio.StreamReader) -> None:
+    async def serve(self, requests: asyncio.StreamReader) -> None:
         """Handle requests until the input closes or all ranks have ended; then end the remaining processes."""
         caller = os.environ.get("SSH_CONNECTION", "").partition(" ")[0]
         self._report(Here(__version__, sys.executable, caller))
-        queue: asyncio.Queue[Order] = asyncio.Queue()
-        tasks = [asyncio.create_task(self._listen(orders, queue)), asyncio.create_task(self._follow(queue))]
+        queue: asyncio.Queue[AgentRequest] = asyncio.Queue()
+        tasks = [
+            asyncio.create_task(self._queue_requests(requests, queue)),
+            asyncio.create_task(self._process_requests(queue)),
+        ]
         try:
             await asyncio.wait({*tasks, self._has_ended}, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            await cancel(*tasks)
+            await cancel_tasks(*tasks)
             for number in list(self._spawned):  # a process that has crashed or hangs cannot end its own children
                 self._kill_group(number)
             for process in self._killed:
                 await process.close()
-            await launch.stop(self._children.values(), timeout=0.0, grace=lifetime.LAST_WILL_TIMEOUT)
+            await launch.stop(self._children.values(), timeout=0.0, grace=lifetime.FINAL_SAVE_TIMEOUT)
             self._launcher.close()
 
-    async def _listen(self, orders: asyncio.StreamReader, queue: asyncio.Queue[Order]) -> None:
+    async def _queue_requests(self, requests: asyncio.StreamReader, queue: asyncio.Queue[AgentRequest]) -> None:
         """Queue requests until the input closes, which must be noticed immediately even during a request."""
-        while line := await orders.readline():
-            queue.put_nowait(msgspec.json.decode(line, type=Order))
+        while line := await requests.readline():
+            queue.put_nowait(msgspec.json.decode(line, type=AgentRequest))
 
-    async def _follow(self, queue: asyncio.Queue[Order]) -> None:
+    async def _process_requests(self, queue: asyncio.Queue[AgentRequest]) -> None:
         """Handle the requests in order."""
         while True:
-            await self._obey(await queue.get())
+            await self._handle_request(await queue.get())
 
-    async def _obey(self, order: Order) -> None:
-        match order:
+    async def _handle_request(self, request: AgentRequest) -> None:
+        match request:
             case Start():
-                await self._start_ranks(order)
+                await self._start_ranks(request)
             case Signal(number, signum) if number in self._children:
                 self._children[number].send_signal(signum)
             case SurveyRequest():
-                self._report(survey_machine(order))
+                self._report(survey_machine(request))
             case Spawn():
-                await self._spawn(order)
+                await self._spawn(request)
             case StreamData(number, _, data) if number in self._spawned:
                 self._spawned[number].write(data)
             case KillGroup(number) if number in self._spawned:
                 self._kill_group(number)
 
-    async def _spawn(self, order: Spawn) -> None:
+    async def _spawn(self, request: Spawn) -> None:
         loop = asyncio.get_running_loop()
         for signum in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):  # they do not reach another session
             loop.add_signal_handler(signum, self._finish)
         environment = child_environment()
         del environment[PARENT_VARIABLE]
-        process = _ForwardedProcess(order.number, self._report)
+        process = _ForwardedProcess(request.number, self._report)
         try:
             await loop.subprocess_exec(
-                lambda: process, sys.executable, *order.arguments, env=environment, start_new_session=True
+                lambda: process, sys.executable, *request.arguments, env=environment, start_new_session=True
             )
         except OSError as error:
-            self._report(Ended(order.number, 1, f"its process cannot be started: {error.strerror}"))
+            self._report(Ended(request.number, 1, f"its process cannot be started: {error.strerror}"))
         else:
-            self._spawned[order.number] = process
+            self._spawned[request.number] = process
 
     def _kill_group(self, number: int) -> None:
         process = self._spawned.pop(number)
         process.kill()
         self._killed.append(process)
 
-    async def _start_ranks(self, order: Start) -> None:
+    async def _start_ranks(self, request: Start) -> None:
         try:
-            await self._try_way(order)
+            await self._probe_coordinator(request)
         except ProtocolError as error:
             self._report(Unreached(str(error)))
             return
-        command = [sys.executable, *order.arguments, order.address]
+        command = [sys.executable, *request.arguments, request.address]
         try:
-            found = environments(order.devices, len(order.residents))
-            for number in order.numbers:
-                variables = found[order.residents.index(number)]
+            envs = environments(request.devices, len(request.residents))
+            for number in request.numbers:
+                variables = envs[request.residents.index(number)]
                 self._children[number] = await self._launcher.start(number, str(number), command, variables)
         except PsgdsimError as error:
-            for number in order.numbers:
+            for number in request.numbers:
                 if number not in self._children:
                     self._report(Ended(number, 1, str(error)))
         self._are_started = True
-        self._look()
+        self._finish_if_idle()
 
-    async def _try_way(self, order: Start) -> None:
+    async def _probe_coordinator(self, request: Start) -> None:
         """Raise `ProtocolError` if the coordinator cannot be reached, or another program is there."""
-        host, _, port = order.address.rpartition(":")
-        secret, anonymous = self._token.encode(), Claim(Role.PROXY)
-        connection = await wait_for(host.strip("[]"), int(port), secret, anonymous, timeout=order.timeout)
+        host, _, port = request.address.rpartition(":")
+        secret, anonymous = self._token.encode(), IdentityClaim(ConnectionRole.PROXY)
+        connection = await connect_with_retry(host.strip("[]"), int(port), secret, anonymous, timeout=request.timeout)
         await connection.close()
 
-    def _note_end(self, child: Child) -> None:
+    def _report_exit(self, child: Child) -> None:
         self._report(Ended(child.number, child.exit_code))
-        self._look()
+        self._finish_if_idle()
 
-    def _look(self) -> None:
+    def _finish_if_idle(self) -> None:
         """Finish once all started ranks have ended."""
         if self._are_started and not any(child.is_running for child in self._children.values()):
             self._finish()
@@ -284,10 +289,10 @@ class Agent:
 
 
 async def _serve() -> None:
-    loop, orders = asyncio.get_running_loop(), asyncio.StreamReader(MAX_LINE_NBYTES)
-    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(orders), sys.stdin)
+    loop, requests = asyncio.get_running_loop(), asyncio.StreamReader(MAX_LINE_NBYTES)
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(requests), sys.stdin)
     reports, _ = await loop.connect_write_pipe(asyncio.BaseProtocol, sys.stdout)
-    await Agent(lambda report: reports.write(msgspec.json.encode(report) + b"\n")).serve(orders)
+    await Agent(lambda report: reports.write(msgspec.json.encode(report) + b"\n")).serve(requests)
     end = loop.time() + launch.STOP_TIMEOUT
     while reports.get_write_buffer_size() and loop.time() < end:
         await asyncio.sleep(0.01)

@@ -55,7 +55,7 @@ class AgentClient(ssh.AgentConnection):
         self._loop = asyncio.get_running_loop()
         self._numbers = itertools.count()
         self._listeners: dict[int, ProcessListener] = {}
-        self._why_lost = ""
+        self._loss_reason = ""
 
     def spawn(self, arguments: Sequence[str], listener: ProcessListener) -> int:
         """Start a Python process on the machine, and return its number for further orders."""
@@ -64,15 +64,15 @@ class AgentClient(ssh.AgentConnection):
         self.send(agent.Spawn(number, list(arguments)))
         return number
 
-    def send(self, order: agent.Order) -> None:
+    def send(self, order: agent.AgentRequest) -> None:
         """Pass an order to the agent, without waiting."""
-        self._loop.call_soon_threadsafe(self._order, order)
+        self._loop.call_soon_threadsafe(self._send_request, order)
 
-    def _order(self, order: agent.Order) -> None:
-        if self._why_lost:
-            self._lose(self._why_lost)
+    def _send_request(self, order: agent.AgentRequest) -> None:
+        if self._loss_reason:
+            self._mark_lost(self._loss_reason)
         else:
-            super()._order(order)
+            super()._send_request(order)
 
     async def _log_in(self) -> Process:
         return await ssh.start_login(self._login.command, self._login.first_input, self._login.environment)
@@ -81,16 +81,16 @@ class AgentClient(ssh.AgentConnection):
         if self._login.survey_request is None:
             self.survey.set_result(Survey())
         else:
-            self._order(self._login.survey_request)
+            self._send_request(self._login.survey_request)
 
-    def _handle_report(self, report: agent.Report) -> None:
+    def _handle_report(self, report: agent.AgentReport) -> None:
         if isinstance(report, Survey):
             self.survey.set_result(report)
         elif isinstance(report, agent.Spawned | agent.StreamData | agent.Ended):
             self._listeners[report.number](report)
 
-    def _lose(self, reason: str) -> None:
-        self._why_lost = reason
+    def _mark_lost(self, reason: str) -> None:
+        self._loss_reason = reason
         if not self.survey.done():
             self.survey.set_result(Survey(problem=reason))
         for number in list(self._listeners):

@@ -20,12 +20,12 @@ class RankCores:
     """
 
     def __init__(self, rank: int, neighbours: Sequence[int]) -> None:
-        self._cores = affinity.allowed()
+        self._cores = affinity.allowed_cores()
         is_pinned = launch.LAUNCHER_VARIABLE in os.environ and len(self._cores) != os.cpu_count()
         has_all = is_pinned or rank not in neighbours
         self.share = MachineShare() if has_all else MachineShare(neighbours.index(rank), len(neighbours))
 
-    def keep_apart(self) -> None:
+    def pin_threads(self) -> None:
         """Pin all threads to cores that no other rank has, as far as there are any, if jax computes on the CPU."""
         # XLA sizes its pool by the cores that it sees at start-up, which is here at the latest.
         if self.share.num > 1 and self._cores and fingerprint.is_on_host():

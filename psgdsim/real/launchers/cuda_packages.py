@@ -18,39 +18,39 @@ DEFAULT_CUDA: Final = "13"
 _VERSIONED: Final = re.compile(r"nvidia-[a-z-]+-cu(\d+)")
 
 
-def _installed() -> dict[str, metadata.Distribution]:
+def _installed_packages() -> dict[str, metadata.Distribution]:
     """Return the installed packages by their normalized names; of two with one name, the one that Python imports."""
-    found = reversed(list(metadata.distributions()))
-    return {str(each.name).lower().replace("_", "-"): each for each in found}
+    packages = reversed(list(metadata.distributions()))
+    return {str(package.name).lower().replace("_", "-"): package for package in packages}
 
 
-def of_jax() -> list[str]:
+def jax_plugin_packages() -> list[str]:
     """Return the installed packages of jax's CUDA plugins."""
-    return sorted(name for name in _installed() if name.startswith("jax-cuda"))
+    return sorted(name for name in _installed_packages() if name.startswith("jax-cuda"))
 
 
-def cuda_of_torch() -> str | None:
+def torch_cuda_version() -> str | None:
     """Return the major CUDA version of the installed PyTorch; None without PyTorch, or for its CPU build."""
-    torch = _installed().get("torch")
+    torch = _installed_packages().get("torch")
     requirements = [] if torch is None else torch.requires or []
-    return next((found[1] for found in map(_VERSIONED.match, requirements) if found), None)
+    return next((match[1] for match in map(_VERSIONED.match, requirements) if match), None)
 
 
-def install_jax() -> str:
+def jax_install_command() -> str:
     """Return the command that installs jax for the CUDA version that PyTorch has, or would get."""
-    return f'pip install "jax[cuda{cuda_of_torch() or DEFAULT_CUDA}]"'
+    return f'pip install "jax[cuda{torch_cuda_version() or DEFAULT_CUDA}]"'
 
 
-def install_torch() -> str:
+def torch_install_command() -> str:
     """Return the command that installs PyTorch with CUDA, in place of a CPU build."""
-    removal = "pip uninstall -y torch && " if "torch" in _installed() else ""
+    removal = "pip uninstall -y torch && " if "torch" in _installed_packages() else ""
     return f'{removal}pip install "torch>=2.11" "jax[cuda{DEFAULT_CUDA}]"'
 
 
-def clashing() -> list[str]:
+def clashing_packages() -> list[str]:
     """Return the NVIDIA packages that have written a library to the same file as another one."""
     owners = defaultdict(set)
-    for name, package in _installed().items():
+    for name, package in _installed_packages().items():
         if _VERSIONED.fullmatch(name):
             for file in package.files or ():
                 if ".so" in file.suffixes:
@@ -63,13 +63,13 @@ def describe_clash(packages: Sequence[str]) -> str:
     return f"{', '.join(packages)} overwrite each other, so jax or PyTorch gets the libraries of another CUDA version"
 
 
-def repair(packages: Sequence[str]) -> str:
+def repair_command(packages: Sequence[str]) -> str:
     """Return the command that leaves only PyTorch's CUDA version of the clashing packages.
 
     All of them are removed first, because removing one also deletes the files of the other.
     """
-    cuda = cuda_of_torch()
-    kept = f"jax-cuda{cuda or DEFAULT_CUDA}-"
-    plugins = [name for name in of_jax() if not name.startswith(kept)]
+    cuda = torch_cuda_version()
+    prefix = f"jax-cuda{cuda or DEFAULT_CUDA}-"
+    plugins = [name for name in jax_plugin_packages() if not name.startswith(prefix)]
     wanted = f'"jax[cuda{DEFAULT_CUDA}]"' if cuda is None else f'torch "jax[cuda{cuda}]"'
     return f"pip uninstall -y {' '.join([*plugins, *packages])} && pip install {wanted}"

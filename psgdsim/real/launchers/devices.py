@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.xla import plugins
 from psgdsim.real.launchers import cuda_packages
 
@@ -30,10 +30,10 @@ MEMORY_SHARE: Final = 0.9
 DEVICE_VARIABLE: Final = "PSGDSIM_DEVICE"
 """Names the environment variable with the GPU that a rank must compute on; empty if the CPU is no error."""
 
-SAME_KERNELS: Final = "--xla_gpu_autotune_level=0"
+NO_AUTOTUNE_FLAG: Final = "--xla_gpu_autotune_level=0"
 """Without this flag, each process times several kernels and takes the fastest, so processes may round differently."""
 
-SAME_ORDER: Final = "--xla_gpu_exclude_nondeterministic_ops=true"
+DETERMINISTIC_OPS_FLAG: Final = "--xla_gpu_exclude_nondeterministic_ops=true"
 """Without this flag, some kernels add in another order each time."""
 
 _SHARE_VARIABLES: Final = ("XLA_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_MEM_FRACTION")
@@ -56,41 +56,41 @@ def environments(devices: Sequence[str] | None, num_processes: int, flags: Seque
     Raises:
         PsgdsimError: a GPU that is asked for does not exist.
     """
-    there = gpus()
-    common = _common(flags if there else ())
-    names = [None if device == "cpu" else _find(device, there) for device in devices or ()]
-    found: Sequence[str | None] = names or there
-    if devices is None or not found:
+    available = gpus()
+    common = _common_variables(flags if available else ())
+    names = [None if device == "cpu" else _resolve_gpu(device, available) for device in devices or ()]
+    candidates: Sequence[str | None] = names or available
+    if devices is None or not candidates:
         return [dict(common) for _ in range(num_processes)]
-    chosen = [found[i % len(found)] for i in range(num_processes)]
+    chosen = [candidates[i % len(candidates)] for i in range(num_processes)]
     num_sharing = Counter(chosen)
     is_required = bool(devices) or "CUDA_VISIBLE_DEVICES" in os.environ or has_cuda()
-    return [common | _device(name, num_sharing[name], is_required=is_required) for name in chosen]
+    return [common | _device_variables(name, num_sharing[name], is_required=is_required) for name in chosen]
 
 
-def _common(flags: Sequence[str]) -> dict[str, str]:
-    given, platforms = os.environ.get("XLA_FLAGS", ""), os.environ.get("JAX_PLATFORMS", "")
+def _common_variables(flags: Sequence[str]) -> dict[str, str]:
+    xla_flags, platforms = os.environ.get("XLA_FLAGS", ""), os.environ.get("JAX_PLATFORMS", "")
     variables = {"XLA_PYTHON_CLIENT_PREALLOCATE": os.environ.get("XLA_PYTHON_CLIENT_PREALLOCATE", "false")}
-    missing = [flag for flag in flags if flag.partition("=")[0] not in given]
-    if missing and (given.strip() or "--").startswith("--"):  # anything else is the name of a file of flags
-        variables["XLA_FLAGS"] = " ".join([given, *missing]).strip()
+    missing = [flag for flag in flags if flag.partition("=")[0] not in xla_flags]
+    if missing and (xla_flags.strip() or "--").startswith("--"):  # anything else is the name of a file of flags
+        variables["XLA_FLAGS"] = " ".join([xla_flags, *missing]).strip()
     if platforms and "cpu" not in platforms.split(","):  # streamed data reaches a GPU through callbacks on the CPU
         variables["JAX_PLATFORMS"] = f"{platforms},cpu"
     return variables
 
 
-def _find(device: str, there: Sequence[str]) -> str:
+def _resolve_gpu(device: str, available: Sequence[str]) -> str:
     """Return CUDA's name of `cuda:N`: the visible GPU with that number, or else the N-th visible one."""
     number = device.partition(":")[2]
-    if number in there:
+    if number in available:
         return number
-    if int(number) < len(there):
-        return there[int(number)]
-    valid = [f"cuda:{name if name.isdecimal() else i}" for i, name in enumerate(there)]
-    raise PsgdsimError(f"no {device} there ({nearest(device, valid)}); see devices in the hosts file")
+    if int(number) < len(available):
+        return available[int(number)]
+    valid = [f"cuda:{name if name.isdecimal() else i}" for i, name in enumerate(available)]
+    raise PsgdsimError(f"no {device} there ({name_hint(device, valid)}); see devices in the hosts file")
 
 
-def _device(gpu: str | None, num_sharing: int, *, is_required: bool) -> dict[str, str]:
+def _device_variables(gpu: str | None, num_sharing: int, *, is_required: bool) -> dict[str, str]:
     if gpu is None:  # jax's CUDA plugin is loaded anyway, and its version check prints an error if it sees no GPU
         return {"JAX_PLATFORMS": "cpu", "CUDA_VISIBLE_DEVICES": "", "JAX_SKIP_CUDA_CONSTRAINTS_CHECK": "1"}
     variables = {"CUDA_VISIBLE_DEVICES": gpu, DEVICE_VARIABLE: f"cuda:{gpu}" if is_required else ""}
@@ -103,7 +103,7 @@ def kernel_flags(scenario: Scenario, *, is_real: bool) -> list[str]:
     """Return the XLA flags that give a scenario equal bits on GPUs, where it needs them."""
     strategy, real = scenario.strategy.build(), scenario.real
     if strategy.models.is_bitwise or (is_real and (real.replicas == "exact" or real.record is not None)):
-        return [SAME_KERNELS, SAME_ORDER]
+        return [NO_AUTOTUNE_FLAG, DETERMINISTIC_OPS_FLAG]
     return []
 
 
@@ -130,7 +130,9 @@ def check(backend: str) -> None:
     if device is None and "CUDA_VISIBLE_DEVICES" in os.environ:
         device = next((f"cuda:{name}" for name in gpus()), None)
     if device and backend == "cpu":
-        advice = "see jax's error in the rank's output" if has_cuda() else f"run `{cuda_packages.install_jax()}`"
+        advice = (
+            "see jax's error in the rank's output" if has_cuda() else f"run `{cuda_packages.jax_install_command()}`"
+        )
         raise PsgdsimError(
             f"jax cannot use {device} here and takes the cpu: {advice}; to compute on the CPU, set JAX_PLATFORMS=cpu"
         )
@@ -138,10 +140,10 @@ def check(backend: str) -> None:
 
 def has_cuda() -> bool:
     """Return whether jax's CUDA plugin is installed."""
-    return bool(cuda_packages.of_jax())
+    return bool(cuda_packages.jax_plugin_packages())
 
 
-def split_warnings(model: Model) -> list[str]:
+def mixed_device_warnings(model: Model) -> list[str]:
     """Return a warning if only one of PyTorch and jax computes on a GPU."""
     if model.host is None or model.own_round is not None:  # such a round has its optimizer in PyTorch
         return []
@@ -158,7 +160,7 @@ def split_warnings(model: Model) -> list[str]:
 def advice_for_jax() -> str:
     """Return advice for when jax computes on the CPU of a machine with a GPU."""
     if not has_cuda():
-        return f"run `{cuda_packages.install_jax()}`"
+        return f"run `{cuda_packages.jax_install_command()}`"
     if not _wants_gpus():
         return "unset JAX_PLATFORMS"
     return "check with nvidia-smi that the driver fits jax's CUDA version"
@@ -166,8 +168,8 @@ def advice_for_jax() -> str:
 
 def advice_for_torch() -> str:
     """Return advice for when PyTorch computes on the CPU of a machine with a GPU."""
-    if cuda_packages.cuda_of_torch() is None:
-        return f"run `{cuda_packages.install_torch()}`"
+    if cuda_packages.torch_cuda_version() is None:
+        return f"run `{cuda_packages.torch_install_command()}`"
     return "check the model's device, and with nvidia-smi that the driver fits PyTorch's CUDA version"
 
 
@@ -189,11 +191,11 @@ def visible_gpus() -> list[str]:
         return list(itertools.takewhile(_GPU_NAME.fullmatch, map(str.strip, visible.split(","))))
     # CUDA numbers the GPUs that it can open from 0; in a container the files keep the host's numbers.
     files = [path for path in Path("/dev").glob("nvidia*") if _GPU_FILE.fullmatch(path.name)]
-    num = sum(os.access(path, os.R_OK | os.W_OK) for path in files) if files else _ask_driver()
+    num = sum(os.access(path, os.R_OK | os.W_OK) for path in files) if files else _count_gpus_by_smi()
     return [str(number) for number in range(num)]
 
 
-def _ask_driver() -> int:
+def _count_gpus_by_smi() -> int:
     """Count the GPUs of a system without device files, such as WSL2."""
     program = shutil.which("nvidia-smi")
     if program is None:

@@ -20,7 +20,7 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.real.launchers import launch
-from psgdsim.real.launchers.ssh import is_here
+from psgdsim.real.launchers.ssh import is_local_address
 
 CONNECT_TIMEOUT: Final = 600.0
 """How long a task waits for the first one, which reads the data before it listens [s]."""
@@ -44,7 +44,7 @@ _FIRST_SPECIAL_STEP: Final = 0xFFFFFFF0
 
 
 @dataclass(frozen=True)
-class Group:
+class LauncherGroup:
     """The tasks that an external launcher has started together, and this process's place among them.
 
     Attributes:
@@ -81,7 +81,7 @@ class Group:
                 f"{self.launcher} has started {self.size} processes; the scenario has {num_ranks} ranks, servers "
                 f"included: start {num_ranks}, or change world_size"
             )
-        if not self.is_local and _is_elsewhere(self.host):
+        if not self.is_local and _is_remote_host(self.host):
             raise ScenarioError(
                 f"rank 0 is not on {self.host}: set MASTER_ADDR to the name of its machine, for all ranks"
             )
@@ -89,9 +89,9 @@ class Group:
         return ["real.processes=manual", f"real.host={host}", f"real.port={self.port}"]
 
 
-def _is_elsewhere(host: str) -> bool:
+def _is_remote_host(host: str) -> bool:
     """Return whether a name is known to be another machine's; a pod's own name may not be known yet."""
-    if is_here(host) or host.partition(".")[0] == socket.gethostname():
+    if is_local_address(host) or host.partition(".")[0] == socket.gethostname():
         return False
     try:
         socket.getaddrinfo(host, 0)
@@ -101,7 +101,7 @@ def _is_elsewhere(host: str) -> bool:
     return True
 
 
-def find_group(variables: Mapping[str, str]) -> Group | None:
+def find_group(variables: Mapping[str, str]) -> LauncherGroup | None:
     """Return the group that the environment describes; None unless this is one of several tasks of one step.
 
     The shell of a batch script has variables of Slurm, too, but is a task of its own.
@@ -124,27 +124,27 @@ def find_group(variables: Mapping[str, str]) -> Group | None:
     return group
 
 
-def _number(variables: Mapping[str, str], name: str, default: int, valid: range = range(2**31)) -> int:
+def _read_int(variables: Mapping[str, str], name: str, default: int, valid: range = range(2**31)) -> int:
     text = variables.get(name, str(default))
     if not text.isdecimal() or int(text) not in valid:
         raise ScenarioError(f"{name} in the environment: expected a number of {valid[0]} to {valid[-1]}; got {text!r}")
     return int(text)
 
 
-def _read_mpirun(variables: Mapping[str, str]) -> Group | None:
+def _read_mpirun(variables: Mapping[str, str]) -> LauncherGroup | None:
     names = next((names for names in _MPI_VARIABLES if {*names[:3]} <= variables.keys()), None)
     return None if names is None else _mpi_group(variables, names)
 
 
-def _read_pmi(variables: Mapping[str, str]) -> Group | None:
+def _read_pmi(variables: Mapping[str, str]) -> LauncherGroup | None:
     """Read a launcher that only gives rank and size; srun sets these variables too, and says more."""
     names = _MPI_VARIABLES[-1]
     return _mpi_group(variables, names) if {*names[:2]} <= variables.keys() else None
 
 
-def _mpi_group(variables: Mapping[str, str], names: tuple[str, ...]) -> Group:
+def _mpi_group(variables: Mapping[str, str], names: tuple[str, ...]) -> LauncherGroup:
     rank, size, local_rank, local_size = (
-        _number(variables, name, default) for name, default in zip(names, (0, 1, 0, 1), strict=True)
+        _read_int(variables, name, default) for name, default in zip(names, (0, 1, 0, 1), strict=True)
     )
     caller = re.search(r"tcp://([\d.]+)", variables.get("OMPI_MCA_orte_hnp_uri", ""))  # up to Open MPI 4
     caller = caller or re.fullmatch(r"(?:prterun|mpirun|mpiexec)-(.+)-\d+@\d+", variables.get("PMIX_NAMESPACE", ""))
@@ -153,8 +153,14 @@ def _mpi_group(variables: Mapping[str, str], names: tuple[str, ...]) -> Group:
     if job is None:
         job = " ".join(variables.get(name, "") for name in SCHEDULER_JOBS)
         job += _hydra_proxy(variables) if local_size == size else ""
-    return Group(
-        "mpirun", rank, size, local_rank, local_size, variables.get("MASTER_ADDR", first), _port(variables, job)
+    return LauncherGroup(
+        "mpirun",
+        rank,
+        size,
+        local_rank,
+        local_size,
+        variables.get("MASTER_ADDR", first),
+        _rendezvous_port(variables, job),
     )
 
 
@@ -168,30 +174,30 @@ def _hydra_proxy(variables: Mapping[str, str]) -> str:
     return variables.get("PMI_PORT", "")
 
 
-def _read_torchrun(variables: Mapping[str, str]) -> Group | None:
+def _read_torchrun(variables: Mapping[str, str]) -> LauncherGroup | None:
     """Read torch's variables, which scripts and Kubernetes operators set too; an indexed job has its own for RANK."""
     name = next((name for name in ("RANK", "JOB_COMPLETION_INDEX") if name in variables), None)
     if name is None or not {"WORLD_SIZE", "MASTER_ADDR"} <= variables.keys():
         return None
-    rank = _number(variables, name, 0)
-    size = _number(variables, "WORLD_SIZE", 1)
+    rank = _read_int(variables, name, 0)
+    size = _read_int(variables, "WORLD_SIZE", 1)
     first = variables["MASTER_ADDR"]
     step = _read_srun(variables)
     place = (step.local_rank, step.local_size) if step is not None and step.size == size else (0, 1)
     local_rank, local_size = (
-        _number(variables, "LOCAL_RANK", place[0]),
-        _number(variables, "LOCAL_WORLD_SIZE", place[1]),
+        _read_int(variables, "LOCAL_RANK", place[0]),
+        _read_int(variables, "LOCAL_WORLD_SIZE", place[1]),
     )
-    port = _port(variables, first) if step is None else step.port
+    port = _rendezvous_port(variables, first) if step is None else step.port
     if variables.get("TORCHELASTIC_USE_AGENT_STORE") == "True":  # torchrun holds that port, and another job the next
         lowest = variables.get(launch.PORTS_VARIABLE, "").partition("..")[0]
-        port = int(lowest) if lowest.isdecimal() and int(lowest) != port else _port({}, f"torchrun {port}")
-    return Group("torchrun", rank, size, local_rank, local_size, first, port)
+        port = int(lowest) if lowest.isdecimal() and int(lowest) != port else _rendezvous_port({}, f"torchrun {port}")
+    return LauncherGroup("torchrun", rank, size, local_rank, local_size, first, port)
 
 
 def is_in_step(variables: Mapping[str, str]) -> bool:
     """Return whether `srun` has started this process, and not a batch script or the shell of `salloc`."""
-    return _number(variables, "SLURM_STEP_ID", _FIRST_SPECIAL_STEP, range(2**32)) < _FIRST_SPECIAL_STEP
+    return _read_int(variables, "SLURM_STEP_ID", _FIRST_SPECIAL_STEP, range(2**32)) < _FIRST_SPECIAL_STEP
 
 
 def _is_slurm_shell(variables: Mapping[str, str]) -> bool:
@@ -199,7 +205,7 @@ def _is_slurm_shell(variables: Mapping[str, str]) -> bool:
 
     The tasks of an srun that is typed there inherit the shell's variables, but have no terminal.
     """
-    if _number(variables, "SLURM_STEP_ID", 0, range(2**32)) >= _FIRST_SPECIAL_STEP:
+    if _read_int(variables, "SLURM_STEP_ID", 0, range(2**32)) >= _FIRST_SPECIAL_STEP:
         return True
     task = variables.get("SLURM_TASK_PID", "")
     if "SLURM_PTY_PORT" not in variables or variables["SLURM_PROCID"] != "0" or task == str(os.getpid()):
@@ -210,13 +216,13 @@ def _is_slurm_shell(variables: Mapping[str, str]) -> bool:
         return True
 
 
-def _read_srun(variables: Mapping[str, str]) -> Group | None:
+def _read_srun(variables: Mapping[str, str]) -> LauncherGroup | None:
     if not {"SLURM_PROCID", "SLURM_STEP_NUM_TASKS"} <= variables.keys():
         return None
     if _is_slurm_shell(variables):
-        return Group("srun", 0, 1, 0, 1, "", _port(variables, ""))
+        return LauncherGroup("srun", 0, 1, 0, 1, "", _rendezvous_port(variables, ""))
     rank, size, local_rank, num_nodes = (
-        _number(variables, name, default)
+        _read_int(variables, name, default)
         for name, default in (
             ("SLURM_PROCID", 0),
             ("SLURM_STEP_NUM_TASKS", 1),
@@ -225,11 +231,11 @@ def _read_srun(variables: Mapping[str, str]) -> Group | None:
         )
     )
     first = variables.get("MASTER_ADDR", first_node(variables.get("SLURM_STEP_NODELIST", "")))
-    port = _port(variables, f"{variables.get('SLURM_JOB_ID')}.{variables.get('SLURM_STEP_ID')}")
+    port = _rendezvous_port(variables, f"{variables.get('SLURM_JOB_ID')}.{variables.get('SLURM_STEP_ID')}")
     counts = tasks_per_node(variables.get("SLURM_STEP_TASKS_PER_NODE", ""))
-    node = _number(variables, "SLURM_NODEID", 0)
+    node = _read_int(variables, "SLURM_NODEID", 0)
     local_size = counts[node] if node < len(counts) else -(-size // num_nodes)
-    return Group("srun", rank, size, local_rank, local_size, first, port)
+    return LauncherGroup("srun", rank, size, local_rank, local_size, first, port)
 
 
 def tasks_per_node(counts: str) -> list[int]:
@@ -242,9 +248,9 @@ def tasks_per_node(counts: str) -> list[int]:
     return [int(count) for count, times in re.findall(r"(\d+)(?:\(x(\d+)\))?", counts) for _ in range(int(times or 1))]
 
 
-def _port(variables: Mapping[str, str], job: str) -> int:
+def _rendezvous_port(variables: Mapping[str, str], job: str) -> int:
     """Return the first task's port: `MASTER_PORT`, or else a port derived from the job's name."""
-    return _number(variables, "MASTER_PORT", _FIRST_PORT + zlib.crc32(job.encode()) % _NUM_PORTS, range(1, 2**16))
+    return _read_int(variables, "MASTER_PORT", _FIRST_PORT + zlib.crc32(job.encode()) % _NUM_PORTS, range(1, 2**16))
 
 
 def first_node(names: str) -> str:
@@ -254,5 +260,5 @@ def first_node(names: str) -> str:
         >>> first_node("node[07-09,12],gpu1"), first_node("gpu1,gpu2")
         ('node07', 'gpu1')
     """
-    found = re.match(r"([^,\[]*)(?:\[(\d+)[^\]]*\]([^,]*))?", names)
-    return "".join(part or "" for part in found.groups()) if found else ""
+    match = re.match(r"([^,\[]*)(?:\[(\d+)[^\]]*\]([^,]*))?", names)
+    return "".join(part or "" for part in match.groups()) if match else ""

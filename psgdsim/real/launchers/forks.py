@@ -23,40 +23,40 @@ from psgdsim.real.launchers import forkserver
 MAX_REPLY_NBYTES: Final = 2**12
 
 
-_kept: ForkServer | None = None
+_shared_server: ForkServerHandle | None = None
 
 
-class ForkServer:
+class ForkServerHandle:
     """A handle to a running fork server.
 
     Attributes:
         channel: the socket to the server.
         process: the process.
-        is_taken: locked while the server serves a run.
+        in_use: locked while the server serves a run.
     """
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self.environment, self.folder = dict(environment), Path.cwd()
-        self._cores = affinity.allowed()
-        self.is_taken = threading.Lock()
-        self.channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._cores = affinity.allowed_cores()
+        self.in_use = threading.Lock()
+        self.channel, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.channel.setblocking(False)
-        with theirs:
+        with child_end:
             self.process = start_module(
                 forkserver.__name__,
-                theirs.fileno(),
+                child_end.fileno(),
                 stdin=subprocess.DEVNULL,
                 stdout=2,
-                pass_fds=[theirs.fileno()],
+                pass_fds=[child_end.fileno()],
                 env=self.environment,
             )
 
-    def take(self, environment: Mapping[str, str]) -> bool:
+    def try_reserve(self, environment: Mapping[str, str]) -> bool:
         """Reserve the server, unless it has ended, is in use, or has other modules or cores than the run."""
-        changes = _changes(self.environment, environment)  # jax and Python have read theirs already
-        has_changed = any(name.startswith(("PYTHONPATH", search_path.VARIABLE, "JAX_")) for name in changes)
-        is_fit = self.folder == Path.cwd() and self._cores == affinity.allowed() and not has_changed
-        return is_fit and self.process.poll() is None and self.is_taken.acquire(blocking=False)
+        changes = _environment_diff(self.environment, environment)  # jax and Python have read theirs already
+        has_changed = any(name.startswith(("PYTHONPATH", search_path.PATH_ENV_VAR, "JAX_")) for name in changes)
+        is_fit = self.folder == Path.cwd() and self._cores == affinity.allowed_cores() and not has_changed
+        return is_fit and self.process.poll() is None and self.in_use.acquire(blocking=False)
 
     def end(self) -> None:
         """Kill the server, and with it all forked processes."""
@@ -65,7 +65,7 @@ class ForkServer:
         self.process.wait()
 
 
-class Forks:
+class ForkClient:
     """The forked processes of one run, from its own fork server or from the shared one.
 
     Args:
@@ -73,10 +73,14 @@ class Forks:
     """
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        self._server = _kept if _kept is not None and _kept.take(environment) else ForkServer(environment)
+        self._server = (
+            _shared_server
+            if _shared_server is not None and _shared_server.try_reserve(environment)
+            else ForkServerHandle(environment)
+        )
         self._running: dict[int, AsyncProcess] = {}
         self._output = asyncio.StreamReader()
-        self._begun: asyncio.Future[AsyncProcess] | None = None
+        self._pending_fork: asyncio.Future[AsyncProcess] | None = None
         self._is_lost = False
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._server.channel, self._receive)
@@ -91,29 +95,31 @@ class Forks:
         Raises:
             PsgdsimError: the process could not be started.
         """
-        self._begun, self._output = self._loop.create_future(), asyncio.StreamReader()
-        request = forkserver.Fork(list(arguments), _changes(self._server.environment, environment))
-        output, theirs = os.pipe()
+        self._pending_fork, self._output = self._loop.create_future(), asyncio.StreamReader()
+        request = forkserver.Fork(list(arguments), _environment_diff(self._server.environment, environment))
+        output, child_end = os.pipe()
         try:
             protocol = asyncio.StreamReaderProtocol(self._output)
             await self._loop.connect_read_pipe(lambda: protocol, os.fdopen(output, "rb", buffering=0))
-            self._ask(request, theirs)
+            self._send_request(request, child_end)
         finally:
-            os.close(theirs)
+            os.close(child_end)
         if self._is_lost:
             self._lose_server()
-        return await self._begun
+        return await self._pending_fork
 
     def close(self) -> None:
         """Release the fork server; end it unless it is shared and fit for another run."""
         self._loop.remove_reader(self._server.channel)
-        is_clean = not self._running and (self._begun is None or (self._begun.done() and not self._begun.cancelled()))
-        if self._server is _kept and is_clean:
-            self._server.is_taken.release()
+        is_clean = not self._running and (
+            self._pending_fork is None or (self._pending_fork.done() and not self._pending_fork.cancelled())
+        )
+        if self._server is _shared_server and is_clean:
+            self._server.in_use.release()
         else:
             self._server.end()
 
-    def _ask(self, request: forkserver.Fork | forkserver.Signal, *files: int) -> None:
+    def _send_request(self, request: forkserver.Fork | forkserver.Signal, *files: int) -> None:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # it is gone; `_receive` sees that too
             socket.send_fds(self._server.channel, [msgspec.msgpack.encode(request)], files)
 
@@ -132,51 +138,53 @@ class Forks:
             if reply.pid in self._running:
                 self._running.pop(reply.pid).end(reply.exit_code)
             else:  # killed before it could say that it had begun
-                self._refuse(f"it ended with exit code {reply.exit_code}")
+                self._fail_pending_fork(f"it ended with exit code {reply.exit_code}")
         elif isinstance(reply, forkserver.Failed):
-            self._refuse(reply.reason)
-        elif self._begun is not None and not self._begun.done():
-            fork = AsyncProcess(reply.pid, self._output, lambda signum: self._ask(forkserver.Signal(reply.pid, signum)))
+            self._fail_pending_fork(reply.reason)
+        elif self._pending_fork is not None and not self._pending_fork.done():
+            fork = AsyncProcess(
+                reply.pid, self._output, lambda signum: self._send_request(forkserver.Signal(reply.pid, signum))
+            )
             self._running[reply.pid] = fork
-            self._begun.set_result(fork)
+            self._pending_fork.set_result(fork)
 
-    def _refuse(self, reason: str) -> None:
-        if self._begun is not None and not self._begun.done():
-            self._begun.set_exception(PsgdsimError(f"a process could not be started: {reason}"))
+    def _fail_pending_fork(self, reason: str) -> None:
+        if self._pending_fork is not None and not self._pending_fork.done():
+            self._pending_fork.set_exception(PsgdsimError(f"a process could not be started: {reason}"))
 
     def _lose_server(self) -> None:
         """Record that the fork server is gone; its forked processes end with it."""
         self._is_lost = True
         self._loop.remove_reader(self._server.channel)
-        self._refuse("the process that it was to be a copy of has ended")
+        self._fail_pending_fork("the process that it was to be a copy of has ended")
         for fork in self._running.values():
             fork.end(-signals.KILL)
         self._running.clear()
 
 
-def _changes(base: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str | None]:
+def _environment_diff(base: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str | None]:
     changes: dict[str, str | None] = {name: None for name in base if name not in environment}
     return changes | {name: value for name, value in environment.items() if base.get(name) != value}
 
 
 @contextlib.contextmanager
-def kept(environment: Mapping[str, str]) -> Iterator[None]:
+def share_fork_server(environment: Mapping[str, str]) -> Iterator[None]:
     """Keep one fork server for all runs in the block, instead of one per run."""
-    global _kept  # noqa: PLW0603 - one shared server per process
-    before = _kept
+    global _shared_server  # noqa: PLW0603 - one shared server per process
+    before = _shared_server
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):  # the runs then start their processes anew
-            _kept = ForkServer(environment)
-            stack.callback(_kept.end)
+            _shared_server = ForkServerHandle(environment)
+            stack.callback(_shared_server.end)
         try:
             yield
         finally:
-            _kept = before
+            _shared_server = before
 
 
-def is_one_kept(environment: Mapping[str, str]) -> bool:
+def has_shared_server(environment: Mapping[str, str]) -> bool:
     """Whether a shared fork server is available for the next run."""
-    if _kept is None or not _kept.take(environment):
+    if _shared_server is None or not _shared_server.try_reserve(environment):
         return False
-    _kept.is_taken.release()
+    _shared_server.in_use.release()
     return True

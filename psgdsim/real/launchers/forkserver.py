@@ -27,7 +27,7 @@ from psgdsim.real.launchers import devices, namespaces
 
 MAX_REQUEST_NBYTES: Final = 2**18
 
-PRELOADED: Final = (
+PRELOADED_MODULES: Final = (
     "psgdsim.cli",
     "psgdsim.real.worker.relay",
     "psgdsim.real.worker.main",
@@ -94,7 +94,7 @@ class ForkServer:
     def __init__(self, channel: socket.socket) -> None:
         self._channel, self._pid = channel, os.getpid()
         self._running: set[int] = set()
-        self._wakes, self._wake = socket.socketpair()
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
 
     def serve(self) -> list[str]:
         """Fork a process for each request and report its exit; exit when the client disconnects.
@@ -102,14 +102,14 @@ class ForkServer:
         Returns:
             In a forked process only: the interpreter arguments to run.
         """
-        for end in (self._wakes, self._wake):
+        for end in (self._wakeup_reader, self._wakeup_writer):
             end.setblocking(False)
-        signal.set_wakeup_fd(self._wake.fileno())
+        signal.set_wakeup_fd(self._wakeup_writer.fileno())
         signal.signal(signal.SIGCHLD, lambda *_: None)
         while True:
-            ready, _, _ = select.select([self._channel, self._wakes], [], [])
-            if self._wakes in ready:
-                self._wakes.recv(2**12)
+            ready, _, _ = select.select([self._channel, self._wakeup_reader], [], [])
+            if self._wakeup_reader in ready:
+                self._wakeup_reader.recv(2**12)
                 self._reap()
             if self._channel in ready:
                 message, files, _, _ = socket.recv_fds(self._channel, MAX_REQUEST_NBYTES, 1)
@@ -119,7 +119,7 @@ class ForkServer:
                 if isinstance(request, Signal):
                     self._send_signal(request)
                 elif self._fork(files[0]):
-                    self._become(request, files[0])
+                    self._set_up_child(request, files[0])
                     return request.arguments
 
     def _reply(self, reply: Forked | Ended | Failed) -> None:
@@ -150,12 +150,12 @@ class ForkServer:
             self._running.add(pid)
         return False
 
-    def _become(self, request: Fork, output: int) -> None:
+    def _set_up_child(self, request: Fork, output: int) -> None:
         """Set up the new process as requested, and release the fork server's resources."""
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        self._wakes.close()
-        self._wake.close()
+        self._wakeup_reader.close()
+        self._wakeup_writer.close()
         for stream in (1, 2):
             os.dup2(output, stream)
         os.close(output)
@@ -184,7 +184,7 @@ def main() -> None:
     lifetime.end_with_parent()
     channel = socket.socket(fileno=int(sys.argv[1]))
     gc.disable()  # importing makes many objects, and no garbage
-    for module in PRELOADED:
+    for module in PRELOADED_MODULES:
         with contextlib.suppress(Exception):
             importlib.import_module(module)
     gc.freeze()  # keep the collector from scanning or writing to pages shared between forks

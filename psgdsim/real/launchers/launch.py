@@ -1,6 +1,6 @@
 """Start the run's local processes, collect their output, and ensure that none outlives the run.
 
-`ssh.py` does the same elsewhere, for a file of hosts; `invitation` says how to start them by hand.
+`ssh.py` does the same elsewhere, for a file of hosts; `join_instructions` says how to start them by hand.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from psgdsim.base.system.event_loop import MAX_PEERS_ON_WINDOWS
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.platforms import IS_LINUX, require_unix
 from psgdsim.base.system.processes import child_environment
-from psgdsim.real.launchers.forks import Forks, is_one_kept, kept
+from psgdsim.real.launchers.forks import ForkClient, has_shared_server, share_fork_server
 from psgdsim.real.net.tcp import format_address, is_unspecified
 
 TOKEN_VARIABLE: Final = "PSGDSIM_TOKEN"  # noqa: S105 - the name of the variable, not a token
@@ -64,7 +64,7 @@ class Child:
         self.number, self.name, self.pid = number, name, process.pid
         self._process, self._on_output = process, on_output
         self._last_line = ""
-        self._watch = asyncio.create_task(self._run(on_exit))
+        self._watch = asyncio.create_task(self._watch_process(on_exit))
 
     @property
     def is_running(self) -> bool:
@@ -80,14 +80,14 @@ class Child:
         if code >= 0:
             last = f": {self._last_line}" if self._last_line else ""
             return f"its process ended with exit code {code}{last}"
-        return f"its process was killed by signal {-code} ({signals.name_of(-code)})"
+        return f"its process was killed by signal {-code} ({signals.signal_name(-code)})"
 
     @property
     def exit_code(self) -> int:
         """The exit code; negative if a signal has killed the process."""
         return self._process.returncode or 0
 
-    async def _run(self, on_exit: OnExit) -> None:
+    async def _watch_process(self, on_exit: OnExit) -> None:
         output = asyncio.create_task(self._read_output())
         await self._process.wait()
         await asyncio.wait({output}, timeout=_OUTPUT_TIMEOUT)
@@ -143,7 +143,7 @@ class Launcher:
 
     def __init__(self, token: str, on_output: OnOutput, on_exit: OnExit) -> None:
         self._token, self._on_output, self._on_exit = token, on_output, on_exit
-        self._forks: Forks | None = None
+        self._forks: ForkClient | None = None
 
     async def start(
         self, number: int, name: str, command: Sequence[str], variables: Mapping[str, str] | None = None
@@ -159,15 +159,15 @@ class Launcher:
         Raises:
             PsgdsimError: the process could not be forked.
         """
-        own = {TOKEN_VARIABLE: self._token, RANK_VARIABLE: str(number)}
-        found = child_environment({**(variables or {}), **own})
-        if _is_to_be_forked(command) and self._forks is None:
+        identity = {TOKEN_VARIABLE: self._token, RANK_VARIABLE: str(number)}
+        environment = child_environment({**(variables or {}), **identity})
+        if _can_fork(command) and self._forks is None:
             with suppress(OSError):  # a sandbox may refuse the fork server's socket
-                self._forks = Forks(child_environment())
-        if _is_to_be_forked(command) and self._forks is not None:
-            process = await self._forks.start(command[1:], found)
+                self._forks = ForkClient(child_environment())
+        if _can_fork(command) and self._forks is not None:
+            process = await self._forks.start(command[1:], environment)
         else:
-            process = spawn(command, found)
+            process = spawn(command, environment)
         return Child(number, name, process, self._on_output, self._on_exit)
 
     def close(self) -> None:
@@ -190,15 +190,15 @@ def kept_template() -> AbstractContextManager[None]:
         >>> with launch.kept_template():
         ...     pass  # several runs in real mode
     """
-    return kept(child_environment()) if IS_LINUX else nullcontext()
+    return share_fork_server(child_environment()) if IS_LINUX else nullcontext()
 
 
-def some_template() -> AbstractContextManager[None]:
+def ensure_fork_server() -> AbstractContextManager[None]:
     """Keep a fork server for all runs in the block, unless a caller already does."""
-    return nullcontext() if is_one_kept(child_environment()) else kept_template()
+    return nullcontext() if has_shared_server(child_environment()) else kept_template()
 
 
-def _is_to_be_forked(command: Sequence[str]) -> bool:
+def _can_fork(command: Sequence[str]) -> bool:
     is_plain = len(command) > 1 and command[0] == sys.executable and (command[1] == "-m" or command[1][:1] != "-")
     return is_plain and IS_LINUX
 
@@ -208,7 +208,7 @@ def join_timeout(num_ranks: int) -> float:
     return JOIN_TIMEOUT if IS_LINUX else JOIN_TIMEOUT * math.ceil(num_ranks / num_cores())
 
 
-def asked_rank() -> int | None:
+def requested_rank() -> int | None:
     """Return the rank that the environment tells this process to request, if any."""
     text = os.environ.get(RANK_VARIABLE, "")
     return int(text) if text.isdecimal() else None
@@ -231,7 +231,7 @@ async def stop(children: Iterable[Child], *, timeout: float = STOP_TIMEOUT, grac
         await child.wait()
 
 
-def invitation(world_size: int, host: str, port: int, num_servers: int = 0) -> str:
+def join_instructions(world_size: int, host: str, port: int, num_servers: int = 0) -> str:
     """Return instructions for joining; a wildcard address is replaced by this machine's name."""
     host = socket.gethostname() if is_unspecified(host) else host
     as_client = f"psgdsim client --ip {host} --port {port}"

@@ -25,10 +25,10 @@ NAMESPACE_VARIABLE: Final = "PSGDSIM_NAMESPACE"
 TUN: Final = Path("/dev/net/tun")
 
 _CLONE_NEWNET = 0x40000000
-_OWN = "/proc/thread-self/ns/net"
+_CURRENT_NAMESPACE = "/proc/thread-self/ns/net"
 
 
-def _call(function: str, *arguments: int) -> None:
+def _call_libc(function: str, *arguments: int) -> None:
     """Call the C library; `os` has these functions only from Python 3.12 on."""
     if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -37,32 +37,32 @@ def _call(function: str, *arguments: int) -> None:
 def enter(path: str) -> None:
     """Move this thread, and those that it starts, into a namespace."""
     with Path(path).open("rb") as file:
-        _call("setns", file.fileno(), _CLONE_NEWNET)
+        _call_libc("setns", file.fileno(), _CLONE_NEWNET)
 
 
 @contextlib.contextmanager
-def _coming_back() -> Iterator[None]:
-    with Path(_OWN).open("rb") as home:
-        _call("setns", home.fileno(), _CLONE_NEWNET)  # check that the thread can return before it leaves
+def _restore_namespace() -> Iterator[None]:
+    with Path(_CURRENT_NAMESPACE).open("rb") as home:
+        _call_libc("setns", home.fileno(), _CLONE_NEWNET)  # check that the thread can return before it leaves
         try:
             yield
         finally:
-            _call("setns", home.fileno(), _CLONE_NEWNET)
+            _call_libc("setns", home.fileno(), _CLONE_NEWNET)
 
 
-class Namespace:
+class NetworkNamespace:
     """A new network namespace, which nothing connects to the machine's own; `path` is how other processes find it."""
 
     def __init__(self) -> None:
-        with _coming_back():
-            _call("unshare", _CLONE_NEWNET)
-            self._file = os.open(_OWN, os.O_RDONLY)
+        with _restore_namespace():
+            _call_libc("unshare", _CLONE_NEWNET)
+            self._file = os.open(_CURRENT_NAMESPACE, os.O_RDONLY)
         self.path = f"/proc/{os.getpid()}/fd/{self._file}"
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
         """Enter the namespace for a block; sockets and devices created meanwhile stay in the namespace."""
-        with _coming_back():
+        with _restore_namespace():
             enter(self.path)
             yield
 
@@ -88,14 +88,14 @@ class Namespace:
         os.close(self._file)
 
 
-def missing() -> str:
+def missing_requirement() -> str:
     """Return the first unmet requirement for creating namespaces and links; empty if there is none."""
     if not IS_LINUX:
         return "Linux (on Windows, WSL2)"
     if not (shutil.which("ip") and shutil.which("tc")):
         return "the programs ip and tc (iproute2)"
     try:
-        with contextlib.closing(Namespace()) as namespace:
+        with contextlib.closing(NetworkNamespace()) as namespace:
             namespace.set("ipv4/ip_forward", 1)
     except OSError as error:
         return f"root, to make network namespaces ({error.strerror})"
@@ -104,4 +104,4 @@ def missing() -> str:
 
 if __name__ == "__main__":
     enter(sys.argv[1])
-    os.execve(sys.argv[2], sys.argv[2:], os.environ | search_path.variables())  # noqa: S606 - the caller's own command
+    os.execve(sys.argv[2], sys.argv[2:], os.environ | search_path.child_variables())  # noqa: S606 - the caller's own command

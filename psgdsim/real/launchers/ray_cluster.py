@@ -21,7 +21,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.base.extras import install_command
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.base.system.processes import module_command
-from psgdsim.scenario.cluster.hosts import Host, Hosts, load_hosts
+from psgdsim.scenario.cluster.hosts import Host, HostsFile, load_hosts
 
 NAME: Final = "ray"
 """The value given in place of a hosts file."""
@@ -38,7 +38,7 @@ def is_job(variables: Mapping[str, str]) -> bool:
     return "RAY_JOB_CONFIG_JSON_ENV_VAR" in variables
 
 
-def find_hosts(source: str | os.PathLike[str]) -> Hosts:
+def find_hosts(source: str | os.PathLike[str]) -> HostsFile:
     """Return the machines of a hosts file, or those of the Ray cluster at `RAY_ADDRESS` or on this machine.
 
     Raises:
@@ -61,7 +61,7 @@ def find_hosts(source: str | os.PathLike[str]) -> Hosts:
     return hosts_of(json.loads(ended.stdout.splitlines()[-1]))
 
 
-def hosts_of(nodes: Sequence[Mapping[str, Any]]) -> Hosts:
+def hosts_of(nodes: Sequence[Mapping[str, Any]]) -> HostsFile:
     """Convert the result of `ray.nodes` to hosts, with a rank per GPU, or per core if the cluster has no GPUs."""
     alive = sorted(
         (node for node in nodes if node["Alive"]), key=lambda node: (node["NodeManagerHostname"], node["NodeID"])
@@ -77,7 +77,7 @@ def hosts_of(nodes: Sequence[Mapping[str, Any]]) -> Hosts:
         hosts.append(Host(name=name, address=node["NodeManagerAddress"], ranks=ranks, ray_node=node["NodeID"]))
     if not hosts:
         raise ScenarioError("--hosts ray: expected a node with a core or a GPU; the cluster has none")
-    return Hosts(NAME, tuple(hosts))
+    return HostsFile(NAME, tuple(hosts))
 
 
 def command(node: str, num_ranks: int, script: str) -> list[str]:
@@ -112,7 +112,7 @@ class Shell:
         return self._process.wait() if waits else self._process.poll()
 
 
-def _start(node_id: str, num_ranks: int, script: str) -> Any:
+def _start_actor(node_id: str, num_ranks: int, script: str) -> Any:
     import ray
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
@@ -128,7 +128,7 @@ def _start(node_id: str, num_ranks: int, script: str) -> Any:
     return shell
 
 
-def _join_streams(shell: Any) -> int:
+def _forward_streams(shell: Any) -> int:
     """Forward the script's input and output until it ends; return its exit code."""
     import ray
 
@@ -160,7 +160,7 @@ def main(arguments: Sequence[str]) -> int | str:
         return 0
     node, num_ranks, script = arguments
     try:
-        return _join_streams(_start(node, int(num_ranks), script))
+        return _forward_streams(_start_actor(node, int(num_ranks), script))
     except ray.exceptions.GetTimeoutError:
         return f"Ray has had no room for {num_ranks} ranks there for {RAY_TIMEOUT} s; `ray status` shows what is in use"
     except ray.exceptions.RayError as error:

@@ -10,7 +10,7 @@ from typing import Final
 
 from psgdsim.base.log import logger
 
-PAUSES: Final = (1.0, 2.0, 4.0, 5.0)
+RETRY_INTERVALS: Final = (1.0, 2.0, 4.0, 5.0)
 """The mean time from the start of one login to the next; the last one repeats [s]."""
 
 _BOOTING: Final = re.compile(r".*system is (?:booting|going down).*", re.IGNORECASE)
@@ -23,15 +23,15 @@ _UNREACHABLE: Final = re.compile(
 )
 
 
-def why_down(complaints: str) -> str | None:
+def down_reason(stderr: str) -> str | None:
     """Return the line in which a failed ssh says that its machine is down or booting; None if there is none."""
-    found = _BOOTING.search(complaints) or _UNREACHABLE.search(complaints)
-    return None if found is None else found[0].strip().removeprefix("ssh: ")
+    match = _BOOTING.search(stderr) or _UNREACHABLE.search(stderr)
+    return None if match is None else match[0].strip().removeprefix("ssh: ")
 
 
-def pauses() -> Iterator[float]:
+def retry_intervals() -> Iterator[float]:
     """Yield the times between logins, without end; they are random, so that ranks do not return together [s]."""
-    means = itertools.chain(PAUSES, itertools.repeat(PAUSES[-1]))
+    means = itertools.chain(RETRY_INTERVALS, itertools.repeat(RETRY_INTERVALS[-1]))
     return (mean * random.SystemRandom().uniform(0.5, 1.5) for mean in means)
 
 
@@ -51,14 +51,14 @@ class KnownMachines:
         """Whether a machine has been reached, and not given up since."""
         return name in self._reached
 
-    def note_up(self, name: str) -> None:
+    def mark_up(self, name: str) -> None:
         """Record a login."""
         if name in self._down:
             logger.info(f"[{name}] the machine is back")
         self._down.discard(name)
         self._reached.add(name)
 
-    def note_down(self, name: str, cause: str) -> None:
+    def mark_down(self, name: str, cause: str) -> None:
         """Record a failed login; only the first of an outage is logged, however many ranks wait."""
         if name not in self._down:
             logger.info(f"[{name}] {cause}; waiting up to {self.timeout:g} s for the machine (real.join_timeout)")

@@ -36,9 +36,9 @@ class BatchJob(NamedTuple):
     folder: Path
     options: Sequence[str] = ()
 
-    def file(self, ending: str) -> Path:
+    def file(self, suffix: str) -> Path:
         """Return where a file of the job is: `sbatch`, `log`, or `scenario.yaml`."""
-        return Path(f"{self.folder}.{ending}")
+        return Path(f"{self.folder}.{suffix}")
 
     def script(self) -> str:
         """Return the batch file.
@@ -49,32 +49,32 @@ class BatchJob(NamedTuple):
         return "\n".join(["#!/bin/sh", *self._directives(), "set -e", *self._commands(), ""])
 
     def _directives(self) -> Iterator[str]:
-        scenario, given = self.scenario, dict(map(_read_option, self.options))
+        scenario, overrides = self.scenario, dict(map(_read_option, self.options))
         options: dict[str, object] = {"job-name": " ".join(scenario.name.split()), "ntasks": scenario.num_ranks}
-        if scenario.hosts.ranks_per_host > 1 and not given.keys() & {"nodes", "ntasks-per-node"}:
+        if scenario.hosts.ranks_per_host > 1 and not overrides.keys() & {"nodes", "ntasks-per-node"}:
             size = min(scenario.hosts.ranks_per_host, scenario.num_ranks)
             options |= {"nodes": -(-scenario.num_ranks // size), "ntasks-per-node": size}
         log = str(self.file("log"))
         options |= {"chdir": Path.cwd()} if _fits_directive(Path.cwd()) else {}
         options |= {"output": log.replace("%", "%%") if _fits_directive(log) else "/dev/null"}
         options |= {"no-requeue": None} if scenario.checkpoint is None else {"open-mode": "append"}
-        for name, value in (options | given).items():
+        for name, value in (options | overrides).items():
             yield f"#SBATCH --{name}" + ("" if value is None else f"={shlex.quote(str(value))}")
 
     def _commands(self) -> Iterator[str]:
-        given = dict(map(_read_option, self.options))
-        if not _fits_directive(self.file("log")) and "output" not in given:
+        overrides = dict(map(_read_option, self.options))
+        if not _fits_directive(self.file("log")) and "output" not in overrides:
             yield f"exec >>{shlex.quote(str(self.file('log')))} 2>&1"
-        if not _fits_directive(Path.cwd()) and "chdir" not in given:
+        if not _fits_directive(Path.cwd()) and "chdir" not in overrides:
             yield f"cd {shlex.quote(str(Path.cwd()))}"
-        yield from self._tasks() if self.scenario.script is None else self._one_command()
+        yield from self._srun_commands() if self.scenario.script is None else self._script_commands()
 
-    def _one_command(self) -> Iterator[str]:
+    def _script_commands(self) -> Iterator[str]:
         """Run psgdsim once; it starts a script's ranks on the job's nodes itself."""
         run = ["run", str(self.file("scenario.yaml")), "--mode", "real", "--out", str(self.folder)]
         yield f"exec {shlex.join([sys.executable, '-m', 'psgdsim', *run])}"
 
-    def _tasks(self) -> Iterator[str]:
+    def _srun_commands(self) -> Iterator[str]:
         yield f"{TOKEN_VARIABLE}=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \\n')  # of this job alone, and in no file"
         yield f"export {TOKEN_VARIABLE}"
         ports = self.scenario.real.ports
@@ -126,8 +126,8 @@ class BatchJob(NamedTuple):
             reason = f"sbatch cannot be started here: {error.strerror}; submit on a login node, or use --write-only"
         else:
             return ended.stdout.strip().rpartition("\n")[2].partition(";")[0]
-        for ending in ("sbatch", "scenario.yaml"):  # so that the command can be corrected and repeated
-            self.file(ending).unlink()
+        for suffix in ("sbatch", "scenario.yaml"):  # so that the command can be corrected and repeated
+            self.file(suffix).unlink()
         raise PsgdsimError(reason)
 
 
@@ -137,9 +137,9 @@ def _fits_directive(path: str | Path) -> bool:
 
 
 def _read_option(text: str) -> tuple[str, str | None]:
-    found = _OPTION.fullmatch(text)
-    if found is None or not text.isprintable():
+    match = _OPTION.fullmatch(text)
+    if match is None or not text.isprintable():
         raise ScenarioError(f"--sbatch: expected a long option of sbatch, such as account=lab; got {text!r}")
-    if found[1] == "ntasks":
+    if match[1] == "ntasks":
         raise ScenarioError(f"--sbatch {text}: there is a task for each rank; use --set world_size=...")
-    return found[1], found[2]
+    return match[1], match[2]

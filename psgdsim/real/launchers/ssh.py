@@ -28,7 +28,7 @@ from psgdsim.base.log import logger
 from psgdsim.base.system import children, signals
 from psgdsim.real.launchers import agent, launch, ray_cluster, reboots
 from psgdsim.real.launchers.launch import PORTS_VARIABLE, TOKEN_VARIABLE
-from psgdsim.real.net.connection import cancel
+from psgdsim.real.net.connection import cancel_tasks
 from psgdsim.scenario.cluster.hosts import SSH_PORT, Host
 
 SSH: Final = ("ssh", "-T", "-o", "BatchMode=yes")
@@ -51,8 +51,10 @@ CONNECT_TIMEOUT: Final = 20
 LOGIN_PAUSES: Final = (1, 2, 4, 4, 8, 8, 8, 8)
 """The mean pause before each further attempt at a login that was dropped [s]."""
 
-_DROPPED: Final = re.compile(r"exchange_identification|banner exchange: Connection|Connection (?:closed|reset) by")
-_HOPELESS: Final = re.compile(r"open failed|Permission denied|Could not resolve|verification failed")
+_DROPPED_LOGIN: Final = re.compile(
+    r"exchange_identification|banner exchange: Connection|Connection (?:closed|reset) by"
+)
+_PERMANENT_FAILURE: Final = re.compile(r"open failed|Permission denied|Could not resolve|verification failed")
 
 
 class AgentConnection(ABC):
@@ -74,10 +76,10 @@ class AgentConnection(ABC):
         self._known = reboots.KnownMachines(0.0) if known is None else known
         self._is_known = has_ssh and host.name in self._known
         self._process: Process | None = None
-        self._last_words = self._complaints = ""
+        self._last_line = self._stderr = ""
         self._is_closing = False
         self._python = ""
-        self._task = asyncio.create_task(self._lead())
+        self._task = asyncio.create_task(self._run_connection())
 
     @abstractmethod
     async def _log_in(self) -> Process:
@@ -88,11 +90,11 @@ class AgentConnection(ABC):
         """Give the agent its first orders."""
 
     @abstractmethod
-    def _handle_report(self, report: agent.Report) -> None:
+    def _handle_report(self, report: agent.AgentReport) -> None:
         """Handle any report after the first."""
 
     @abstractmethod
-    def _lose(self, reason: str) -> None:
+    def _mark_lost(self, reason: str) -> None:
         """Mark the machine and all its processes as gone."""
 
     async def close(self) -> None:
@@ -101,16 +103,16 @@ class AgentConnection(ABC):
         if self._process is not None and self._process.stdin is not None:
             self._process.stdin.close()
         await asyncio.wait({self._task}, timeout=launch.STOP_TIMEOUT)
-        await cancel(self._task)
+        await cancel_tasks(self._task)
         if self._process is not None:
-            await let_go(self._process, timeout=0.0)
+            await close_process(self._process, timeout=0.0)
 
-    async def _lead(self) -> None:
+    async def _run_connection(self) -> None:
         """Connect to the machine and handle its reports until it is gone."""
         try:
-            code = await self._attend_with_retries()
+            code = await self._run_with_retries()
         except OSError as error:
-            self._lose(f"ssh cannot be started here: {error.strerror}; install the package openssh-client")
+            self._mark_lost(f"ssh cannot be started here: {error.strerror}; install the package openssh-client")
             return
         self._handle_disconnect(code)
 
@@ -118,19 +120,19 @@ class AgentConnection(ABC):
         if self._has_ssh and not self._python:
             self.is_given_up = True
             self._known.forget(self._host.name)
-        self._lose(self._explain(code))
+        self._mark_lost(self._explain_disconnect(code))
 
-    async def _attend_with_retries(self) -> int:
+    async def _run_with_retries(self) -> int:
         """Log in until that works or is hopeless, and return the last exit code."""
         deadline = time.perf_counter() + self._known.timeout
-        while_down, while_up = reboots.pauses(), login_pauses()
+        while_down, while_up = reboots.retry_intervals(), login_pauses()
         while True:
             began = time.perf_counter()
-            code = await self._attend()
+            code = await self._run_session()
             if self._python or self._is_closing:
                 return code
-            if self._is_known and (cause := self._why_down(code)):
-                self._known.note_down(self._host.name, cause)
+            if self._is_known and (cause := self._down_reason(code)):
+                self._known.mark_down(self._host.name, cause)
                 next_login = min(began + next(while_down), deadline)
                 pause = max(0.0, next_login - time.perf_counter()) if time.perf_counter() < deadline else None
             else:
@@ -141,90 +143,90 @@ class AgentConnection(ABC):
             if self._is_closing:
                 return code
 
-    def _why_down(self, code: int) -> str:
+    def _down_reason(self, code: int) -> str:
         """Return the last login's message that the machine is down; empty after any other failure."""
-        return _printable(reboots.why_down(self._complaints) or "") if code in (SSH_FAILED, NO_LOGINS) else ""
+        return _printable(reboots.down_reason(self._stderr) or "") if code in (SSH_FAILED, NO_LOGINS) else ""
 
     def _pause_while_up(self, code: int, pauses: Iterator[float]) -> float | None:
         """Return the pause after a failed login to a machine that answers [s]; None if no other one follows."""
         if self._is_known:  # sshd may start before the home folders are mounted
-            what = f"the login has failed: {_said(code, self._last_words)}"
-        elif is_dropped(code, self._complaints):
-            what = "the login was dropped"
+            problem = f"the login has failed: {_failure_text(code, self._last_line)}"
+        elif is_login_dropped(code, self._stderr):
+            problem = "the login was dropped"
         else:
             return None
         pause = next(pauses, None)
         if pause is not None:
-            logger.info(f"[{self._host.name}] {what}; trying again in {pause:.0f} s")
+            logger.info(f"[{self._host.name}] {problem}; trying again in {pause:.0f} s")
         return pause
 
-    async def _attend(self) -> int:
+    async def _run_session(self) -> int:
         """Log in once, and return the exit code when the connection has ended."""
-        self._last_words = self._complaints = ""
+        self._last_line = self._stderr = ""
         self._process = process = await self._log_in()
         assert process.stdout is not None
-        complaining = asyncio.create_task(self._read_complaints(process))
+        stderr_task = asyncio.create_task(self._read_stderr(process))
         try:
             while line := await process.stdout.readline():
                 self._handle_line(line)
             code = await process.wait()
-            await complaining
+            await stderr_task
         finally:
-            await cancel(complaining)
+            await cancel_tasks(stderr_task)
         return code
 
-    async def _read_complaints(self, process: Process) -> None:
+    async def _read_stderr(self, process: Process) -> None:
         assert process.stderr is not None
         while line := await process.stderr.readline():
             if not self._python:
-                self._complaints += line.decode(errors="replace")
+                self._stderr += line.decode(errors="replace")
             self._log_line(line)
 
     def _log_line(self, line: bytes) -> None:
         text = _printable(line.decode(errors="replace"))
         if text:
-            self._last_words = text
+            self._last_line = text
             if self._python or not self._is_known:  # or every failed login would repeat its lines
                 logger.info(f"[{self._host.name}] {text}")
 
     def _handle_line(self, line: bytes) -> None:
         try:
-            report = msgspec.json.decode(line, type=agent.Report)
+            report = msgspec.json.decode(line, type=agent.AgentReport)
         except msgspec.MsgspecError:
             self._log_line(line)  # what the login shell prints
             return
         if isinstance(report, agent.Here):
-            self._begin(report)
+            self._accept_agent(report)
         else:
             self._handle_report(report)
 
-    def _begin(self, here: agent.Here) -> None:
+    def _accept_agent(self, here: agent.Here) -> None:
         """Accept the agent, unless the machine has another version."""
         self._python = here.python
-        self._known.note_up(self._host.name)
+        self._known.mark_up(self._host.name)
         if here.version != __version__:
             versions = f"{here.python} there has psgdsim {here.version}, this machine {__version__}"
-            self._lose(f"{versions}: install the same on both")
+            self._mark_lost(f"{versions}: install the same on both")
             return
         self._handle_ready(here)
 
-    def _order(self, order: agent.Order) -> None:
+    def _send_request(self, order: agent.AgentRequest) -> None:
         if self._process is not None and self._process.stdin is not None:
             self._process.stdin.write(msgspec.json.encode(order) + b"\n")
 
-    def _explain(self, code: int) -> str:
+    def _explain_disconnect(self, code: int) -> str:
         """Return why the machine is gone, and what to do."""
-        if self._is_known and not self._python and (cause := self._why_down(code)):
+        if self._is_known and not self._python and (cause := self._down_reason(code)):
             return f"its machine is not back after {self._known.timeout:g} s (real.join_timeout): {cause}"
         if not self._python:
-            return _why_not_started(self._host, code, self._last_words, self._complaints)
-        said = _said(code, self._last_words)
+            return _explain_login_failure(self._host, code, self._last_line, self._stderr)
+        message = _failure_text(code, self._last_line)
         if code == SSH_FAILED:
-            return f"the connection of ssh to {self._host.address} has ended: {said}"
-        return f"the process that starts its ranks has ended: {said}"
+            return f"the connection of ssh to {self._host.address} has ended: {message}"
+        return f"the process that starts its ranks has ended: {message}"
 
 
-class Machine(AgentConnection):
+class MachineConnection(AgentConnection):
     """One machine, and the ranks that are started there.
 
     Args:
@@ -236,7 +238,7 @@ class Machine(AgentConnection):
         token: the shared secret of the run.
         ports: where the processes of the run may listen, if that is a range.
         address: returns the coordinator's address for the machine, given ssh's source address (may be empty).
-        is_again: whether these ranks have been started there before.
+        is_restart: whether these ranks have been started there before.
         known: the machines that the run has reached; if this is one, its logins are repeated while it is down.
 
     Attributes:
@@ -254,15 +256,15 @@ class Machine(AgentConnection):
         token: str,
         ports: range,
         address: Callable[[str], str],
-        is_again: bool = False,
+        is_restart: bool = False,
         known: reboots.KnownMachines | None = None,
     ) -> None:
         super().__init__(host, has_ssh=not is_here and host.ray_node is None, known=known)
-        self._room = 0 if is_again else len(numbers)
+        self._num_reserved = 0 if is_restart else len(numbers)
         self._is_here, self._residents = is_here, list(residents)
         self._arguments = arguments
         self._address = address
-        self._head = {
+        self._variables = {
             **host.environment,
             TOKEN_VARIABLE: token,
             PORTS_VARIABLE: f"{ports[0]}..{ports[-1]}" if len(ports) > 1 else "",
@@ -272,13 +274,13 @@ class Machine(AgentConnection):
             for number in numbers
         }
         self._tunnel: Process | None = None
-        self._opening: asyncio.Task[None] | None = None
+        self._tunnel_task: asyncio.Task[None] | None = None
         self._disconnected: list[int] = []  # the ranks that were running when the connection of ssh broke
 
     @property
     def is_awaited(self) -> bool:
         """Whether the run has reached the machine before, and these ranks still wait for their login."""
-        return self._is_known and not self._python and bool(self._pending)
+        return self._is_known and not self._python and bool(self._live_ranks)
 
     def is_cut_off(self, number: int) -> bool:
         """Return whether a lost rank has started on another machine, and is not known to have ended by itself."""
@@ -287,126 +289,130 @@ class Machine(AgentConnection):
         return number in self._disconnected or self.forks[number].returncode in (None, launch.CUT_OFF)
 
     @property
-    def _pending(self) -> list[int]:
+    def _live_ranks(self) -> list[int]:
         return [number for number, fork in self.forks.items() if fork.returncode is None]
 
     def stop_waiting(self) -> None:
         """End the ranks that wait for the machine to return."""
         if self.is_awaited:
-            for number in self._pending:
+            for number in self._live_ranks:
                 self._send_signal(number, signals.KILL)
 
     async def close(self) -> None:
         """Disconnect from the machine, and close the tunnel."""
         await super().close()
-        if self._opening is not None:
-            await cancel(self._opening)
+        if self._tunnel_task is not None:
+            await cancel_tasks(self._tunnel_task)
         if self._tunnel is not None:
-            await let_go(self._tunnel, timeout=0.0)
+            await close_process(self._tunnel, timeout=0.0)
 
     async def _log_in(self) -> Process:
-        return await log_in(self._host, agent.__name__, self._head, is_here=self._is_here, room=self._room)
+        return await log_in(
+            self._host, agent.__name__, self._variables, is_here=self._is_here, num_reserved=self._num_reserved
+        )
 
     def _handle_disconnect(self, code: int) -> None:
-        if code in (SSH_FAILED, -signals.KILL):  # the latter by `_give_up`
-            self._disconnected = self._pending
+        if code in (SSH_FAILED, -signals.KILL):  # the latter by `_disconnect_if_stuck`
+            self._disconnected = self._live_ranks
         super()._handle_disconnect(code)
 
-    def _handle_report(self, report: agent.Report) -> None:
+    def _handle_report(self, report: agent.AgentReport) -> None:
         if isinstance(report, agent.Unreached):
-            if self._opening is None and self._has_ssh:
-                self._opening = asyncio.create_task(self._go_through_ssh(report.cause))
+            if self._tunnel_task is None and self._has_ssh:
+                self._tunnel_task = asyncio.create_task(self._open_tunnel(report.cause))
             else:
-                self._lose(f"it cannot reach the coordinator: {report.cause}")
+                self._mark_lost(f"it cannot reach the coordinator: {report.cause}")
         elif isinstance(report, agent.Printed):
             self.forks[report.number].stdout.feed_data(f"{report.text}\n".encode())
         elif isinstance(report, agent.Ended):
-            self._end(report.number, report.exit_code, report.reason)
+            self._end_rank(report.number, report.exit_code, report.reason)
 
     def _handle_ready(self, here: agent.Here) -> None:
         self._start(self._address(here.caller), timeout=0.0)
 
     def _start(self, address: str, timeout: float) -> None:
         devices = list(self._host.devices)
-        self._order(agent.Start(self._pending, self._residents, list(self._arguments), address, timeout, devices))
+        self._send_request(
+            agent.Start(self._live_ranks, self._residents, list(self._arguments), address, timeout, devices)
+        )
 
-    async def _go_through_ssh(self, cause: str) -> None:
+    async def _open_tunnel(self, cause: str) -> None:
         """Open a port on the machine that leads to the coordinator, which cannot be reached otherwise."""
         logger.info(f"[{self._host.name}] {cause}; its ranks connect through ssh")
         port = _FIRST_TUNNEL + secrets.randbelow(_NUM_TUNNELS)
-        way = ["-o", "ExitOnForwardFailure=yes", "-R", f"127.0.0.1:{port}:{self._address('')}"]
+        forwarding = ["-o", "ExitOnForwardFailure=yes", "-R", f"127.0.0.1:{port}:{self._address('')}"]
         self._start(f"127.0.0.1:{port}", TUNNEL_TIMEOUT)
         for pause in login_pauses():
             self._tunnel = tunnel = await asyncio.create_subprocess_exec(
-                *(*SSH, *way, *_destination(self._host), "exec cat"),  # ends with its standard input
+                *(*SSH, *forwarding, *_destination(self._host), "exec cat"),  # ends with its standard input
                 stdin=PIPE,
                 stdout=DEVNULL,
                 stderr=PIPE,
                 start_new_session=True,
             )
             assert tunnel.stderr is not None
-            said = await tunnel.stderr.read()
-            if not is_dropped(await tunnel.wait(), said.decode(errors="replace")):
+            message = await tunnel.stderr.read()
+            if not is_login_dropped(await tunnel.wait(), message.decode(errors="replace")):
                 return
             await asyncio.sleep(pause)
 
     def _send_signal(self, number: int, signum: int) -> None:
         if not self._python:
-            self._withdraw(number, signum)
+            self._cancel_unstarted(number, signum)
             return
-        self._order(agent.Signal(number, signum))
+        self._send_request(agent.Signal(number, signum))
         if signum == signals.KILL:
-            asyncio.get_running_loop().call_later(launch.STOP_TIMEOUT, self._give_up, number)
+            asyncio.get_running_loop().call_later(launch.STOP_TIMEOUT, self._disconnect_if_stuck, number)
 
-    def _withdraw(self, number: int, signum: int) -> None:
+    def _cancel_unstarted(self, number: int, signum: int) -> None:
         """End a rank that has no process yet, and the logins once no rank is left."""
-        self._end(number, -signum, "it was stopped before its machine answered")
-        if not self._pending:
+        self._end_rank(number, -signum, "it was stopped before its machine answered")
+        if not self._live_ranks:
             self._task.cancel()
             if self._process is not None:
                 with suppress(ProcessLookupError):
                     self._process.kill()
 
-    def _give_up(self, number: int) -> None:
+    def _disconnect_if_stuck(self, number: int) -> None:
         """Disconnect if a rank of the machine still appears to be running: the connection is broken."""
         if self.forks[number].returncode is None and self._process is not None and self._process.returncode is None:
             self._process.kill()
 
-    def _end(self, number: int, exit_code: int, reason: str) -> None:
+    def _end_rank(self, number: int, exit_code: int, reason: str) -> None:
         fork = self.forks[number]
         if fork.returncode is None:
             fork.stdout.feed_eof()
             fork.end(exit_code, reason)
 
-    def _lose(self, reason: str) -> None:
+    def _mark_lost(self, reason: str) -> None:
         for number in self.forks:
-            self._end(number, 1, reason)
+            self._end_rank(number, 1, reason)
 
 
-def _why_not_started(host: Host, code: int, last_words: str, complaints: str) -> str:
+def _explain_login_failure(host: Host, code: int, last_line: str, stderr: str) -> str:
     """Return why a login has ended before its module has answered, and what to do."""
-    address, said = host.address, _said(code, last_words)
-    if is_dropped(code, complaints):
-        return f"ssh {address}: {said}; every login was dropped: raise MaxStartups of its sshd, or of the gateway's"
+    address, message = host.address, _failure_text(code, last_line)
+    if is_login_dropped(code, stderr):
+        return f"ssh {address}: {message}; every login was dropped: raise MaxStartups of its sshd, or of the gateway's"
     if code == SSH_FAILED:
-        return f"ssh {address}: {said}; `{login_test(host)}` has to work without a password or a question"
-    if "No module named" in said:
-        python, advice = said.partition(":")[0], "name the Python that has it in the hosts file"
+        return f"ssh {address}: {message}; `{login_test_command(host)}` has to work without a password or a question"
+    if "No module named" in message:
+        python, advice = message.partition(":")[0], "name the Python that has it in the hosts file"
         return f"{python} there has no psgdsim {__version__}; install it, or {advice}"
-    return said
+    return message
 
 
 def _printable(text: str) -> str:
     return "".join(letter if letter.isprintable() else " " for letter in text).strip()
 
 
-def _said(code: int, last_words: str) -> str:
-    return last_words.removeprefix("ssh: ") or f"exit code {code}"
+def _failure_text(code: int, last_line: str) -> str:
+    return last_line.removeprefix("ssh: ") or f"exit code {code}"
 
 
-def is_dropped(exit_code: int, complaints: str) -> bool:
+def is_login_dropped(exit_code: int, stderr: str) -> bool:
     """Return whether ssh ended as it does when sshd drops a login because too many have begun (`MaxStartups`)."""
-    return exit_code == SSH_FAILED and bool(_DROPPED.search(complaints)) and not _HOPELESS.search(complaints)
+    return exit_code == SSH_FAILED and bool(_DROPPED_LOGIN.search(stderr)) and not _PERMANENT_FAILURE.search(stderr)
 
 
 def login_pauses() -> Iterator[float]:
@@ -414,7 +420,7 @@ def login_pauses() -> Iterator[float]:
     return (pause * random.SystemRandom().uniform(0.5, 1.5) for pause in LOGIN_PAUSES)
 
 
-def login_test(host: Host) -> str:
+def login_test_command(host: Host) -> str:
     """Return the command with which a user can try the login."""
     return " ".join(["ssh", *_destination(host), "true"])
 
@@ -426,7 +432,7 @@ async def log_in(
     *,
     is_here: bool,
     timeout: int = CONNECT_TIMEOUT,
-    room: int = 0,
+    num_reserved: int = 0,
 ) -> Process:
     """Start a module's process on a machine.
 
@@ -436,12 +442,12 @@ async def log_in(
         variables: the environment variables of the process.
         is_here: whether it is this machine.
         timeout: how long the machine may take to answer [s].
-        room: the number of ranks for which a Ray node reserves cores and GPUs.
+        num_reserved: the number of ranks for which a Ray node reserves cores and GPUs.
 
     Raises:
         OSError: there is no ssh.
     """
-    command = login_command(host, module, is_here=is_here, timeout=timeout, room=room)
+    command = login_command(host, module, is_here=is_here, timeout=timeout, num_reserved=num_reserved)
     return await start_login(command, preamble(variables))
 
 
@@ -461,13 +467,13 @@ def login_command(
     *,
     is_here: bool,
     timeout: int = CONNECT_TIMEOUT,
-    room: int = 0,
+    num_reserved: int = 0,
     options: Sequence[str] = (),
 ) -> list[str]:
     """Return the command of `log_in`, with further `options` of ssh; it first reads a `preamble`."""
     script = shell_script(host, module)
     if host.ray_node is not None:
-        return ray_cluster.command(host.ray_node, room, script)
+        return ray_cluster.command(host.ray_node, num_reserved, script)
     if is_here:
         return ["sh", "-c", script]
     flags = [word for option in (f"ConnectTimeout={timeout}", *options) for word in ("-o", option)]
@@ -479,7 +485,7 @@ def preamble(variables: Mapping[str, str]) -> bytes:
     return "".join(f"{name}={value}\n" for name, value in variables.items()).encode() + b"\n"
 
 
-async def let_go(process: Process, *, timeout: float = launch.STOP_TIMEOUT) -> None:
+async def close_process(process: Process, *, timeout: float = launch.STOP_TIMEOUT) -> None:
     """End a process that ends with its standard input, and read its streams to their end.
 
     A stream that outlives its event loop complains on standard error.
@@ -510,20 +516,20 @@ def shell_script(host: Host, module: str) -> str:
     here = str(Path.cwd())
     folder = f"cd {quote(here)} 2>/dev/null || cd"
     if host.workdir is not None:
-        no_folder = _fail(f"no folder {host.workdir} there; see workdir in the hosts file")
-        folder = f"cd {_path(host.workdir)} 2>/dev/null || {no_folder}"
+        no_folder = _fail_command(f"no folder {host.workdir} there; see workdir in the hosts file")
+        folder = f"cd {_quote_path(host.workdir)} 2>/dev/null || {no_folder}"
     pythons = [sys.executable, "python3"] if host.python is None else [host.python]
     missing = f"no Python at {' nor '.join(pythons)} there; see python in the hosts file"
     return (
         "echo; "  # the login shell may have printed something without ending the line
         'while IFS= read -r line && [ -n "$line" ]; do export "$line"; done; '
-        f"{folder}; for python in {' '.join(map(_path, pythons))}; do "
+        f"{folder}; for python in {' '.join(map(_quote_path, pythons))}; do "
         f'command -v "$python" >/dev/null && exec "$python" -m {module}; done; '
-        f"{_fail(missing)}"
+        f"{_fail_command(missing)}"
     )
 
 
-def _path(path: str) -> str:
+def _quote_path(path: str) -> str:
     """Quote a path for the shell of another machine, which expands a leading `~` or `~user`."""
     home, slash, rest = path.partition("/")
     if not re.fullmatch(r"~[\w.-]*", home):
@@ -531,24 +537,24 @@ def _path(path: str) -> str:
     return f"{home}{slash}{quote(rest) if rest else ''}"
 
 
-def _fail(message: str) -> str:
+def _fail_command(message: str) -> str:
     return f"{{ echo {quote(message)} >&2; exit 1; }}"
 
 
 def is_this_machine(host: Host) -> bool:
     """Return whether a host needs no login; another ssh port of this machine leads to a container or a tunnel."""
-    return host.port in (None, SSH_PORT) and is_here(host.address)
+    return host.port in (None, SSH_PORT) and is_local_address(host.address)
 
 
-def is_here(address: str) -> bool:
+def is_local_address(address: str) -> bool:
     """Whether an address belongs to this machine, so that no login is needed."""
     if address in ("localhost", socket.gethostname()):
         return True
     try:
-        found = socket.getaddrinfo(address.strip("[]"), 0, type=socket.SOCK_DGRAM)
+        addresses = socket.getaddrinfo(address.strip("[]"), 0, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError):  # no such name: ssh may know what it means
         return False
-    return any(_can_bind(family, place) for family, _, _, _, place in found)
+    return any(_can_bind(family, place) for family, _, _, _, place in addresses)
 
 
 def _can_bind(family: int, place: Any) -> bool:

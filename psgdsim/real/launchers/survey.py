@@ -13,10 +13,10 @@ from typing import Any, Final
 import msgspec
 
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.system.interfaces import address_of, interface_names
+from psgdsim.base.system.interfaces import interface_names, resolve_interface
 from psgdsim.real.launchers.devices import environments
 
-_KEPT: Final = ("OMP_NUM_THREADS", "GLOO_SOCKET_IFNAME", "NCCL_SOCKET_IFNAME")
+_USER_VARIABLES: Final = ("OMP_NUM_THREADS", "GLOO_SOCKET_IFNAME", "NCCL_SOCKET_IFNAME")
 
 
 class SurveyRequest(msgspec.Struct, tag=True):
@@ -69,9 +69,9 @@ def survey_machine(request: SurveyRequest) -> Survey:
         interfaces=_interfaces(),
         called=called,
         caller=caller,
-        named=_named_address(),
-        gpus=[each["CUDA_VISIBLE_DEVICES"] for each in chosen],
-        kept={name: os.environ[name] for name in _KEPT if name in os.environ},
+        named=_hostname_address(),
+        gpus=[variables["CUDA_VISIBLE_DEVICES"] for variables in chosen],
+        kept={name: os.environ[name] for name in _USER_VARIABLES if name in os.environ},
         digests=digests,
     )
 
@@ -89,18 +89,18 @@ def _script_digests(request: SurveyRequest) -> dict[str, dict[str, str]]:
         raise PsgdsimError(f"{sys.executable} there has no PyTorch; {advice}")
     if script_files.locate(script) is None:
         raise PsgdsimError(f"no {script.name} there, seen from {Path.cwd()}: copy it, or set workdir in the hosts file")
-    return inputs.of_script(script, request.inputs)
+    return inputs.script_digests(script, request.inputs)
 
 
 def _interfaces() -> dict[str, str]:
-    found = {}
+    names = {}
     for name in interface_names():
         with suppress(ScenarioError):  # it has no address
-            found[address_of(name)] = name
-    return {address: name for address, name in found.items() if not address.startswith("127.") and address != "::1"}
+            names[resolve_interface(name)] = name
+    return {address: name for address, name in names.items() if not address.startswith("127.") and address != "::1"}
 
 
-def _named_address() -> str:
+def _hostname_address() -> str:
     with suppress(OSError, UnicodeError):
         return socket.gethostbyname(socket.gethostname())
     return ""

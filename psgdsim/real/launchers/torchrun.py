@@ -15,11 +15,11 @@ from psgdsim.real.launchers.external import SCHEDULER_JOBS
 NO_ID: Final = "none"
 """The run ID of every job that has no `--rdzv-id`."""
 
-Job = Mapping[str, str]
+TorchrunJob = Mapping[str, str]
 """A task's `run_id`, the `allocation` of a scheduler around it, its `machine` and its `agent`; empty without a job."""
 
 
-def job_of(variables: Mapping[str, str]) -> Job:
+def job_of(variables: Mapping[str, str]) -> TorchrunJob:
     """Return the job of a task, given its environment."""
     if "TORCHELASTIC_RUN_ID" not in variables:
         return {}
@@ -33,12 +33,12 @@ def job_of(variables: Mapping[str, str]) -> Job:
     }
 
 
-def is_same_agent(earlier: Job, now: Job) -> bool:
+def is_same_agent(earlier: TorchrunJob, now: TorchrunJob) -> bool:
     """Return whether one torchrun process has started both tasks."""
     return bool(now["agent"]) and earlier == now
 
 
-def may_be_same_job(earlier: Job, now: Job, *, has_restarted: bool) -> bool:
+def may_be_same_job(earlier: TorchrunJob, now: TorchrunJob, *, has_restarted: bool) -> bool:
     """Return whether two tasks may belong to one job; users also give one ID to several jobs.
 
     Args:

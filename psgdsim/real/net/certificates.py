@@ -14,15 +14,15 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.real.net.tls import FILES
+from psgdsim.real.net.tls import CERT_FILES
 
 AUTHORITY_DAYS: Final = 7300
 
 _AUTHORITY_FILES: Final = ("ca.pem", "ca.key")
-_NAME: Final = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
+_MACHINE_NAME: Final = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
 
 
-class _Identity(NamedTuple):
+class _TlsIdentity(NamedTuple):
     """A certificate and its key."""
 
     certificate: x509.Certificate
@@ -46,30 +46,34 @@ def make_certificates(folder: Path, names: Sequence[str], days: int) -> list[Pat
     Raises:
         PsgdsimError: a name is not valid or has a certificate already, or the folder cannot be used.
     """
-    places = [folder / name for name in dict.fromkeys(names)]
+    paths = [folder / name for name in dict.fromkeys(names)]
     try:
         for name in names:
             _check_name(folder, name)
-        authority = _authority(folder)
-        for place in places:
-            _write(place, FILES, (authority.as_pem()[0], *_issue(place.name, days, authority).as_pem()))
+        authority = _ensure_authority(folder)
+        for path in paths:
+            _write_private_files(
+                path, CERT_FILES, (authority.as_pem()[0], *_issue_identity(path.name, days, authority).as_pem())
+            )
     except OSError as error:
         raise PsgdsimError(f"{error.filename or folder}: {error.strerror}") from None
-    return places
+    return paths
 
 
 def _check_name(folder: Path, name: str) -> None:
-    if not _NAME.fullmatch(name) or name in _AUTHORITY_FILES:
+    if not _MACHINE_NAME.fullmatch(name) or name in _AUTHORITY_FILES:
         raise PsgdsimError(f"expected the name of a machine, such as node1, of at most 64 letters; got {name!r}")
     if (folder / name).exists():
         raise PsgdsimError(f"{folder / name} is there already; to renew its certificate, remove it first")
 
 
-def _authority(folder: Path) -> _Identity:
+def _ensure_authority(folder: Path) -> _TlsIdentity:
     """Return the authority of a folder; a new one if it has none."""
     public, private = (folder / name for name in _AUTHORITY_FILES)
     if not public.exists() and not private.exists():
-        _write(folder, _AUTHORITY_FILES, _issue(f"psgdsim {secrets.token_hex(4)}", AUTHORITY_DAYS, None).as_pem())
+        _write_private_files(
+            folder, _AUTHORITY_FILES, _issue_identity(f"psgdsim {secrets.token_hex(4)}", AUTHORITY_DAYS, None).as_pem()
+        )
     unusable = PsgdsimError(f"{folder}: expected {public.name} and {private.name} as `psgdsim certs` has made them")
     try:
         certificate = x509.load_pem_x509_certificate(public.read_bytes())
@@ -78,10 +82,10 @@ def _authority(folder: Path) -> _Identity:
         raise unusable from None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
         raise unusable
-    return _Identity(certificate, key)
+    return _TlsIdentity(certificate, key)
 
 
-def _issue(name: str, days: int, authority: _Identity | None) -> _Identity:
+def _issue_identity(name: str, days: int, authority: _TlsIdentity | None) -> _TlsIdentity:
     """Return a new identity that an authority has signed; without one, a new authority."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
@@ -97,10 +101,10 @@ def _issue(name: str, days: int, authority: _Identity | None) -> _Identity:
         .add_extension(x509.BasicConstraints(ca=authority is None, path_length=None), critical=True)
         .sign(signer, hashes.SHA256())
     )
-    return _Identity(certificate, key)
+    return _TlsIdentity(certificate, key)
 
 
-def _write(folder: Path, names: Sequence[str], contents: Sequence[bytes]) -> None:
+def _write_private_files(folder: Path, names: Sequence[str], contents: Sequence[bytes]) -> None:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for name, content in zip(names, contents, strict=True):
         (folder / name).touch(mode=0o600, exist_ok=False)

@@ -10,13 +10,13 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Literal
 
 from psgdsim.base.system import event_loop
-from psgdsim.real.net.pipe import Buffer, Pipe
-from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, Seal
+from psgdsim.real.net.pipe import Buffer, SocketPipe
+from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, ConnectionSeal
 
-Parts = Iterable[Buffer] | asyncio.Future[list[Buffer]]
+WriteData = Iterable[Buffer] | asyncio.Future[list[Buffer]]
 """The data to write, or a future of it."""
 
-Account = Literal["data", "copies", "warm-up", "control"]
+TrafficAccount = Literal["data", "copies", "warm-up", "control"]
 """The account for sent bytes: a program's messages, further copies of its multicasts, its warm-up, or anything else."""
 
 _COALESCE_NBYTES = 2**16
@@ -26,7 +26,7 @@ class ConnectionEnded(ConnectionError):
     """The other side has closed the connection, or is gone."""
 
 
-class NotAuthentic(ConnectionEnded):
+class ConnectionNotAuthentic(ConnectionEnded):
     """The connection has ended because its seal is broken."""
 
 
@@ -48,7 +48,7 @@ def coalesce(parts: Iterable[Buffer]) -> Iterator[Buffer]:
         yield small
 
 
-class Write:
+class QueuedWrite:
     """A write in a connection's queue.
 
     Args:
@@ -60,7 +60,7 @@ class Write:
         has_begun: whether the write has reached the front of the queue.
     """
 
-    def __init__(self, run: Callable[[Write], Coroutine[Any, Any, None]] | None, *, has_begun: bool) -> None:
+    def __init__(self, run: Callable[[QueuedWrite], Coroutine[Any, Any, None]] | None, *, has_begun: bool) -> None:
         self.has_begun = has_begun
         self.task = None if run is None else asyncio.create_task(run(self))
 
@@ -91,14 +91,14 @@ class Connection:
     """
 
     def __init__(self, sock: socket.socket) -> None:
-        self.sent: Counter[Account] = Counter()
-        self.seal: Seal | None = None
+        self.sent: Counter[TrafficAccount] = Counter()
+        self.seal: ConnectionSeal | None = None
         self._unread = memoryview(b"")  # the rest of a record that was larger than the reader's buffer
-        self._heard = 0
+        self._last_received = 0
         self._silence = 0.0
-        self._cause = ""
+        self._abort_cause = ""
         self._sock = sock
-        self._pipe = Pipe(sock)
+        self._pipe = SocketPipe(sock)
         self._lock = asyncio.Lock()
         self._writes: set[asyncio.Task[None]] = set()
         self._is_closed = False
@@ -111,29 +111,29 @@ class Connection:
     @property
     def local_host(self) -> str:
         """This side's address."""
-        return _host(self._sock.getsockname())
+        return _address_host(self._sock.getsockname())
 
     @property
     def remote(self) -> tuple[str, int]:
         """The other side's host and port."""
         address = self._sock.getpeername()
-        return _host(address), int(address[1])
+        return _address_host(address), int(address[1])
 
     @property
     def is_idle(self) -> bool:
         """Whether no write is in progress or queued."""
         return not self._writes
 
-    def silence(self, passed: float) -> float:
+    def track_silence(self, elapsed: float) -> float:
         """Return the time since data last arrived [s].
 
         Only the time passed in counts: while this process was suspended, it could not receive anything.
 
         Args:
-            passed: seconds since the last call.
+            elapsed: seconds since the last call.
         """
-        self._silence = self._silence + passed if self._pipe.received == self._heard else 0.0
-        self._heard = self._pipe.received
+        self._silence = self._silence + elapsed if self._pipe.received == self._last_received else 0.0
+        self._last_received = self._pipe.received
         return self._silence
 
     async def read(self, count: int) -> bytearray:
@@ -173,11 +173,11 @@ class Connection:
             return await self._read_sealed(self.seal, view)
         except BrokenSeal as error:
             self.abort(str(error))
-            raise NotAuthentic(str(error)) from None
+            raise ConnectionNotAuthentic(str(error)) from None
         except OSError as error:
-            raise self._ended(error) from None
+            raise self._ended_error(error) from None
 
-    async def _read_sealed(self, seal: Seal, view: memoryview) -> int:
+    async def _read_sealed(self, seal: ConnectionSeal, view: memoryview) -> int:
         if not self._unread:
             data = await seal.receive(self._pipe, view)
             if data.obj is view.obj:
@@ -188,7 +188,7 @@ class Connection:
         self._unread = self._unread[count:]
         return count
 
-    async def write(self, parts: Parts, account: Account) -> None:
+    async def write(self, parts: WriteData, account: TrafficAccount) -> None:
         """Write all parts, in call order; a write that has started completes even if its caller is cancelled.
 
         Raises:
@@ -196,7 +196,7 @@ class Connection:
         """
         await self.start_write(parts, account).wait()
 
-    def start_write(self, parts: Parts, account: Account) -> Write:
+    def start_write(self, parts: WriteData, account: TrafficAccount) -> QueuedWrite:
         """Queue all parts after earlier writes; their position is reserved when this returns.
 
         Args:
@@ -207,19 +207,21 @@ class Connection:
         if not isinstance(parts, asyncio.Future) and self.is_idle and not self._is_closed and self.seal is None:
             rest = self._write_now(parts, account)
             if not rest:
-                return Write(None, has_begun=True)
-        write = Write(lambda write: self._write(rest, account, write), has_begun=self.sent[account] > before)
+                return QueuedWrite(None, has_begun=True)
+        write = QueuedWrite(
+            lambda write: self._write_in_turn(rest, account, write), has_begun=self.sent[account] > before
+        )
         if write.task is not None:
             self._writes.add(write.task)
-            write.task.add_done_callback(self._end_write)
+            write.task.add_done_callback(self._on_write_done)
         return write
 
-    def _write_now(self, parts: Iterable[Buffer], account: Account) -> list[Buffer]:
+    def _write_now(self, parts: Iterable[Buffer], account: TrafficAccount) -> list[Buffer]:
         """Write as much as the socket accepts without blocking; return the rest."""
         rest = list(coalesce(parts))
         while rest:
             try:
-                count = event_loop.send_some(self._sock, rest)
+                count = event_loop.send_buffers(self._sock, rest)
             except OSError:  # it takes no more for now, or the connection has ended, which the next try says
                 break
             self.sent[account] += count
@@ -229,20 +231,20 @@ class Connection:
                 rest[0] = memoryview(rest[0])[count:]
         return rest
 
-    async def _write(self, parts: Parts, account: Account, write: Write) -> None:
+    async def _write_in_turn(self, parts: WriteData, account: TrafficAccount, write: QueuedWrite) -> None:
         async with self._lock:  # tasks begin, and so come here, in the order in which they were made
             if isinstance(parts, asyncio.Future):
                 ready: Iterable[Buffer] = await asyncio.shield(parts)  # it may be for several connections
             else:
                 ready = parts
             if self._is_closed:
-                raise self._ended()
+                raise self._ended_error()
             write.has_begun = True
             for part in coalesce(ready):
                 try:
                     await self._send(part)
                 except OSError as error:
-                    raise self._ended(error) from None
+                    raise self._ended_error(error) from None
                 self.sent[account] += len(part)
 
     async def _send(self, part: Buffer) -> None:
@@ -252,7 +254,7 @@ class Connection:
             added = await self.seal.send(self._pipe, memoryview(part))
             self.sent["control"] += added
 
-    def _end_write(self, task: asyncio.Task[None]) -> None:
+    def _on_write_done(self, task: asyncio.Task[None]) -> None:
         self._writes.discard(task)
         if not task.cancelled():
             task.exception()  # a waiting caller has received the error; a cancelled one does not need it
@@ -262,9 +264,9 @@ class Connection:
         if self._writes:
             await asyncio.wait(self._writes)
 
-    def _ended(self, error: OSError | None = None) -> ConnectionEnded:
+    def _ended_error(self, error: OSError | None = None) -> ConnectionEnded:
         reason = "" if error is None else error.strerror or str(error)
-        return ConnectionEnded(self._cause or reason or "its connection ended")
+        return ConnectionEnded(self._abort_cause or reason or "its connection ended")
 
     def abort(self, cause: str = "") -> None:
         """Fail all operations in flight, as if the peer had closed the connection.
@@ -272,24 +274,24 @@ class Connection:
         Args:
             cause: the message for the errors instead of the default.
         """
-        self._cause = self._cause or cause
+        self._abort_cause = self._abort_cause or cause
         event_loop.shut_down(self._sock)
 
     async def close(self) -> None:
         """Close immediately, aborting writes in flight."""
         self._is_closed = True
-        await cancel(*self._writes)
+        await cancel_tasks(*self._writes)
         self._pipe.close()
 
 
-def _host(address: tuple[Any, ...]) -> str:
+def _address_host(address: tuple[Any, ...]) -> str:
     """Return the host of a socket's address; IPv4 stays IPv4 on a socket that takes both versions."""
     host = str(address[0]).removeprefix("::ffff:")
     scope = address[3] if len(address) > 3 else 0
     return f"{host}%{scope}" if scope else host
 
 
-async def cancel(*tasks: asyncio.Task[Any]) -> None:
+async def cancel_tasks(*tasks: asyncio.Task[Any]) -> None:
     """Cancel tasks and wait until they have ended."""
     for task in tasks:
         task.cancel()

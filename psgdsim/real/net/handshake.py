@@ -41,7 +41,7 @@ VERDICT_NBYTES: Final = _VERDICT.size
 _ACCEPTED, _WRONG_SECRET, _WRONG_VERSION = range(3)
 
 
-class Role(enum.IntEnum):
+class ConnectionRole(enum.IntEnum):
     """The role that the initiator claims."""
 
     WORKER = 1
@@ -50,7 +50,7 @@ class Role(enum.IntEnum):
     PROXY = 4
 
 
-class Protection(enum.IntEnum):
+class ProtectionLevel(enum.IntEnum):
     """The protection that one side requests for all data after the handshake."""
 
     NONE = 0
@@ -59,7 +59,7 @@ class Protection(enum.IntEnum):
 
 
 @dataclass(frozen=True)
-class Claim:
+class IdentityClaim:
     """The initiator's identity, trusted once its proof is verified.
 
     Attributes:
@@ -68,23 +68,23 @@ class Claim:
         incarnation: 1 for the first process with this rank, and one more for each restart.
     """
 
-    role: Role
+    role: ConnectionRole
     rank: int = 0
     incarnation: int = 1
 
 
-def _proof(secret: bytes, side: bytes, said: bytes) -> bytes:
-    return hmac.digest(secret, b"psgdsim " + side + b"\0" + said, "sha256")
+def _proof(secret: bytes, side: bytes, transcript: bytes) -> bytes:
+    return hmac.digest(secret, b"psgdsim " + side + b"\0" + transcript, "sha256")
 
 
-def _seal(protection: int, secret: bytes, said: bytes, sides: tuple[bytes, bytes]) -> TokenSeal | None:
+def _make_seal(protection: int, secret: bytes, transcript: bytes, sides: tuple[bytes, bytes]) -> TokenSeal | None:
     """Return the seal of the first of two sides, if the token is to protect the connection."""
-    if protection != Protection.TOKEN:
+    if protection != ProtectionLevel.TOKEN:
         return None
-    return TokenSeal(*(_proof(secret, b"key of the " + side, said) for side in sides))
+    return TokenSeal(*(_proof(secret, b"key of the " + side, transcript) for side in sides))
 
 
-class Acceptor:
+class HandshakeAcceptor:
     """The accepting side.
 
     Args:
@@ -95,13 +95,13 @@ class Acceptor:
         seal: of this side, once a claim is accepted and if the token is to protect the connection.
     """
 
-    def __init__(self, secret: bytes, protection: Protection = Protection.NONE) -> None:
+    def __init__(self, secret: bytes, protection: ProtectionLevel = ProtectionLevel.NONE) -> None:
         self._secret, self._protection = secret, protection
         self.seal: TokenSeal | None = None
         self.greeting = _GREETING.pack(_MAGIC, PROTOCOL_VERSION, secrets.token_bytes(_NONCE_NBYTES), protection)
         """The first bytes to send."""
 
-    def check(self, data: bytes) -> tuple[Claim | None, bytes, str]:
+    def check(self, data: bytes) -> tuple[IdentityClaim | None, bytes, str]:
         """Verify a claim of `CLAIM_NBYTES` bytes.
 
         Returns:
@@ -114,18 +114,18 @@ class Acceptor:
         if version != PROTOCOL_VERSION:
             verdict = _VERDICT.pack(_WRONG_VERSION, struct.pack("<H30x", PROTOCOL_VERSION))
             return None, verdict, f"it speaks protocol version {version}, this side {PROTOCOL_VERSION}"
-        said = self.greeting + data[:-32]
-        if not hmac.compare_digest(proof, _proof(self._secret, b"initiator", said)):
+        transcript = self.greeting + data[:-32]
+        if not hmac.compare_digest(proof, _proof(self._secret, b"initiator", transcript)):
             return None, _VERDICT.pack(_WRONG_SECRET, b""), "wrong token"
-        if role not in set(Role):
+        if role not in set(ConnectionRole):
             return None, b"", f"unknown role {role}"
-        agreed = max(self._protection, min(protection, Protection.TOKEN))  # for TLS it is too late
-        self.seal = _seal(agreed, self._secret, said + proof, (b"acceptor", b"initiator"))
-        verdict = _VERDICT.pack(_ACCEPTED, _proof(self._secret, b"acceptor", said + proof))
-        return Claim(Role(role), rank, incarnation), verdict, ""
+        agreed = max(self._protection, min(protection, ProtectionLevel.TOKEN))  # for TLS it is too late
+        self.seal = _make_seal(agreed, self._secret, transcript + proof, (b"acceptor", b"initiator"))
+        verdict = _VERDICT.pack(_ACCEPTED, _proof(self._secret, b"acceptor", transcript + proof))
+        return IdentityClaim(ConnectionRole(role), rank, incarnation), verdict, ""
 
 
-class Initiator:
+class HandshakeInitiator:
     """The connecting side.
 
     Args:
@@ -137,12 +137,12 @@ class Initiator:
         seal: of this side, once it has finished and if the token is to protect the connection.
     """
 
-    def __init__(self, secret: bytes, claim: Claim, protection: Protection = Protection.NONE) -> None:
+    def __init__(self, secret: bytes, claim: IdentityClaim, protection: ProtectionLevel = ProtectionLevel.NONE) -> None:
         self._secret = secret
         self._claim = claim
         self._protection = int(protection)
         self.seal: TokenSeal | None = None
-        self._said = b""
+        self._transcript = b""
 
     def answer(self, greeting: bytes) -> bytes:
         """Return the claim to send.
@@ -155,24 +155,24 @@ class Initiator:
             raise ProtocolError("what listens there does not speak psgdsim's protocol")
         if version != PROTOCOL_VERSION:
             raise ProtocolError(_version_mismatch(version))
-        self._agree(protection)
+        self._negotiate_protection(protection)
         nonce = secrets.token_bytes(_NONCE_NBYTES)
         role = self._claim.role
         rank = self._claim.rank
         incarnation = self._claim.incarnation
         claim = _CLAIM.pack(_MAGIC, PROTOCOL_VERSION, nonce, self._protection, role, rank, incarnation, b"")[:-32]
         proof = _proof(self._secret, b"initiator", greeting + claim)
-        self._said = greeting + claim + proof
+        self._transcript = greeting + claim + proof
         return claim + proof
 
-    def _agree(self, theirs: int) -> None:
-        if theirs > Protection.TLS:
-            raise ProtocolError(f"it asks for an unknown protection, {theirs}")
-        if (theirs == Protection.TLS) != (self._protection == Protection.TLS):
-            who = "it asks" if theirs == Protection.TLS else "only this side asks"
+    def _negotiate_protection(self, requested: int) -> None:
+        if requested > ProtectionLevel.TLS:
+            raise ProtocolError(f"it asks for an unknown protection, {requested}")
+        if (requested == ProtectionLevel.TLS) != (self._protection == ProtectionLevel.TLS):
+            who = "it asks" if requested == ProtectionLevel.TLS else "only this side asks"
             raise ProtocolError(f"{who} for certificates: set PSGDSIM_CERTS on both sides, or on neither")
-        self._protection = max(self._protection, theirs)
-        if self._protection == Protection.TOKEN and not self._secret:
+        self._protection = max(self._protection, requested)
+        if self._protection == ProtectionLevel.TOKEN and not self._secret:
             raise ProtocolError("no token, and it is another machine: set PSGDSIM_TOKEN to the same text on both sides")
 
     def finish(self, verdict: bytes) -> None:
@@ -184,11 +184,11 @@ class Initiator:
         status, proof = _VERDICT.unpack(verdict)
         if status == _WRONG_VERSION:
             raise ProtocolError(_version_mismatch(struct.unpack_from("<H", proof)[0]))
-        expected = _proof(self._secret, b"acceptor", self._said)
+        expected = _proof(self._secret, b"acceptor", self._transcript)
         if status != _ACCEPTED or not hmac.compare_digest(proof, expected):
             raise ProtocolError("wrong token: set PSGDSIM_TOKEN to the same text on both sides")
-        self.seal = _seal(self._protection, self._secret, self._said, (b"initiator", b"acceptor"))
+        self.seal = _make_seal(self._protection, self._secret, self._transcript, (b"initiator", b"acceptor"))
 
 
-def _version_mismatch(theirs: int) -> str:
-    return f"it speaks protocol version {theirs}, this side {PROTOCOL_VERSION}: install the same psgdsim on both"
+def _version_mismatch(version: int) -> str:
+    return f"it speaks protocol version {version}, this side {PROTOCOL_VERSION}: install the same psgdsim on both"

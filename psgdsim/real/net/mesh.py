@@ -11,13 +11,20 @@ from psgdsim.base.errors import ProtocolError
 from psgdsim.base.xla import host_arrays
 from psgdsim.core import wire
 from psgdsim.core.wire.decode import decode
-from psgdsim.real.net.connection import Account, Connection, ConnectionEnded, Parts, Write, cancel
+from psgdsim.real.net.connection import (
+    Connection,
+    ConnectionEnded,
+    QueuedWrite,
+    TrafficAccount,
+    WriteData,
+    cancel_tasks,
+)
 from psgdsim.real.net.tcp import is_loopback
 
-WARM_UP, TRAINING, ASIDE = 0, 1, 2
-"""The phases of frames; `ASIDE` frames do not belong to a program."""
+WARM_UP, TRAINING, OUT_OF_BAND = 0, 1, 2
+"""The phases of frames; `OUT_OF_BAND` frames do not belong to a program."""
 
-ACCOUNTS: tuple[Account, ...] = ("warm-up", "data", "control")
+PHASE_ACCOUNTS: tuple[TrafficAccount, ...] = ("warm-up", "data", "control")
 """The account under which each phase's frames are counted."""
 
 MAX_GROUPS: Final = 1024
@@ -27,12 +34,12 @@ _IN_THREAD_NBYTES = 2**24
 """Larger frames are checked in a thread, so that the loop stays free."""
 
 
-BEATS: Final = 8
+HEARTBEATS_PER_TIMEOUT: Final = 8
 """The number of heartbeats per timeout period."""
 
 
 async def keep_alive(
-    src: int, connections: Callable[[], Iterable[Connection]], timeout: float, *, is_heard: Callable[[], bool]
+    src: int, connections: Callable[[], Iterable[Connection]], timeout: float, *, is_reading: Callable[[], bool]
 ) -> None:
     """Send heartbeats over idle connections, and abort connections that receive none.
 
@@ -42,36 +49,36 @@ async def keep_alive(
         src: the sender's rank.
         connections: returns the current connections.
         timeout: how long the other side may be silent [s].
-        is_heard: whether incoming data is being read.
+        is_reading: whether incoming data is being read.
     """
-    beat = wire.pack_parts(None, src=src, kind=wire.ALIVE)
-    interval = timeout / BEATS
+    beat = wire.pack_parts(None, src=src, kind=wire.HEARTBEAT)
+    interval = timeout / HEARTBEATS_PER_TIMEOUT
     while True:
         await asyncio.sleep(interval)
         for connection in connections():
-            if is_heard() and connection.silence(interval) >= timeout:
+            if is_reading() and connection.track_silence(interval) >= timeout:
                 connection.abort(f"it sent no heartbeat for {timeout:g} s (real.heartbeat_timeout)")
             elif connection.is_idle:
                 connection.start_write(beat, "control")
 
 
-class Receiver(Protocol):
+class FrameReceiver(Protocol):
     """The receiver of one phase's frames."""
 
-    def begin(self, header: wire.Header) -> None:
+    def begin(self, header: wire.FrameHeader) -> None:
         """Note that a frame's body is arriving."""
 
     def end(self) -> None:
         """Note that a frame's body has arrived, or that it never will."""
 
-    def deliver(self, header: wire.Header, payload: Any) -> None:
+    def deliver(self, header: wire.FrameHeader, payload: Any) -> None:
         """Accept a complete, decoded frame."""
 
     def lose(self, peer: int, cause: str) -> None:
         """Note that a peer is gone."""
 
 
-class Mesh:
+class PeerMesh:
     """A rank's connections for frames.
 
     Args:
@@ -98,35 +105,35 @@ class Mesh:
         self.lost: dict[int, str] = dict.fromkeys(absent, "it is not back yet")
         self.max_frame = max_frame
         self._peers: dict[int, Connection] = {}
-        self._former: list[Connection] = []
+        self._replaced: list[Connection] = []
         self._returning: set[int] = set()  # lost ranks whose new processes have not connected yet
         self._last_heard: dict[int | None, float] = {}  # of connections that have ended, by `perf_counter`
         self._readers: dict[int, list[asyncio.Task[None]]] = {}
         self._relay: Connection | None = None
         self._relay_neighbours = frozenset(relay_neighbours)
         self._groups: dict[tuple[int, ...], int] = {}
-        self._receivers: dict[int, Receiver] = {}
+        self._receivers: dict[int, FrameReceiver] = {}
         self._is_reading = asyncio.Event()
-        beating = keep_alive(rank, self._connections, timeout, is_heard=self._is_reading.is_set)
+        beating = keep_alive(rank, self._connections, timeout, is_reading=self._is_reading.is_set)
         self._tasks = [asyncio.create_task(beating)]
 
-    def take(self, peer: int, connection: Connection) -> None:
+    def add_connection(self, peer: int, connection: Connection) -> None:
         """Add the connection to a rank, or to the relay, whose number is `num_ranks`."""
         if peer in self._returning:
             self._returning.remove(peer)
             del self.lost[peer]
         if peer < self.num_ranks:
             self._peers[peer] = connection
-            reading = asyncio.create_task(self._read(peer, connection))
+            reading = asyncio.create_task(self._read_frames(peer, connection))
             self._tasks.append(reading)
             self._readers.setdefault(peer, []).append(reading)
         else:
             self._relay = connection
-            self._tasks.append(asyncio.create_task(self._read(None, connection)))
+            self._tasks.append(asyncio.create_task(self._read_frames(None, connection)))
 
-    def renew(self, peer: int) -> None:
+    def expect_replacement(self, peer: int) -> None:
         """Stop reading from a rank's old process; the rank is lost until its new one has connected."""
-        self._lose(peer, "another process has taken its place")
+        self._mark_lost(peer, "another process has taken its place")
         self._returning.add(peer)
         self._last_heard.pop(peer, None)
         for reading in self._readers.pop(peer, []):
@@ -134,13 +141,13 @@ class Mesh:
         if peer in self._peers:
             former = self._peers.pop(peer)
             former.abort()
-            self._former.append(former)
+            self._replaced.append(former)
 
     def start_reading(self) -> None:
         """Start reading frames; until then they wait in the sockets."""
         self._is_reading.set()
 
-    def attach(self, phase: int, receiver: Receiver | None) -> None:
+    def attach(self, phase: int, receiver: FrameReceiver | None) -> None:
         """Route a phase's frames to a receiver; None drops them, including partly received ones."""
         if receiver is None:
             self._receivers.pop(phase, None)
@@ -149,29 +156,32 @@ class Mesh:
             for peer, cause in self.lost.items():
                 receiver.lose(peer, cause)
 
-    def is_attached(self, receiver: Receiver) -> bool:
+    def is_attached(self, receiver: FrameReceiver) -> bool:
         """Whether a receiver still gets frames."""
         return receiver in self._receivers.values()
 
-    def sent(self, account: Account) -> int:
+    def sent_nbytes(self, account: TrafficAccount) -> int:
         """Return the total written to all sockets under an account [byte]."""
-        return sum(connection.sent[account] for connection in [*self._connections(), *self._former])
+        return sum(connection.sent[account] for connection in [*self._connections(), *self._replaced])
 
     def _connections(self) -> list[Connection]:
         return [*self._peers.values(), *([self._relay] if self._relay is not None else [])]
 
-    def send(self, dst: int, frame: Parts, phase: int) -> Write:
+    def send(self, dst: int, frame: WriteData, phase: int) -> QueuedWrite:
         """Queue a frame for one rank, behind all that was queued for it before.
 
         Raises:
             ConnectionEnded: that rank is gone.
         """
-        return self._to_peer(dst).start_write(frame, ACCOUNTS[phase])
+        return self._peer_connection(dst).start_write(frame, PHASE_ACCOUNTS[phase])
 
-    def send_copies(self, dsts: Sequence[int], frame: Parts, phase: int) -> list[Write]:
+    def send_copies(self, dsts: Sequence[int], frame: WriteData, phase: int) -> list[QueuedWrite]:
         """Like `send`, for several ranks; the frame counts once as the program's."""
         first, *others = dsts
-        return [self.send(first, frame, phase), *(self._to_peer(dst).start_write(frame, "copies") for dst in others)]
+        return [
+            self.send(first, frame, phase),
+            *(self._peer_connection(dst).start_write(frame, "copies") for dst in others),
+        ]
 
     @property
     def has_relay(self) -> bool:
@@ -186,11 +196,11 @@ class Mesh:
         """Return how often a multicast goes from one machine to another, on its way to the relay and from there."""
         return len({self.rank, *dsts} - self._relay_neighbours - self.lost.keys())
 
-    def send_control(self, dst: int, frame: Parts) -> None:
+    def send_control(self, dst: int, frame: WriteData) -> None:
         """Like `send`, for a frame whose bytes are not the program's."""
-        self._to_peer(dst).start_write(frame, "control")
+        self._peer_connection(dst).start_write(frame, "control")
 
-    def _to_peer(self, dst: int) -> Connection:
+    def _peer_connection(self, dst: int) -> Connection:
         if dst in self.lost:
             raise ConnectionEnded(self.lost[dst])
         return self._peers[dst]
@@ -200,7 +210,7 @@ class Mesh:
         hosts = [self._peers[rank].local_host for rank in ranks if rank in self._peers]
         return min(hosts, key=is_loopback)
 
-    def group(self, dsts: Sequence[int]) -> int:
+    def group_number(self, dsts: Sequence[int]) -> int:
         """Return the number of a multicast group; the relay is told before whatever is queued next.
 
         When all numbers are in use, the least recently used group loses its number. Frames already queued for that
@@ -215,47 +225,47 @@ class Mesh:
             is_full = len(self._groups) == MAX_GROUPS
             number = self._groups.pop(next(iter(self._groups))) if is_full else len(self._groups) + 1
             frame = wire.pack_parts(list(key), src=self.rank, group=number, kind=wire.GROUP)
-            self._to_relay().start_write(frame, "control")
+            self._relay_connection().start_write(frame, "control")
         self._groups[key] = number
         return number
 
-    def send_group(self, frame: Parts, phase: int) -> Write:
+    def send_group(self, frame: WriteData, phase: int) -> QueuedWrite:
         """Queue a frame that names a group for the relay.
 
         Raises:
             ConnectionEnded: the relay is gone.
         """
-        return self._to_relay().start_write(frame, ACCOUNTS[phase])
+        return self._relay_connection().start_write(frame, PHASE_ACCOUNTS[phase])
 
-    def _to_relay(self) -> Connection:
+    def _relay_connection(self) -> Connection:
         if self._relay is None:
             raise ConnectionEnded("this run has no relay")
         return self._relay
 
-    async def _read(self, peer: int | None, connection: Connection) -> None:
+    async def _read_frames(self, peer: int | None, connection: Connection) -> None:
         """Take frames from a connection until it ends; the relay's (`peer` None) may come from any rank."""
         await self._is_reading.wait()
         try:
             while True:
                 header = wire.parse_header(await connection.read(wire.HEADER_NBYTES), self.max_frame)
-                if header.kind == wire.ALIVE:
+                if header.kind == wire.HEARTBEAT:
                     await connection.read(header.rest_nbytes)
                     continue
                 sources = range(self.num_ranks) if peer is None else (peer,)
                 if header.kind != wire.MESSAGE or header.src not in sources:
                     raise ProtocolError(f"a frame of kind {header.kind} that says it is from rank {header.src}")
-                await self._take(header, connection)
+                await self._receive_frame(header, connection)
         except (ConnectionEnded, ProtocolError, MemoryError) as error:
             if connection in self._connections():  # and none has taken its place
-                self._last_heard[peer] = time.perf_counter() - connection.silence(0.0)
-                self._lose(peer, str(error))
+                self._last_heard[peer] = time.perf_counter() - connection.track_silence(0.0)
+                self._mark_lost(peer, str(error))
 
-    async def _take(self, header: wire.Header, connection: Connection) -> None:
+    async def _receive_frame(self, header: wire.FrameHeader, connection: Connection) -> None:
         receiver = self._receivers.get(header.phase)
         if receiver is not None:
             receiver.begin(header)
         try:
-            body = memoryview(host_arrays.transient(header.body_nbytes))
+            body = memoryview(host_arrays.empty_pooled(header.body_nbytes))
             spec = await connection.read(header.spec_nbytes)
             await connection.fill(body)
         finally:
@@ -270,7 +280,7 @@ class Mesh:
         if receiver is not None and self._receivers.get(header.phase) is receiver:
             receiver.deliver(header, payload)
 
-    def _lose(self, peer: int | None, cause: str) -> None:
+    def _mark_lost(self, peer: int | None, cause: str) -> None:
         everyone = [rank for rank in range(self.num_ranks) if rank != self.rank]
         for rank in everyone if peer is None else [peer]:
             if rank in self.lost:
@@ -287,7 +297,7 @@ class Mesh:
     def drop(self, peer: int, cause: str) -> None:
         """Mark a peer as lost, even if its connection is still open."""
         self._returning.discard(peer)
-        self._lose(peer, cause)
+        self._mark_lost(peer, cause)
         if peer in self._peers:
             self._peers[peer].abort()
 
@@ -299,6 +309,6 @@ class Mesh:
     async def close(self) -> None:
         """Close all connections."""
         self._receivers.clear()
-        await cancel(*self._tasks)
-        for connection in [*self._connections(), *self._former]:
+        await cancel_tasks(*self._tasks)
+        for connection in [*self._connections(), *self._replaced]:
             await connection.close()

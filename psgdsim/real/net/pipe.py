@@ -8,7 +8,7 @@ import socket
 Buffer = bytes | bytearray | memoryview
 
 
-class Pipe:
+class SocketPipe:
     """Sends and receives over a connected, non-blocking socket; its errors are `OSError`.
 
     Attributes:

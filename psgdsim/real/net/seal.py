@@ -17,7 +17,7 @@ import struct
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from psgdsim.real.net.pipe import Pipe
+from psgdsim.real.net.pipe import SocketPipe
 
 RECORD_NBYTES: Final = 2**20
 """The most data in one record."""
@@ -25,25 +25,25 @@ RECORD_NBYTES: Final = 2**20
 BATCH_NBYTES: Final = 16 * RECORD_NBYTES
 """The tags of this much data are computed at once; passing work to a thread takes as long as the tag of one record."""
 
-_HEAD: Final = struct.Struct(">I16s")
+_RECORD_HEADER: Final = struct.Struct(">I16s")
 _NONCE_NBYTES: Final = 12
 _JOINED_NBYTES: Final = 2**16
 """A smaller record is copied behind its head, which saves a packet."""
 
-_CHANGED: Final = "a message was changed on its way, or is not from that process"
+_TAMPERED_MESSAGE: Final = "a message was changed on its way, or is not from that process"
 
 
 class BrokenSeal(Exception):
     """The received data is not authentic, or the peer is not trusted."""
 
 
-class Seal(Protocol):
+class ConnectionSeal(Protocol):
     """One end of a protected connection."""
 
-    async def send(self, pipe: Pipe, data: memoryview) -> int:
+    async def send(self, pipe: SocketPipe, data: memoryview) -> int:
         """Send data; return the number of bytes that the seal has added."""
 
-    async def receive(self, pipe: Pipe, room: memoryview) -> memoryview:
+    async def receive(self, pipe: SocketPipe, room: memoryview) -> memoryview:
         """Return the next authentic data: the start of `room` if it was received there, or else a buffer of its own.
 
         With room for several records, it may wait for them.
@@ -54,28 +54,28 @@ class Seal(Protocol):
 
 
 class TokenSeal:
-    """Authenticates records without encrypting them: outgoing ones with `own_key`, incoming ones with `other_key`.
+    """Authenticates records without encrypting them: outgoing ones with `send_key`, incoming ones with `receive_key`.
 
     Large data is neither copied, nor checked in the event loop.
     """
 
-    def __init__(self, own_key: bytes, other_key: bytes) -> None:
-        self._own = _Tags(own_key)
-        self._other = _Tags(other_key)
+    def __init__(self, send_key: bytes, receive_key: bytes) -> None:
+        self._send_tags = _TagSequence(send_key)
+        self._receive_tags = _TagSequence(receive_key)
 
-    async def send(self, pipe: Pipe, data: memoryview) -> int:
+    async def send(self, pipe: SocketPipe, data: memoryview) -> int:
         """Send the next records."""
         added = 0
-        for batch in cut(data, BATCH_NBYTES):
-            records = cut(batch, RECORD_NBYTES)
-            for record, tag in zip(records, await self._own.next(records), strict=True):
-                head = _HEAD.pack(len(record), tag)
+        for batch in split_buffer(data, BATCH_NBYTES):
+            records = split_buffer(batch, RECORD_NBYTES)
+            for record, tag in zip(records, await self._send_tags.next(records), strict=True):
+                head = _RECORD_HEADER.pack(len(record), tag)
                 for part in (head, record) if len(record) > _JOINED_NBYTES else (head + record,):
                     await pipe.send(part)
                 added += len(head)
         return added
 
-    async def receive(self, pipe: Pipe, room: memoryview) -> memoryview:
+    async def receive(self, pipe: SocketPipe, room: memoryview) -> memoryview:
         """Return the data of the next records."""
         tag, record = await _next_record(pipe, room)
         tags = [tag]
@@ -86,29 +86,29 @@ class TokenSeal:
             tags.append(tag)
             records.append(record)
             count += len(record)
-        if not hmac.compare_digest(b"".join(tags), b"".join(await self._other.next(records))):
-            raise BrokenSeal(_CHANGED)
+        if not hmac.compare_digest(b"".join(tags), b"".join(await self._receive_tags.next(records))):
+            raise BrokenSeal(_TAMPERED_MESSAGE)
         return room[:count] if count <= len(room) else record
 
 
-def cut(data: memoryview, nbytes: int) -> list[memoryview]:
+def split_buffer(data: memoryview, nbytes: int) -> list[memoryview]:
     """Split `data` into consecutive views of at most `nbytes` bytes."""
     return [data[start : start + nbytes] for start in range(0, len(data), nbytes)]
 
 
-async def _next_record(pipe: Pipe, room: memoryview) -> tuple[bytes, memoryview]:
+async def _next_record(pipe: SocketPipe, room: memoryview) -> tuple[bytes, memoryview]:
     """Return a record's tag and its unchecked data, which is at the start of `room` if it fits."""
-    head = bytearray(_HEAD.size)
+    head = bytearray(_RECORD_HEADER.size)
     await pipe.fill(memoryview(head))
-    length, tag = _HEAD.unpack(head)
+    length, tag = _RECORD_HEADER.unpack(head)
     if not 0 < length <= RECORD_NBYTES:
-        raise BrokenSeal(_CHANGED)
+        raise BrokenSeal(_TAMPERED_MESSAGE)
     record = room[:length] if length <= len(room) else memoryview(bytearray(length))
     await pipe.fill(record)
     return tag, record
 
 
-class _Tags:
+class _TagSequence:
     """The tags of the records of one direction, in their order."""
 
     def __init__(self, key: bytes) -> None:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from psgdsim.real.net.connection import cancel
+from psgdsim.real.net.connection import cancel_tasks
 
 
 async def gather(coroutines: Sequence[Coroutine[Any, Any, Any]]) -> list[Any]:
@@ -20,9 +20,9 @@ async def gather(coroutines: Sequence[Coroutine[Any, Any, Any]]) -> list[Any]:
     try:
         done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
     except asyncio.CancelledError:
-        await cancel(*tasks)
+        await cancel_tasks(*tasks)
         raise
-    await cancel(*pending)
+    await cancel_tasks(*pending)
     errors = [task.exception() for task in tasks if task in done and not task.cancelled()]
     for error in errors:
         if error is not None:
@@ -35,13 +35,13 @@ class SpawnedJob:
 
     Args:
         task: the task that runs it.
-        on_unheard: called with its error if the job is not awaited.
+        on_error: called with its error if the job is not awaited.
     """
 
-    def __init__(self, task: asyncio.Task[Any], on_unheard: Callable[[BaseException], None]) -> None:
-        self._task, self._on_unheard = task, on_unheard
+    def __init__(self, task: asyncio.Task[Any], on_error: Callable[[BaseException], None]) -> None:
+        self._task, self._on_error = task, on_error
         self._num_waiters = 0
-        task.add_done_callback(self._tell_if_unheard)
+        task.add_done_callback(self._report_unawaited_error)
 
     def cancel(self) -> None:
         """Cancel the job; nothing happens if it has ended."""
@@ -54,19 +54,19 @@ class SpawnedJob:
             await asyncio.wait({self._task})
         except asyncio.CancelledError:
             self._num_waiters -= 1
-            self._tell_if_unheard(self._task)  # it may have failed at this very moment
+            self._report_unawaited_error(self._task)  # it may have failed at this very moment
             raise
         return None if self._task.cancelled() else self._task.result()
 
-    def _tell_if_unheard(self, task: asyncio.Task[Any]) -> None:
+    def _report_unawaited_error(self, task: asyncio.Task[Any]) -> None:
         if not task.done() or task.cancelled() or self._num_waiters:
             return
         error = task.exception()
         if error is not None:
-            self._on_unheard(error)
+            self._on_error(error)
 
 
-class Jobs:
+class JobGroup:
     """The jobs of one program."""
 
     def __init__(self) -> None:
@@ -92,5 +92,5 @@ class Jobs:
             await asyncio.wait({main, self._crash}, return_when=asyncio.FIRST_COMPLETED)
             await (self._crash if self._crash.done() else main)
         finally:
-            await cancel(main, *self._tasks)
+            await cancel_tasks(main, *self._tasks)
             self._crash.cancel()

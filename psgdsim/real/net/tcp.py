@@ -16,8 +16,8 @@ from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.base.system.interfaces import interface_names
 from psgdsim.real.net import handshake, tls
-from psgdsim.real.net.connection import Connection, NotAuthentic, cancel
-from psgdsim.real.net.handshake import Acceptor, Claim, Initiator, Protection
+from psgdsim.real.net.connection import Connection, ConnectionNotAuthentic, cancel_tasks
+from psgdsim.real.net.handshake import HandshakeAcceptor, HandshakeInitiator, IdentityClaim, ProtectionLevel
 
 HANDSHAKE_TIMEOUT: Final = 5.0
 """How long an accepted connection may take to authenticate [s]."""
@@ -32,11 +32,11 @@ CROWDED_TIMEOUT: Final = 2.0
 """The authentication timeout while other connections are waiting for a slot [s]."""
 
 _RETRY_INTERVAL = 0.1
-_NAME_INTERVAL = 1.0
+_DNS_RETRY_INTERVAL = 1.0
 _ATTEMPT_TIMEOUT = 4.0
 """The connect timeout per address, long enough to retransmit two lost packets [s]."""
 
-_ABSENT = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+_NO_SUCH_ADDRESS = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 """The error numbers for an address that does not belong to this machine."""
 
 
@@ -44,15 +44,15 @@ class NotThere(ProtocolError):
     """No process answers at an address yet."""
 
 
-class NoAnswer(NotThere):
+class ConnectTimeout(NotThere):
     """Nothing at all came back from an address."""
 
 
-class UnknownName(NotThere):
+class UnknownHostName(NotThere):
     """A name has no address yet; a Kubernetes pod gets its name some seconds after it starts."""
 
 
-class Refused(NotThere):
+class ConnectRefused(NotThere):
     """The host is reachable but refuses the connection."""
 
 
@@ -77,17 +77,17 @@ def is_unspecified(host: str) -> bool:
         return False
 
 
-def address_here(host: str) -> str:
+def local_address(host: str) -> str:
     """Return the address at which local processes reach a listener bound to the given one."""
     if not is_unspecified(host):
         return host
     return "::1" if ":" in host and not socket.has_dualstack_ipv6() else "127.0.0.1"
 
 
-OnConnection = Callable[[Connection, Claim], Awaitable[None]]
+OnConnection = Callable[[Connection, IdentityClaim], Awaitable[None]]
 
 
-class Listener:
+class TcpListener:
     """A listening socket that passes on authenticated connections.
 
     Args:
@@ -109,7 +109,7 @@ class Listener:
             self._socks = _listen(host, port)
         except OSError as error:
             where = format_address(host, port)
-            raise PsgdsimError(f"cannot listen on {where}: {error.strerror or error}{_advice(error)}") from None
+            raise PsgdsimError(f"cannot listen on {where}: {error.strerror or error}{_listen_advice(error)}") from None
         self.port = int(self._socks[0].getsockname()[1])
 
     @property
@@ -138,7 +138,7 @@ class Listener:
     async def _accept(self, listening: socket.socket, secret: bytes, on_connection: OnConnection) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            await self._make_room()
+            await self._wait_for_slot()
             try:
                 sock, _ = await loop.sock_accept(listening)
             except OSError as error:  # too many open files, say: it may pass
@@ -146,13 +146,13 @@ class Listener:
                 await asyncio.sleep(_RETRY_INTERVAL)
                 continue
             sock.setblocking(False)
-            task = asyncio.create_task(self._admit(sock, secret, on_connection))
+            task = asyncio.create_task(self._authenticate(sock, secret, on_connection))
             self._pending[task] = loop.time()
             self._tasks.add(task)
-            task.add_done_callback(self._forget)
+            task.add_done_callback(self._on_task_done)
             await asyncio.sleep(0)  # let it begin: a task that never began would not close its socket
 
-    async def _make_room(self) -> None:
+    async def _wait_for_slot(self) -> None:
         """Wait for a free authentication slot; workers take turns, and silent connections are dropped."""
         while len(self._pending) >= MAX_PENDING:
             oldest, since = next(iter(self._pending.items()))
@@ -162,11 +162,11 @@ class Listener:
                 del self._pending[oldest]
                 oldest.cancel()
 
-    def _forget(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._pending.pop(task, None)
         self._tasks.discard(task)
 
-    async def _admit(self, sock: socket.socket, secret: bytes, on_connection: OnConnection) -> None:
+    async def _authenticate(self, sock: socket.socket, secret: bytes, on_connection: OnConnection) -> None:
         connection = Connection(sock)
         claim, reason = None, "it said nothing of what was expected in time"
         where = "a connection"
@@ -189,24 +189,24 @@ class Listener:
 
     async def close(self) -> None:
         """Stop listening and drop unauthenticated connections."""
-        await cancel(*self._tasks, *self._accepting)
+        await cancel_tasks(*self._tasks, *self._accepting)
         for sock in self._socks:
             sock.close()
 
 
 def _listen(host: str, port: int) -> list[socket.socket]:
     """Listen on every address that a host's name stands for, on one port; `::` stands for those of IPv4, too."""
-    found = {place[4]: place[0] for place in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
+    families = {place[4]: place[0] for place in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)}
     socks: list[socket.socket] = []
-    for number, (address, family) in enumerate(found.items(), 1):
+    for number, (address, family) in enumerate(families.items(), 1):
         is_dual = address[0] == "::" and socket.has_dualstack_ipv6()
         chosen = socks[0].getsockname()[1] if socks else port
         try:
             place: Any = (address[0], chosen, *address[2:])
             sock = socket.create_server(place, family=family, backlog=1024, dualstack_ipv6=is_dual)
         except OSError as error:
-            is_needed = error.errno not in _ABSENT and port != 0
-            if is_needed or (number == len(found) and not socks):
+            is_needed = error.errno not in _NO_SUCH_ADDRESS and port != 0
+            if is_needed or (number == len(families) and not socks):
                 for other in socks:
                     other.close()
                 raise
@@ -216,30 +216,30 @@ def _listen(host: str, port: int) -> list[socket.socket]:
     return socks
 
 
-def _advice(error: OSError) -> str:
+def _listen_advice(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return "; choose another port, or 0 for any free one"
-    if error.errno in _ABSENT or isinstance(error, socket.gaierror):
+    if error.errno in _NO_SUCH_ADDRESS or isinstance(error, socket.gaierror):
         return f"; choose an address of this machine, an interface ({', '.join(interface_names())}), or 0.0.0.0 for all"
     return ""
 
 
-def stays_here(connection: Connection) -> bool:
+def is_same_machine(connection: Connection) -> bool:
     """Whether both ends of a connection are on this machine, so that it cannot be intercepted on a network."""
     host = connection.remote[0]
     return is_loopback(host) or host == connection.local_host
 
 
-def _protection(connection: Connection, context: ssl.SSLContext | None) -> Protection:
+def _required_protection(connection: Connection, context: ssl.SSLContext | None) -> ProtectionLevel:
     if context is not None:
-        return Protection.TLS
-    return Protection.NONE if stays_here(connection) else Protection.TOKEN
+        return ProtectionLevel.TLS
+    return ProtectionLevel.NONE if is_same_machine(connection) else ProtectionLevel.TOKEN
 
 
 async def _accept_handshake(
     connection: Connection, secret: bytes, context: ssl.SSLContext | None
-) -> tuple[Claim | None, str]:
-    acceptor = Acceptor(secret, _protection(connection, context))
+) -> tuple[IdentityClaim | None, str]:
+    acceptor = HandshakeAcceptor(secret, _required_protection(connection, context))
     await connection.write([acceptor.greeting], "control")
     if context is not None:
         await tls.TlsSeal(context).protect(connection)
@@ -249,7 +249,7 @@ async def _accept_handshake(
     return claim, reason
 
 
-async def connect(host: str, port: int, secret: bytes, claim: Claim) -> Connection:
+async def connect(host: str, port: int, secret: bytes, claim: IdentityClaim) -> Connection:
     """Connect and authenticate with the secret.
 
     Raises:
@@ -261,23 +261,27 @@ async def connect(host: str, port: int, secret: bytes, claim: Claim) -> Connecti
         connection = Connection(await _connect_socket(host, port))
     except TimeoutError:
         reason = f"no answer; a firewall may keep others from port {port} of that machine"
-        raise NoAnswer(f"cannot connect to {where}: {reason}") from None
+        raise ConnectTimeout(f"cannot connect to {where}: {reason}") from None
     except ConnectionRefusedError:
-        raise Refused(f"cannot connect to {where}: nothing is listening there") from None
+        raise ConnectRefused(f"cannot connect to {where}: nothing is listening there") from None
     except OSError as error:
-        failure = UnknownName if isinstance(error, socket.gaierror) else NotThere
+        failure = UnknownHostName if isinstance(error, socket.gaierror) else NotThere
         raise failure(f"cannot connect to {where}: {error.strerror or error}") from None
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            await _prove(connection, Initiator(secret, claim, _protection(connection, context)), context)
+            await _initiate_handshake(
+                connection, HandshakeInitiator(secret, claim, _required_protection(connection, context)), context
+            )
     except (TimeoutError, OSError, ProtocolError) as error:
         await connection.close()
-        kind = ProtocolError if isinstance(error, ProtocolError | NotAuthentic) else NotThere
+        kind = ProtocolError if isinstance(error, ProtocolError | ConnectionNotAuthentic) else NotThere
         raise kind(f"{where}: {str(error) or 'no answer'}") from None
     return connection
 
 
-async def _prove(connection: Connection, initiator: Initiator, context: ssl.SSLContext | None) -> None:
+async def _initiate_handshake(
+    connection: Connection, initiator: HandshakeInitiator, context: ssl.SSLContext | None
+) -> None:
     answer = initiator.answer(bytes(await connection.read(handshake.GREETING_NBYTES)))
     if context is not None:
         await tls.TlsSeal(context).protect(connection)
@@ -286,8 +290,8 @@ async def _prove(connection: Connection, initiator: Initiator, context: ssl.SSLC
     connection.seal = connection.seal or initiator.seal
 
 
-async def wait_for(
-    host: str, port: int, secret: bytes, claim: Claim, *, timeout: float, level: int = logging.DEBUG
+async def connect_with_retry(
+    host: str, port: int, secret: bytes, claim: IdentityClaim, *, timeout: float, level: int = logging.DEBUG
 ) -> Connection:
     """Connect, retrying until the peer listens.
 
@@ -311,7 +315,7 @@ async def wait_for(
             left = end - asyncio.get_running_loop().time()
             if left <= 0:
                 raise
-            pause = _NAME_INTERVAL if isinstance(error, UnknownName) else _RETRY_INTERVAL
+            pause = _DNS_RETRY_INTERVAL if isinstance(error, UnknownHostName) else _RETRY_INTERVAL
             if str(error) != reason:
                 reason = str(error)
                 how_long = f"for another {left:.0f} s" if math.isfinite(left) else "until something is"

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net.connection import Connection
-from psgdsim.real.net.pipe import Pipe
-from psgdsim.real.net.seal import BrokenSeal, cut
+from psgdsim.real.net.pipe import SocketPipe
+from psgdsim.real.net.seal import BrokenSeal, split_buffer
 
 if TYPE_CHECKING:
     from psgdsim.scenario.cluster.hosts import Host
 
 CERTS_VARIABLE: Final = "PSGDSIM_CERTS"
-"""Names the environment variable with the folder that has this machine's `FILES`."""
+"""Names the environment variable with the folder that has this machine's `CERT_FILES`."""
 
-FILES: Final = ("ca.pem", "cert.pem", "key.pem")
+CERT_FILES: Final = ("ca.pem", "cert.pem", "key.pem")
 """The authority's certificate, the machine's, and the machine's key."""
 
 MAX_HANDSHAKE_NBYTES: Final = 2**15
@@ -33,7 +33,7 @@ _TLS_RECORD_NBYTES = 2**14
 _PART_NBYTES = 2**18
 
 
-def _folder() -> Path | None:
+def _certs_folder() -> Path | None:
     text = os.environ.get(CERTS_VARIABLE)
     return Path(os.path.expanduser(text)) if text else None  # noqa: PTH111 - that of Path fails for an unknown user
 
@@ -44,11 +44,11 @@ def load_context(*, is_acceptor: bool) -> ssl.SSLContext | None:
     Raises:
         ProtocolError: they cannot be used.
     """
-    folder = _folder()
+    folder = _certs_folder()
     if folder is None:
         return None
-    authority, certificate, key = files = [folder / name for name in FILES]
-    expected = f"{CERTS_VARIABLE}={folder}: expected a folder with {', '.join(FILES)}, as `psgdsim certs` makes it"
+    authority, certificate, key = files = [folder / name for name in CERT_FILES]
+    expected = f"{CERTS_VARIABLE}={folder}: expected a folder with {', '.join(CERT_FILES)}, as `psgdsim certs` makes it"
     if missing := [file.name for file in files if not os.access(file, os.R_OK)]:
         raise ProtocolError(f"{expected}; cannot read {missing[0]}")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_acceptor else ssl.PROTOCOL_TLS_CLIENT)
@@ -66,14 +66,14 @@ def load_context(*, is_acceptor: bool) -> ssl.SSLContext | None:
 
 def with_certificates(host: Host) -> Host:
     """Return a host that looks for certificates where this machine has them, unless it names a folder itself."""
-    folder = _folder()
+    folder = _certs_folder()
     if folder is None:
         return host
     return host.model_copy(update={"environment": {CERTS_VARIABLE: str(folder.absolute()), **host.environment}})
 
 
 class TlsSeal:
-    """Authenticates and encrypts records (see `seal.Seal`), with a context from `load_context`."""
+    """Authenticates and encrypts records (see `seal.ConnectionSeal`), with a context from `load_context`."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
         self._incoming = ssl.MemoryBIO()
@@ -89,31 +89,31 @@ class TlsSeal:
             ProtocolError: one side does not accept the other's certificate.
             ConnectionEnded: the other side is gone.
         """
-        room = memoryview(bytearray(MAX_HANDSHAKE_NBYTES))
-        while not await self._take_turn(connection):
-            if not room:
+        buffer = memoryview(bytearray(MAX_HANDSHAKE_NBYTES))
+        while not await self._advance_handshake(connection):
+            if not buffer:
                 raise ProtocolError(f"expected a certificate within {MAX_HANDSHAKE_NBYTES} bytes")
-            count = await connection.read_into(room)
-            self._incoming.write(room[:count])
-            room = room[count:]
+            count = await connection.read_into(buffer)
+            self._incoming.write(buffer[:count])
+            buffer = buffer[count:]
         connection.seal = self
 
-    async def _take_turn(self, connection: Connection) -> bool:
+    async def _advance_handshake(self, connection: Connection) -> bool:
         """Send the pending handshake data, including a refusal; return whether the handshake is complete."""
         try:
             self._session.do_handshake()
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
-            raise ProtocolError(_explain(error)) from None
+            raise ProtocolError(_explain_ssl_error(error)) from None
         finally:
             await connection.write([self._outgoing.read()], "control")
         return True
 
-    async def send(self, pipe: Pipe, data: memoryview) -> int:
+    async def send(self, pipe: SocketPipe, data: memoryview) -> int:
         """Send the next records."""
         added = 0
-        for number, part in enumerate(cut(data, _PART_NBYTES)):
+        for number, part in enumerate(split_buffer(data, _PART_NBYTES)):
             if number:
                 await asyncio.sleep(0)  # encrypting takes time, in which nothing is read
             self._session.write(part)
@@ -122,7 +122,7 @@ class TlsSeal:
             added += len(records) - len(part)
         return added
 
-    async def receive(self, pipe: Pipe, _room: memoryview) -> memoryview:
+    async def receive(self, pipe: SocketPipe, _room: memoryview) -> memoryview:
         """Return the data of the next records."""
         while not (data := self._decrypt()):  # some may have come with the handshake
             count = await pipe.receive_into(self._received)
@@ -131,18 +131,18 @@ class TlsSeal:
 
     def _decrypt(self) -> bytes:
         """Return the data of the records that are complete now."""
-        found = []
+        chunks = []
         try:
             while data := self._session.read(_TLS_RECORD_NBYTES):
-                found.append(data)
+                chunks.append(data)
         except ssl.SSLWantReadError:
-            return b"".join(found)
+            return b"".join(chunks)
         except ssl.SSLError as error:
-            raise BrokenSeal(_explain(error)) from None
+            raise BrokenSeal(_explain_ssl_error(error)) from None
         raise BrokenSeal("it has ended TLS")
 
 
-def _explain(error: ssl.SSLError) -> str:
+def _explain_ssl_error(error: ssl.SSLError) -> str:
     advice = f"{CERTS_VARIABLE} has to name valid certificates of one authority on both sides"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is refused ({error.verify_message}): {advice}"

@@ -9,17 +9,17 @@ from typing import Final, Protocol
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
-from psgdsim.core.metrics.base import Row
+from psgdsim.core.metrics.base import EvaluationRow
 from psgdsim.core.stop_rules import EvaluationTimer, Schedule
 from psgdsim.core.trace import RankLog
 from psgdsim.real.control import messages
-from psgdsim.real.worker.deadline import Deadline, WaitingNode
+from psgdsim.real.worker.deadline import RankDeadline, WaitingNode
 
 MAX_SNAPSHOTS: Final = 64
 MAX_SNAPSHOT_NBYTES: Final = 2**28
 """The most snapshots that are kept for evaluation after the run, and their size; others are evaluated at once."""
 
-Rows = list[Row]
+EvalRows = list[EvaluationRow]
 """The results of an evaluation, one row per model."""
 
 
@@ -39,15 +39,18 @@ class SyncBarrier:
 
     Args:
         schedule: says which steps have a barrier and when the run ends.
-        meet: waits at the barrier after a step; returns whether to continue.
+        wait_at_barrier: waits at the barrier after a step; returns whether to continue.
         deadline: names the step with which `max_time` ends the run; None if it does not.
     """
 
     def __init__(
-        self, schedule: Schedule, meet: Callable[[int], Awaitable[bool]], deadline: Deadline | None = None
+        self,
+        schedule: Schedule,
+        wait_at_barrier: Callable[[int], Awaitable[bool]],
+        deadline: RankDeadline | None = None,
     ) -> None:
         self._schedule = schedule
-        self._meet = meet
+        self._wait_at_barrier = wait_at_barrier
         self._deadline = deadline
 
     async def is_last(self, node: SteppingNode, step: int) -> bool:
@@ -56,17 +59,17 @@ class SyncBarrier:
             return step >= self._schedule.last_step
         return await self._deadline.is_last(node, self._schedule, step)
 
-    async def decide(self, node: SteppingNode, step: int) -> bool:
+    async def should_continue(self, node: SteppingNode, step: int) -> bool:
         """Return whether the rank continues after a step."""
         is_last = await self.is_last(node, step)
         if not is_last and not self._schedule.is_evaluation(step):
             return True
-        with node.meeting():
-            return await self._meet(step)
+        with node.at_barrier():
+            return await self._wait_at_barrier(step)
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class PendingEvalSnapshot:
     """The models after a step, awaiting evaluation; arrays are immutable, so no copy is needed."""
 
     step: int
@@ -90,17 +93,17 @@ class DeferredEvaluations:
 
     def __init__(
         self,
-        evaluate: Callable[[int, Sequence[Params]], Awaitable[Rows]],
-        on_result: Callable[[int, float, Rows], Awaitable[None]],
+        evaluate: Callable[[int, Sequence[Params]], Awaitable[EvalRows]],
+        on_result: Callable[[int, float, EvalRows], Awaitable[None]],
         *,
         is_urgent: bool,
     ) -> None:
         self._evaluate = evaluate
         self._on_result = on_result
         self._is_urgent = is_urgent
-        self._snapshots: list[Snapshot] = []
+        self._snapshots: list[PendingEvalSnapshot] = []
 
-    async def take(self, snapshot: Snapshot) -> Rows:
+    async def submit(self, snapshot: PendingEvalSnapshot) -> EvalRows:
         """Keep a snapshot, or evaluate it at once; return its rows if they are known."""
         num = len(self._snapshots) + 1
         if not self._is_urgent and num <= MAX_SNAPSHOTS and num * snapshot.nbytes <= MAX_SNAPSHOT_NBYTES:
@@ -108,7 +111,7 @@ class DeferredEvaluations:
             return []
         return await self._evaluate_deferred(snapshot)
 
-    async def _evaluate_deferred(self, snapshot: Snapshot) -> Rows:
+    async def _evaluate_deferred(self, snapshot: PendingEvalSnapshot) -> EvalRows:
         rows = await self._evaluate(snapshot.step, snapshot.models)
         await self._on_result(snapshot.step, snapshot.time, rows)
         return rows
@@ -125,8 +128,8 @@ class AsyncStop:
     Args:
         schedule: when the run is evaluated and when it ends.
         deferred: receives the models to evaluate; None if another rank's models are evaluated.
-        meet: waits for the other counting ranks at the end, given the step and whether the target is reached;
-            None if there are no others.
+        wait_at_barrier: waits for the other counting ranks at the end, given the step and whether the target is
+            reached; None if there are no others.
 
     Attributes:
         must_end: whether another rank's models have reached the target.
@@ -137,16 +140,16 @@ class AsyncStop:
         self,
         schedule: Schedule,
         deferred: DeferredEvaluations | None,
-        meet: Callable[[int, bool], Awaitable[bool]] | None,
+        wait_at_barrier: Callable[[int, bool], Awaitable[bool]] | None,
     ) -> None:
         self._schedule = schedule
         self._deferred = deferred
-        self._meet = meet
+        self._wait_at_barrier = wait_at_barrier
         self.must_end = False
-        self.since_best: list[Row] = []
+        self.since_best: list[EvaluationRow] = []
         self._timer = EvaluationTimer(schedule)
 
-    def begin(self, time: float, since_best: list[Row]) -> None:
+    def begin(self, time: float, since_best: list[EvaluationRow]) -> None:
         """Start or resume training at a time [s], with `Schedule.since_best` of the run so far."""
         self._timer = EvaluationTimer(self._schedule, time)
         self.since_best = since_best
@@ -155,7 +158,7 @@ class AsyncStop:
         """Return whether the time limit ends the run at this step."""
         return self._schedule.is_end(step, node.now, None)
 
-    async def decide(self, node: SteppingNode, step: int) -> bool:
+    async def should_continue(self, node: SteppingNode, step: int) -> bool:
         """Return whether the rank continues after a step."""
         schedule = self._schedule
         # The time in the step's row decides, so that the last row of a run that `max_time` ended has reached it.
@@ -164,16 +167,16 @@ class AsyncStop:
         is_end = self.must_end or schedule.is_end(step, now, None)
         if self._deferred is not None and (is_end or self._timer.is_due(step, now)):
             with node.busy():
-                rows = await self._deferred.take(Snapshot(step, now, node.models))
+                rows = await self._deferred.submit(PendingEvalSnapshot(step, now, node.models))
             new = [{"step": step, **row} for row in rows]
             self.since_best = schedule.since_best([*self.since_best, *new])
             score = schedule.score(rows, self.since_best)
         is_reached = schedule.is_reached(score)
         if not (is_end or is_reached):
             return True
-        if self._meet is not None:
-            with node.meeting():
-                await self._meet(step, is_reached)
+        if self._wait_at_barrier is not None:
+            with node.at_barrier():
+                await self._wait_at_barrier(step, is_reached)
         return False
 
 
@@ -192,33 +195,33 @@ class ServerBarrier:
         schedule: Schedule,
         barrier: SyncBarrier,
         deferred: DeferredEvaluations,
-        send: Callable[[messages.Message], Awaitable[None]],
+        send: Callable[[messages.ControlMessage], Awaitable[None]],
     ) -> None:
         self._schedule = schedule
         self._barrier = barrier
         self._send = send
         self._is_lead_known = False  # to the coordinator
         # All ranks must agree on the step with which `max_time` ends the run, so the barrier names it.
-        self._alone = AsyncStop(replace(schedule, max_time=None), deferred, None)
+        self._local_stop = AsyncStop(replace(schedule, max_time=None), deferred, None)
 
-    def begin(self, time: float, since_best: list[Row]) -> None:
+    def begin(self, time: float, since_best: list[EvaluationRow]) -> None:
         """Start or resume training; see `AsyncStop.begin`."""
-        self._alone.begin(time, since_best)
+        self._local_stop.begin(time, since_best)
 
     async def is_last(self, node: SteppingNode, step: int) -> bool:
         """Return whether the run ends with a step."""
         return await self._barrier.is_last(node, step)
 
-    async def decide(self, node: SteppingNode, step: int) -> bool:
+    async def should_continue(self, node: SteppingNode, step: int) -> bool:
         """Return whether the server continues after a step."""
         if not node.log.has_skipped_workers:
-            return await self._barrier.decide(node, step)
-        self._alone.must_end = await self.is_last(node, step)
-        continues = await self._alone.decide(node, step)
+            return await self._barrier.should_continue(node, step)
+        self._local_stop.must_end = await self.is_last(node, step)
+        continues = await self._local_stop.should_continue(node, step)
         if not continues or not self._is_lead_known or self._schedule.is_evaluation(step):
             self._is_lead_known = True
             await self._send(messages.ServerStepEnded(step, continues))
         return continues
 
 
-StepEnds = SyncBarrier | AsyncStop | ServerBarrier
+StopDecider = SyncBarrier | AsyncStop | ServerBarrier

@@ -12,17 +12,17 @@ from typing import Any
 
 from psgdsim.base import trees
 from psgdsim.base.errors import CheckpointError, ProtocolError, StrategyError
-from psgdsim.base.state.serialiser import filled, outline
-from psgdsim.base.types import Personal, PyTree
+from psgdsim.base.state.serialiser import from_outline, outline
+from psgdsim.base.types import PersonalParams, PyTree
 from psgdsim.core import run_checkpoints
 from psgdsim.core.trace import RankLog
 from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.control.parcels import Receiver, Sender
-from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, LastSteps, nbytes_of, saving_on_exit
-from psgdsim.real.row_index import leave_tail
-from psgdsim.real.worker.barriers import Rows
+from psgdsim.real.control.channel import ControlChannel
+from psgdsim.real.control.parcels import ParcelReceiver, ParcelSender
+from psgdsim.real.last_steps import LARGE_NBYTES, MAX_STEPS, RecentStates, saving_on_exit, total_nbytes
+from psgdsim.real.row_index import save_tail
+from psgdsim.real.worker.barriers import EvalRows
 from psgdsim.real.worker.rows import send_rows
 from psgdsim.scenario.experiment import Experiment
 
@@ -31,50 +31,52 @@ class CheckpointSender:
     """Send one rank's state to the coordinator for checkpoints, and restore it when a run resumes.
 
     Attributes:
-        asked: the steps after which the coordinator has requested this rank's state.
+        requested_steps: the steps after which the coordinator has requested this rank's state.
         personal: the saved local parameters: a worker's own, or a server's copies of all.
     """
 
-    def __init__(self, experiment: Experiment, channel: Channel, parcels: Sender) -> None:
+    def __init__(self, experiment: Experiment, channel: ControlChannel, parcels: ParcelSender) -> None:
         self._schedule = experiment.task.schedule
         self._channel = channel
         self._parcels = parcels
         self._counting_ranks = experiment.counting_ranks
         self._is_elastic = experiment.strategy.recovery.elasticity is not None
-        self._last_steps: LastSteps | None = None
-        self.asked: set[int] = set()
-        self.personal: Personal = {}
+        self._last_steps: RecentStates | None = None
+        self.requested_steps: set[int] = set()
+        self.personal: PersonalParams = {}
         self._saved: dict[str, Any] | None = None
         self._is_large = False  # of the last state that was sent
         self._sending: Awaitable[None] | None = None
 
-    async def receive(self, inbox: asyncio.Queue[messages.Message], log: RankLog, max_nbytes: int) -> messages.Start:
+    async def receive_state(
+        self, inbox: asyncio.Queue[messages.ControlMessage], log: RankLog, max_nbytes: int
+    ) -> messages.StartTraining:
         """Receive this rank's saved state, if any, and return the message that starts training."""
-        receiver = Receiver(self._channel, max_nbytes, lambda _kind, tree: self._resume(tree, log))
+        receiver = ParcelReceiver(self._channel, max_nbytes, lambda _kind, tree: self._load_parcel(tree, log))
         message = await inbox.get()
-        while isinstance(message, messages.Part):
-            receiver.take(message)
+        while isinstance(message, messages.DataPart):
+            receiver.add_part(message)
             message = await inbox.get()
-        if not isinstance(message, messages.Start):
-            raise ProtocolError(f"expected Start of the coordinator; got {type(message).__name__}")
+        if not isinstance(message, messages.StartTraining):
+            raise ProtocolError(f"expected StartTraining of the coordinator; got {type(message).__name__}")
         return message
 
-    def _resume(self, parcel: Any, log: RankLog) -> None:
-        saved = run_checkpoints.in_memory(parcel)
-        self.personal = run_checkpoints.restored(saved.get("personal", {}), None)
+    def _load_parcel(self, parcel: Any, log: RankLog) -> None:
+        saved = run_checkpoints.load_arrays(parcel)
+        self.personal = run_checkpoints.to_program_state(saved.get("personal", {}), None)
         if "state" in saved:
             self._saved = saved
         if "log" in saved:
             log.restore(saved["log"])
-        self._channel.post(messages.Restored())
+        self._channel.post(messages.StateRestored())
 
-    def restored(self, state: PyTree) -> PyTree:
+    def restored_state(self, state: PyTree) -> PyTree:
         """Return the saved state when resuming, and otherwise the given initial state."""
         if self._saved is None:
             return state
-        return run_checkpoints.restored(self._saved["state"], state)
+        return run_checkpoints.to_program_state(self._saved["state"], state)
 
-    def guarded(
+    def saving_on_exit(
         self, welcome: messages.Welcome, log: RankLog, on_notice: Callable[[], None]
     ) -> contextlib.AbstractAsyncContextManager[None]:
         """Return a context that saves this rank's last steps on an interruption, if it can access the run folder.
@@ -82,27 +84,27 @@ class CheckpointSender:
         A rank that is in no checkpoint saves only its rows. In an elastic run, the first SIGTERM is no interruption,
         and calls `on_notice`.
         """
-        folder = _writable(welcome.folder) if self._schedule.is_saved else None
+        folder = _writable_folder(welcome.folder) if self._schedule.is_saved else None
         is_saved = self._schedule.is_saved and log.rank in self._counting_ranks
         if self._is_elastic:
-            self._last_steps = LastSteps(
+            self._last_steps = RecentStates(
                 folder if is_saved else None, welcome.run_id, None, log, is_only_last=not is_saved
             )
-            return self._last_steps.guarded(on_notice)
+            return self._last_steps.saving_on_exit(on_notice)
         if is_saved:
-            self._last_steps = LastSteps(folder, welcome.run_id, len(self._counting_ranks), log, is_only_last=False)
-            return self._last_steps.guarded()
+            self._last_steps = RecentStates(folder, welcome.run_id, len(self._counting_ranks), log, is_only_last=False)
+            return self._last_steps.saving_on_exit()
         if folder is None:
             return contextlib.nullcontext()
-        return saving_on_exit(folder, partial(leave_tail, folder, log))
+        return saving_on_exit(folder, partial(save_tail, folder, log))
 
-    def forget(self) -> None:
+    def cancel_save_on_exit(self) -> None:
         """Save nothing on exit, because the other workers have the model."""
         if self._last_steps is not None:
-            self._last_steps.folder = None  # the context of `guarded` may still hold the object
+            self._last_steps.folder = None  # the context of `saving_on_exit` may still hold the object
             self._last_steps = None
 
-    async def hand_over(self, *, is_deserted: bool) -> None:
+    async def send_last_steps(self, *, is_deserted: bool) -> None:
         """Send the last steps to the coordinator if this rank could not save them, or if its machine is about to go."""
         last_steps = self._last_steps
         if last_steps is None:
@@ -112,22 +114,24 @@ class CheckpointSender:
             return
         num_steps = 1 if is_deserted else MAX_STEPS
         with contextlib.suppress(CheckpointError):  # must not hide why the run ends
-            if content := await asyncio.to_thread(last_steps.content, num_steps):
+            if content := await asyncio.to_thread(last_steps.file_content, num_steps):
                 await self._parcels.offer("last", content)
 
-    def note_evaluation(self, step: int, time: float, rows: Rows) -> None:
+    def record_evaluation(self, step: int, time: float, rows: EvalRows) -> None:
         """Keep an evaluation's results in case the coordinator cannot save them."""
         if self._last_steps is not None:
             self._last_steps.evals += [{"time": time, "step": step, "model": i, **row} for i, row in enumerate(rows)]
 
-    def on_message(self, message: messages.Save | messages.EvaluationsStored) -> None:
+    def on_message(self, message: messages.SaveRequest | messages.EvaluationsStored) -> None:
         """Note a step to save, or forget the evaluations that are on disk."""
-        if isinstance(message, messages.Save):
-            self.asked.add(message.step)
+        if isinstance(message, messages.SaveRequest):
+            self.requested_steps.add(message.step)
         elif self._last_steps is not None:
             self._last_steps.evals = [row for row in self._last_steps.evals if row["step"] > message.step]
 
-    async def keep(self, log: RankLog, step: int, state: PyTree, personal: Personal, *, is_end: bool) -> None:
+    async def after_step(
+        self, log: RankLog, step: int, state: PyTree, personal: PersonalParams, *, is_end: bool
+    ) -> None:
         """Send this rank's state in the background if the step is to be checkpointed."""
         self._saved = None  # the program has moved on, and its memory is needed
         if self._last_steps is not None and state is not None and not is_end:
@@ -140,16 +144,16 @@ class CheckpointSender:
             )
         if self._is_large:  # or the next step would have a third state in memory
             await self.finish()
-        if is_end or step in self.asked or self._schedule.is_checkpoint(step):
+        if is_end or step in self.requested_steps or self._schedule.is_checkpoint(step):
             await self.finish()  # or the states of many steps would pile up
-            self.asked.discard(step)
+            self.requested_steps.discard(step)
             send_rows(log, self._channel.post)
-            plain, leaves = outline(state)  # the program may change its containers
-            rank = {"step": step, "state": filled(plain, leaves), "log": log.snapshot(trees.numbers)}
-            self._is_large = fingerprint.is_on_host() and nbytes_of(leaves) > LARGE_NBYTES
+            structure, leaves = outline(state)  # the program may change its containers
+            snapshot = {"step": step, "state": from_outline(structure, leaves), "log": log.snapshot(trees.to_host)}
+            self._is_large = fingerprint.is_on_host() and total_nbytes(leaves) > LARGE_NBYTES
             if personal:
-                rank["personal"] = personal
-            self._sending = self._parcels.offer("rank", rank)
+                snapshot["personal"] = personal
+            self._sending = self._parcels.offer("rank", snapshot)
 
     async def finish(self) -> None:
         """Wait until the state in flight has been sent."""
@@ -158,6 +162,6 @@ class CheckpointSender:
             await sending
 
 
-def _writable(folder: bytes | None) -> Path | None:
+def _writable_folder(folder: bytes | None) -> Path | None:
     """Return the run folder, if this machine can write to it."""
     return Path(os.fsdecode(folder)) if folder is not None and os.access(folder, os.R_OK | os.W_OK) else None

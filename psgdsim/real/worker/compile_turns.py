@@ -23,10 +23,10 @@ from psgdsim.base.xla.jit import use_cache_on_disk
 TIMEOUT: Final = 120.0
 """How long a rank waits for another one's compilation, in case that process is suspended [s]."""
 
-_PERIOD: Final = 0.005
+_POLL_INTERVAL: Final = 0.005
 
 
-class Turns:
+class CompileLocks:
     """This process's locks on the programs of a cache folder.
 
     Args:
@@ -39,23 +39,23 @@ class Turns:
         self._locks = ByteLocks(lock_file)
         self._timeout = TIMEOUT
 
-    def take(self, key: str) -> None:
+    def acquire(self, key: str) -> None:
         """Take the lock to compile a program, or wait until the process that holds the lock has finished.
 
         A process that has waited does not take the lock. Ranks would otherwise compile one after the other what jax
         does not cache, such as a program with callbacks.
         """
-        place = zlib.crc32(f"{socket.gethostname()} {key}".encode())  # machines may share the folder
+        offset = zlib.crc32(f"{socket.gethostname()} {key}".encode())  # machines may share the folder
         is_cached = (self._folder / f"{key}-cache").exists()
-        if not is_cached and self._locks.try_lock(place) is not False:  # without locks, each compiles for itself
+        if not is_cached and self._locks.try_lock(offset) is not False:  # without locks, each compiles for itself
             return
         # A shared lock succeeds once no process holds the exclusive one.
         deadline = time.perf_counter() + self._timeout
-        while self._locks.try_lock(place, is_shared=True) is False:
+        while self._locks.try_lock(offset, is_shared=True) is False:
             if time.perf_counter() >= deadline:
                 self._timeout = 0.0  # do not wait again for each later program
                 return
-            time.sleep(_PERIOD)
+            time.sleep(_POLL_INTERVAL)
         self.release()
 
     def release(self) -> None:
@@ -72,19 +72,19 @@ def compiling_in_turns() -> Iterator[None]:
             with contextlib.suppress(OSError):
                 file = os.open(folder / ".compiling", os.O_RDWR | os.O_CREAT, 0o600)
                 stack.callback(os.close, file)
-                stack.enter_context(_watching(Turns(folder, file)))
+                stack.enter_context(_locking_compilations(CompileLocks(folder, file)))
         yield
 
 
 @contextlib.contextmanager
-def _watching(turns: Turns) -> Iterator[None]:
+def _locking_compilations(locks: CompileLocks) -> Iterator[None]:
     def on_event(event: str, *_: object, **__: object) -> None:
         if event == "/jax/core/compile/backend_compile_duration":  # after the cache is written, also on an error
-            turns.release()
+            locks.release()
 
     jax.monitoring.register_event_duration_secs_listener(on_event)
     try:
-        with internals.before_cache_reads(turns.take):
+        with internals.before_cache_reads(locks.acquire):
             yield
     finally:
         jax.monitoring.unregister_event_duration_listener(on_event)

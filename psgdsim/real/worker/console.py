@@ -19,17 +19,17 @@ def write_line(stream: TextIO | None, line: str) -> None:
             stream.flush()
 
 
-class _Console(logging.Handler):
+class _WorkerConsoleHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         stream = sys.stderr if record.levelno >= logging.WARNING else sys.stdout
         write_line(stream, record.getMessage())
 
 
 @contextlib.contextmanager
-def printing(level: int) -> Iterator[None]:
+def printing_logs(level: int) -> Iterator[None]:
     """Print the logger's messages of at least this level within the block."""
     public = logging.getLogger(logger.name)
-    handler = _Console(level)
+    handler = _WorkerConsoleHandler(level)
     public.addHandler(handler)
     try:
         yield

@@ -13,16 +13,16 @@ from typing import Any, Final
 from psgdsim.base.system import event_loop
 from psgdsim.base.system.children import AsyncProcess, spawn
 from psgdsim.base.system.processes import child_environment, module_command
-from psgdsim.base.system.signals import TERMINATE, signals_to
+from psgdsim.base.system.signals import TERMINATE, route_interrupts
 from psgdsim.real.worker import main
 from psgdsim.real.worker.console import write_line
 
-SHORTEST_PAUSE: Final = 1.0
-LONGEST_PAUSE: Final = 30.0
+MIN_BACKOFF: Final = 1.0
+MAX_BACKOFF: Final = 30.0
 """The longest backoff before rejoining, after a run failed or had no free rank for this worker [s]."""
 
 
-class _Stay:
+class _WorkerDaemon:
     """Run worker processes one after another until a signal arrives.
 
     Their output is printed, except for consecutive duplicate lines.
@@ -39,19 +39,19 @@ class _Stay:
 
     async def run(self, host: str, port: int) -> int:
         """Run workers until a signal arrives, and return the exit code."""
-        pause = SHORTEST_PAUSE
+        pause = MIN_BACKOFF
         while not self._signal.done():
-            code = await self._take_part(host, port)
-            pause = min(2 * pause, LONGEST_PAUSE)
+            code = await self._run_worker(host, port)
+            pause = min(2 * pause, MAX_BACKOFF)
             if code == 0:
-                pause = SHORTEST_PAUSE
+                pause = MIN_BACKOFF
             await asyncio.wait({self._signal}, timeout=pause)
         return 128 + self._signal.result()  # the shell's exit code for a signal
 
-    async def _take_part(self, host: str, port: int) -> int | None:
+    async def _run_worker(self, host: str, port: int) -> int | None:
         command = module_command("psgdsim.real.worker.daemon", host, port)
         process = spawn(command, child_environment(), is_detached=True)  # a Ctrl-C is for this process alone
-        reading = asyncio.create_task(self._pass_on(process))
+        reading = asyncio.create_task(self._forward_output(process))
         futures: set[asyncio.Future[Any]] = {self._signal, reading}
         await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
         if not reading.done():
@@ -59,7 +59,7 @@ class _Stay:
         await reading
         return await process.wait()
 
-    async def _pass_on(self, process: AsyncProcess) -> None:
+    async def _forward_output(self, process: AsyncProcess) -> None:
         """Forward a process's output until it ends."""
         while True:
             try:
@@ -74,7 +74,7 @@ class _Stay:
             self._last_line = line
 
 
-def stay(host: str, port: int) -> int:
+def run_daemon(host: str, port: int) -> int:
     """Join every run whose coordinator listens at an address, until Ctrl-C or SIGTERM.
 
     Returns:
@@ -83,13 +83,13 @@ def stay(host: str, port: int) -> int:
 
     async def run() -> int:
         loop = asyncio.get_running_loop()
-        staying = _Stay()
+        daemon = _WorkerDaemon()
 
         def interrupt(signum: int) -> None:
-            loop.call_soon_threadsafe(staying.stop, signum)
+            loop.call_soon_threadsafe(daemon.stop, signum)
 
-        with signals_to(interrupt):
-            return await staying.run(host, port)
+        with route_interrupts(interrupt):
+            return await daemon.run(host, port)
 
     return event_loop.run(run())
 

@@ -18,11 +18,11 @@ class WaitingNode(Protocol):
     def now(self) -> float:
         """The time since the start of training [s]."""
 
-    def meeting(self) -> AbstractContextManager[None]:
+    def at_barrier(self) -> AbstractContextManager[None]:
         """Mark the rank as waiting at a barrier for the duration of a block."""
 
 
-class Deadline:
+class RankDeadline:
     """Decides whether a step is the last one, with the same answer on all ranks.
 
     A rank passes steps freely until its clock, or that of another rank, reaches the limit. The coordinator then names
@@ -35,33 +35,33 @@ class Deadline:
         is_late: whether the coordinator is choosing the last step, or has chosen it.
     """
 
-    def __init__(self, post: Callable[[messages.Message], None]) -> None:
+    def __init__(self, post: Callable[[messages.ControlMessage], None]) -> None:
         self._post = post
         self.is_late = False
-        self._passed = 0  # the highest step that this rank has found not to be the last
-        self._last = 0  # the last step, once the coordinator has named it
-        self._is_named = asyncio.Event()
+        self._passed_step = 0  # the highest step that this rank has found not to be the last
+        self._last_step = 0  # the last step, once the coordinator has named it
+        self._is_decided = asyncio.Event()
 
     def on_message(self, message: messages.TimeUp | messages.LastStep) -> None:
         """Answer the coordinator's question, or take its decision."""
         self.is_late = True
         if isinstance(message, messages.TimeUp):
-            self._post(messages.Passed(self._passed))
+            self._post(messages.StepPassed(self._passed_step))
         else:
-            self._last = message.step
-            self._is_named.set()
+            self._last_step = message.step
+            self._is_decided.set()
 
     async def is_last(self, node: WaitingNode, schedule: Schedule, step: int) -> bool:
         """Return whether the run ends with a step; the call may be cancelled and repeated."""
         if step >= schedule.last_step:
             return True
-        if step <= self._passed:  # a repeated step gets the same answer
+        if step <= self._passed_step:  # a repeated step gets the same answer
             return False
         if not (self.is_late or schedule.is_end(step, node.now, None)):
-            self._passed = step
+            self._passed_step = step
             return False
-        if not self._is_named.is_set():
+        if not self._is_decided.is_set():
             self._post(messages.TimeUp())
-            with node.meeting():
-                await self._is_named.wait()
-        return step >= self._last
+            with node.at_barrier():
+                await self._is_decided.wait()
+        return step >= self._last_step

@@ -19,24 +19,24 @@ from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Payload
 from psgdsim.core import wire
-from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import Message
-from psgdsim.core.views.protocol import Request, View, tag_in
+from psgdsim.core.views.protocol import MembershipRequest, View, tag_with_view
 from psgdsim.real.engine.backends import device_conflict
-from psgdsim.real.engine.operations import Description, Operation, operation_for
+from psgdsim.real.engine.operations import PayloadDescription, TorchCollective, operation_for
 from psgdsim.real.engine.order import Ticket
-from psgdsim.real.engine.teams import Engine, Team
+from psgdsim.real.engine.teams import ProcessGroupPool, ProcessGroupSlot
 from psgdsim.real.net.connection import ConnectionEnded
 from psgdsim.real.worker.node import RealNode
-from psgdsim.real.worker.views import Decision
+from psgdsim.real.worker.views import MembershipAnswer
 
-_MARK: Final = "@"
+_SETUP_PREFIX: Final = "@"
 """The start of the tags of the messages before a collective."""
 
-_ORDER_MARK: Final = 2 * _MARK
+_ORDER_PREFIX: Final = 2 * _SETUP_PREFIX
 
 
-class _Ready(NamedTuple):
+class _CollectiveReady(NamedTuple):
     """A member's message to the lowest rank: its slot's token, its payload's description, the time [s], its GPU."""
 
     token: str
@@ -45,7 +45,7 @@ class _Ready(NamedTuple):
     exclusive_device: str
 
 
-class _Go(NamedTuple):
+class _CollectiveStart(NamedTuple):
     """The lowest rank's answer.
 
     Attributes:
@@ -68,72 +68,76 @@ class _Go(NamedTuple):
 class EngineNode(RealNode):
     """One rank whose collectives go through torch.distributed; see `RealNode` for the other arguments."""
 
-    def __init__(self, engine: Engine, *arguments: Any, **settings: Any) -> None:
-        self._engine = engine
+    def __init__(self, group_pool: ProcessGroupPool, *arguments: Any, **settings: Any) -> None:
+        self._group_pool = group_pool
         super().__init__(*arguments, **settings)
 
-    def shortcut(self, exchange: Exchange, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
+    def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
         """Return a collective as a call of the engine; None if it stays on TCP."""
         for rank in exchange.ranks:
             if rank != self.rank:
                 self._check_peer(rank)
-        operation = operation_for(exchange, self.rank, value, self._engine.backend.device)
-        return None if operation is None else self._take_part(operation, tag)
+        operation = operation_for(exchange, self.rank, value, self._group_pool.backend.device)
+        return None if operation is None else self._await_collective(operation, tag)
 
-    async def _take_part(self, operation: Operation, tag: str) -> Any:
+    async def _await_collective(self, operation: TorchCollective, tag: str) -> Any:
         """Wait for a collective. It continues if the caller is cancelled, because the other members count on it."""
         for member in operation.members:
             self._check_alive(member)
-        team = self._engine.team(operation.members)
-        task = asyncio.create_task(self._perform(team, operation, tag))
-        team.tasks.add(task)
-        task.add_done_callback(partial(_forget, team))
+        slot = self._group_pool.slot_for(operation.members)
+        task = asyncio.create_task(self._run_collective(slot, operation, tag))
+        slot.tasks.add(task)
+        task.add_done_callback(partial(_discard_task, slot))
         await asyncio.wait({task})
-        if task.cancelled() and team.loss is not None:
-            raise team.loss
+        if task.cancelled() and slot.error is not None:
+            raise slot.error
         return task.result()
 
-    async def _perform(self, team: Team, operation: Operation, tag: str) -> Any:
+    async def _run_collective(self, slot: ProcessGroupSlot, operation: TorchCollective, tag: str) -> Any:
         members = operation.members
-        ready = _Ready(
-            team.token, np.frombuffer(operation.description, np.uint8), self.now, self._engine.exclusive_device
+        ready = _CollectiveReady(
+            slot.token, np.frombuffer(operation.description, np.uint8), self.now, self._group_pool.exclusive_device
         )
-        agree = self._lead if self.rank == members[0] else self._follow
-        view_tag = tag_in(self.view.number, tag, len(_ORDER_MARK))
-        go = await agree(members, ready, _MARK + view_tag)
-        if go.conflict is not None:
-            raise PsgdsimError(go.conflict)
+        agree = self._agree_as_leader if self.rank == members[0] else self._agree_as_follower
+        view_tag = tag_with_view(self.view.number, tag, len(_ORDER_PREFIX))
+        start = await agree(members, ready, _SETUP_PREFIX + view_tag)
+        if start.conflict is not None:
+            raise PsgdsimError(start.conflict)
         # Only a turn is awaited from the answer to `submit`, and tasks wake in the order of their messages.
-        distinct = [Description.decode(each.tobytes()) for each in go.descriptions]
-        described = [distinct[place] for place in go.places]
-        async with self._turn(members, _ORDER_MARK + view_tag):
-            result = self._engine.group(team, members, go.name).submit(lambda group: operation.run(group, described))
+        distinct = [PayloadDescription.decode(encoded.tobytes()) for encoded in start.descriptions]
+        described = [distinct[index] for index in start.places]
+        async with self._in_common_order(members, _ORDER_PREFIX + view_tag):
+            result = self._group_pool.ensure_group(slot, members, start.name).submit(
+                lambda group: operation.run(group, described)
+            )
             with self.log.during("transfer"), self.busy():
-                value = await self._result_of(asyncio.wrap_future(result), tag)
-        self._count(members, tag, go, operation.sent_nbytes(described))
+                value = await self._await_result(asyncio.wrap_future(result), tag)
+        self._trace_collective(members, tag, start, operation.sent_nbytes(described))
         return value
 
-    async def _lead(self, members: Sequence[int], own: _Ready, tag: str) -> _Go:
+    async def _agree_as_leader(self, members: Sequence[int], own_ready: _CollectiveReady, tag: str) -> _CollectiveStart:
         received = [await self.recv(member, tag=tag) for member in members[1:]]
-        answers = [own, *(_Ready(*message.payload) for message in received)]
+        answers = [own_ready, *(_CollectiveReady(*message.payload) for message in received)]
         conflict = device_conflict({rank: ready.exclusive_device for rank, ready in zip(members, answers, strict=True)})
-        name = hashlib.sha256(" ".join(each.token for each in answers).encode()).hexdigest()
+        name = hashlib.sha256(" ".join(answer.token for answer in answers).encode()).hexdigest()
         known: dict[bytes, int] = {}
-        places = [known.setdefault(each.description.tobytes(), len(known)) for each in answers]
-        time, latest = max((each.time, member) for each, member in zip(answers, members, strict=True))
-        go = _Go(name, [np.frombuffer(each, np.uint8) for each in known], places, latest, time, conflict)
-        self._tell(members[1:], tuple(go), tag)
-        return go
+        places = [known.setdefault(answer.description.tobytes(), len(known)) for answer in answers]
+        time, latest = max((answer.time, member) for answer, member in zip(answers, members, strict=True))
+        start = _CollectiveStart(
+            name, [np.frombuffer(encoded, np.uint8) for encoded in known], places, latest, time, conflict
+        )
+        self._send_control(members[1:], tuple(start), tag)
+        return start
 
-    async def _follow(self, members: Sequence[int], own: _Ready, tag: str) -> _Go:
-        self._tell(members[:1], tuple(own), tag)
+    async def _agree_as_follower(self, members: Sequence[int], ready: _CollectiveReady, tag: str) -> _CollectiveStart:
+        self._send_control(members[:1], tuple(ready), tag)
         answer = await self.recv(members[0], tag=tag)
-        return _Go(*answer.payload)
+        return _CollectiveStart(*answer.payload)
 
-    def _turn(self, members: Sequence[int], tag: str) -> AbstractAsyncContextManager[None]:
-        if not self._engine.backend.needs_common_order:
+    def _in_common_order(self, members: Sequence[int], tag: str) -> AbstractAsyncContextManager[None]:
+        if not self._group_pool.backend.needs_common_order:
             return nullcontext()
-        return self._engine.order.turn(partial(self._latest_ticket, members, tag))
+        return self._group_pool.order.turn(partial(self._latest_ticket, members, tag))
 
     async def _latest_ticket(self, members: Sequence[int], tag: str, proposal: Ticket) -> Ticket:
         leader, *followers = members
@@ -141,13 +145,13 @@ class EngineNode(RealNode):
         if self.rank == leader:
             proposals = [(await self.recv(member, tag=tag)).payload for member in followers]
             latest = max(proposal, *proposals)
-            self._tell(followers, latest, tag)
+            self._send_control(followers, latest, tag)
         else:
-            self._tell([leader], proposal, tag)
+            self._send_control([leader], proposal, tag)
             latest = (await self.recv(leader, tag=tag)).payload
         return latest
 
-    def _tell(self, dsts: Sequence[int], payload: Payload, tag: str) -> None:
+    def _send_control(self, dsts: Sequence[int], payload: Payload, tag: str) -> None:
         """Queue a small message without waiting; its bytes are not counted as the program's."""
         frame = wire.pack_parts(payload, src=self.rank, tag=tag, phase=self.phase)
         for dst in dsts:
@@ -157,18 +161,18 @@ class EngineNode(RealNode):
                 raise PeerLost(self.rank, dst, str(error)) from None
             self.messages_sent += 1
 
-    async def _result_of(self, result: asyncio.Future[Any], tag: str) -> Any:
+    async def _await_result(self, result: asyncio.Future[Any], tag: str) -> Any:
         try:
             return await result
         except RuntimeError as error:
             # The backend does not say who is lost. If a member is, the news cancels this task.
-            await asyncio.sleep(self._engine.grace)
+            await asyncio.sleep(self._group_pool.grace)
             raise ProtocolError(
-                f"rank {self.rank}: {self._engine.backend.name} failed in {tag!r}, although no rank is lost: "
-                f"{self._engine.backend.explain(error)}"
+                f"rank {self.rank}: {self._group_pool.backend.name} failed in {tag!r}, although no rank is lost: "
+                f"{self._group_pool.backend.explain_error(error)}"
             ) from None
 
-    def _count(self, members: Sequence[int], tag: str, go: _Go, nbytes: int) -> None:
+    def _trace_collective(self, members: Sequence[int], tag: str, go: _CollectiveStart, nbytes: int) -> None:
         """Count and trace a collective as one message to the next member, and one from the member that all awaited."""
         start = min(go.time, self.now)  # the members' clocks differ a little
         place = members.index(self.rank)
@@ -179,9 +183,9 @@ class EngineNode(RealNode):
         if go.latest != self.rank:
             self.log.add_event("receive", tag, start, peer=go.latest, nbytes=nbytes)
 
-    def deliver(self, header: wire.Header, payload: Payload) -> None:
+    def deliver(self, header: wire.FrameHeader, payload: Payload) -> None:
         """Put a message into the mailbox; those before a collective are not traced."""
-        if not header.tag.startswith(_MARK):
+        if not header.tag.startswith(_SETUP_PREFIX):
             super().deliver(header, payload)
             return
         del self._arrivals[id(header)]
@@ -191,17 +195,17 @@ class EngineNode(RealNode):
     def lose(self, peer: int, cause: str) -> None:
         """Fail the receives and the collectives that wait for a peer that is gone."""
         super().lose(peer, cause)
-        self._engine.drop(peer, cause)
+        self._group_pool.drop(peer, cause)
 
-    async def consult(self, request: Request) -> Decision:
+    async def consult(self, request: MembershipRequest) -> MembershipAnswer:
         """Return the coordinator's answer; a new view has new groups."""
         answer = await super().consult(request)
         if isinstance(answer, View):
-            self._engine.drop(None, "the members have changed")
+            self._group_pool.drop(None, "the members have changed")
         return answer
 
 
-def _forget(team: Team, task: asyncio.Task[Any]) -> None:
-    team.tasks.discard(task)
+def _discard_task(slot: ProcessGroupSlot, task: asyncio.Task[Any]) -> None:
+    slot.tasks.discard(task)
     if not task.cancelled():
         task.exception()  # a waiting caller raises it; a cancelled one does not need it

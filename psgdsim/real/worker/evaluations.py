@@ -8,19 +8,19 @@ from concurrent.futures import Executor
 from typing import Final
 
 from psgdsim.base.errors import PeerLost
-from psgdsim.base.types import Params, Personal
-from psgdsim.core.metrics.base import Best
-from psgdsim.real.control.parcels import Sender
-from psgdsim.real.net.connection import cancel
-from psgdsim.real.net.mesh import Mesh
+from psgdsim.base.types import Params, PersonalParams
+from psgdsim.core.metrics.base import BestEvaluation
+from psgdsim.real.control.parcels import ParcelSender
+from psgdsim.real.net.connection import cancel_tasks
+from psgdsim.real.net.mesh import PeerMesh
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.worker.barriers import Rows
+from psgdsim.real.worker.barriers import EvalRows
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.personal import PersonalCopies
 from psgdsim.scenario.experiment import Experiment
 
-_QUESTION: Final = "models?"
-_ANSWER: Final = "models"
+_REQUEST_TAG: Final = "models?"
+_REPLY_TAG: Final = "models"
 _RETRY_SECONDS: Final = 0.05
 
 
@@ -29,30 +29,30 @@ class RankEvaluations:
 
     Args:
         node: the program's node.
-        aside: another node of this rank, whose messages are neither counted nor traced as the program's.
+        side_node: another node of this rank, whose messages are neither counted nor traced as the program's.
         parcels: sends the best model to the coordinator.
         executor: the thread that computes the evaluations.
     """
 
     def __init__(
-        self, experiment: Experiment, node: RealNode, aside: RealNode, parcels: Sender, executor: Executor
+        self, experiment: Experiment, node: RealNode, side_node: RealNode, parcels: ParcelSender, executor: Executor
     ) -> None:
         self._experiment = experiment
         self._task = experiment.task
         self._node = node
-        self._aside = aside
+        self._side_node = side_node
         self._parcels = parcels
         self._executor = executor
         self._needs_replicas = self._task.measures.needs_replicas
-        self._answering: list[asyncio.Task[None]] = []
+        self._serving_tasks: list[asyncio.Task[None]] = []
         if self._needs_replicas or experiment.keeps_local:
-            self._answering.append(asyncio.create_task(self._answer()))
-        self._best: Best | None = None
+            self._serving_tasks.append(asyncio.create_task(self._serve_model_requests()))
+        self._best: BestEvaluation | None = None
 
-    def copy_personal(self, mesh: Mesh, saved: Personal) -> None:
+    def copy_personal(self, mesh: PeerMesh, saved: PersonalParams) -> None:
         """Let the server of personal models keep copies of them, beginning with those of a checkpoint."""
         if self._experiment.keeps_local and self._node.role == "server":
-            self._node.copies = PersonalCopies(self._ask, lambda: mesh.lost, saved)
+            self._node.personal_copies = PersonalCopies(self._request_models, lambda: mesh.lost, saved)
 
     async def warm_up(self) -> None:
         """Compile the evaluation, and discard its result."""
@@ -61,58 +61,60 @@ class RankEvaluations:
             self._executor, lambda: self._task.evaluator.evaluate_all(self._experiment.initial_models(), {})
         )
 
-    async def evaluate_start(self) -> Rows:
+    async def evaluate_start(self) -> EvalRows:
         """Evaluate the initial models."""
         models = await asyncio.get_running_loop().run_in_executor(self._executor, self._experiment.initial_models)
         return await self._evaluate(0, models, {})
 
-    async def evaluate(self, step: int, models: Sequence[Params]) -> Rows:
+    async def evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
         """Evaluate this rank's models of a step, together with the workers' latest ones if they are needed."""
-        if self._needs_replicas and self._node.copies is not None:
-            personal = await self._node.copies.collect()
+        if self._needs_replicas and self._node.personal_copies is not None:
+            personal = await self._node.personal_copies.collect()
             return await self._evaluate(step, models, self._experiment.personal_models(models, personal))
         others = [rank for rank in self._node.view.members if rank != self._node.rank]
         if not (self._needs_replicas and others):
             return await self._evaluate(step, models, {})
-        answers = await gather([self._ask(rank) for rank in others])
+        answers = await gather([self._request_models(rank) for rank in others])
         by_rank = zip([self._node.rank, *others], [models, *answers], strict=True)
-        replicas = {rank: each for rank, each in by_rank if each}
+        replicas = {rank: replica for rank, replica in by_rank if replica}
         return await self._evaluate(step, models, replicas)
 
-    async def _evaluate(self, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]) -> Rows:
+    async def _evaluate(
+        self, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]
+    ) -> EvalRows:
         loop = asyncio.get_running_loop()
         criterion = self._task.schedule.keep_best
         rows = await loop.run_in_executor(self._executor, self._task.evaluator.evaluate_all, models, replicas)
         rows = self._task.measures.after(step, rows)
         if criterion is None:
             return rows
-        best = Best.of(criterion, step, rows)
+        best = BestEvaluation.from_rows(criterion, step, rows)
         if best is not None and best.beats(self._best):
             self._best = best
             await self._parcels.offer("best", (best, models[best.model]))
         return rows
 
-    async def _ask(self, rank: int) -> Sequence[Params]:
+    async def _request_models(self, rank: int) -> Sequence[Params]:
         """Return a worker's models, or its local parameters; none if it is lost or has not ended a step yet."""
         try:
-            await self._aside.send(rank, None, tag=_QUESTION)
-            answer = await self._aside.recv(rank, tag=_ANSWER)
+            await self._side_node.send(rank, None, tag=_REQUEST_TAG)
+            answer = await self._side_node.recv(rank, tag=_REPLY_TAG)
             return list(answer.payload)
         except PeerLost:
             return []
 
-    async def _answer(self) -> None:
+    async def _serve_model_requests(self) -> None:
         while True:
             try:
-                question = await self._aside.recv(tag=_QUESTION)
+                question = await self._side_node.recv(tag=_REQUEST_TAG)
                 node = self._node
                 answer = [node.local] if node.local else list(node.models)
                 if node.is_between_views:  # its group is broken, and its models are those of an earlier step
                     answer = []
-                await self._aside.send(question.src, answer, tag=_ANSWER)
+                await self._side_node.send(question.src, answer, tag=_REPLY_TAG)
             except PeerLost:
                 await asyncio.sleep(_RETRY_SECONDS)  # while all others are lost, a receive fails at once
 
     async def close(self) -> None:
         """Stop answering requests for models."""
-        await cancel(*self._answering)
+        await cancel_tasks(*self._serving_tasks)

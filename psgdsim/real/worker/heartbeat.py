@@ -44,7 +44,7 @@ def heartbeat(node: RealNode | None, *, is_running: bool) -> messages.Heartbeat:
 
 def _scalar(value: Array | float | None) -> float | None:
     """Return a recorded value as a number; None unless it is exactly one."""
-    numbers = trees.numbers(value)
+    numbers = trees.to_host(value)
     if numbers is None or getattr(numbers, "size", 1) != 1:
         return None
     return float(numbers)

@@ -9,25 +9,25 @@ from typing import Final
 TOLERANCE: Final = 0.1
 """The fraction of its time that a process may lag."""
 
-LEAST: Final = 0.25
+MIN_REPORTED_LAG: Final = 0.25
 """A smaller total lag is not reported, because any machine stalls occasionally [s]."""
 
 
-class Lag:
+class LagMonitor:
     """The accumulated lag of a process; `on_late` is called once, when it exceeds the limit."""
 
     def __init__(self, on_late: Callable[[str], None]) -> None:
         self._on_late = on_late
         self._seconds: dict[str, float] = defaultdict(float)
-        self._until = 0.0
+        self._counted_until = 0.0
         self._is_reported = False
 
-    def note(self, what: str, late: float, now: float) -> None:
+    def record_delay(self, source: str, late: float, now: float) -> None:
         """Record that work ended late [s], at a time since the start [s]; overlapping delays count once."""
-        self._seconds[what] += max(0.0, min(late, now - self._until))
-        self._until = now
+        self._seconds[source] += max(0.0, min(late, now - self._counted_until))
+        self._counted_until = now
         total = sum(self._seconds.values())
-        if total > max(LEAST, TOLERANCE * now) and not self._is_reported:
+        if total > max(MIN_REPORTED_LAG, TOLERANCE * now) and not self._is_reported:
             self._is_reported = True
-            most = max(self._seconds, key=self._seconds.__getitem__)
-            self._on_late(f"late for {total:.2f} s of the first {now:.2f} s, most of all with {most}")
+            worst = max(self._seconds, key=self._seconds.__getitem__)
+            self._on_late(f"late for {total:.2f} s of the first {now:.2f} s, most of all with {worst}")

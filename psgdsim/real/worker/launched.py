@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from psgdsim.base.system.processes import start_module
 from psgdsim.real.launchers import launch
 from psgdsim.real.launchers.devices import apply, environments, gpus
-from psgdsim.real.launchers.external import CONNECT_TIMEOUT, Group
+from psgdsim.real.launchers.external import CONNECT_TIMEOUT, LauncherGroup
 from psgdsim.real.net.tcp import format_address
 
 
-def _variables(group: Group) -> dict[str, str]:
+def _rank_environment(group: LauncherGroup) -> dict[str, str]:
     """Return the additional environment variables of this task's rank."""
     num_here = max(group.local_size, group.local_rank + 1)  # not every launcher says how many there are
     # A single visible GPU may be private to this task or shared by all, so ranks neither partition nor preallocate it.
@@ -28,20 +28,22 @@ def _variables(group: Group) -> dict[str, str]:
     return variables
 
 
-def take_part(group: Group) -> int:
+def run_task_rank(group: LauncherGroup) -> int:
     """Run this task's rank until the run ends, and return the exit code. The first task handles Ctrl-C."""
     from psgdsim.real.worker import main
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    apply(_variables(group))
+    apply(_rank_environment(group))
     return main.main(group.host, group.port, timeout=CONNECT_TIMEOUT)
 
 
 @contextlib.contextmanager
-def first_rank(group: Group) -> Iterator[None]:
+def running_first_rank(group: LauncherGroup) -> Iterator[None]:
     """Run the first task's rank as a child process while this process is the coordinator."""
     arguments = "worker", "--connect", format_address("127.0.0.1", group.port)
-    process = start_module("psgdsim", *arguments, variables=_variables(group), stdin=subprocess.DEVNULL, stdout=None)
+    process = start_module(
+        "psgdsim", *arguments, variables=_rank_environment(group), stdin=subprocess.DEVNULL, stdout=None
+    )
     try:
         yield
         with contextlib.suppress(subprocess.TimeoutExpired):

@@ -15,24 +15,31 @@ from typing import Final, TypeVar
 from psgdsim.base.errors import PeerLost, ProtocolError, PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.base.types import Params
-from psgdsim.base.xla.blocks import BLOCKS
+from psgdsim.base.xla.blocks import BUFFER_POOL
 from psgdsim.real import inputs
-from psgdsim.real.clock import Clock
+from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.control.parcels import Sender
-from psgdsim.real.control.peering import Links
-from psgdsim.real.engine.backends import Backend
-from psgdsim.real.engine.teams import Engine
+from psgdsim.real.control.channel import ControlChannel
+from psgdsim.real.control.parcels import ParcelSender
+from psgdsim.real.control.peering import PeerConnector
+from psgdsim.real.engine.backends import ProcessGroupBackend
+from psgdsim.real.engine.teams import ProcessGroupPool
 from psgdsim.real.launchers.cores import RankCores
-from psgdsim.real.net.connection import ConnectionEnded, cancel
-from psgdsim.real.net.mesh import ASIDE, TRAINING, WARM_UP, Mesh
+from psgdsim.real.net.connection import ConnectionEnded, cancel_tasks
+from psgdsim.real.net.mesh import OUT_OF_BAND, TRAINING, WARM_UP, PeerMesh
 from psgdsim.real.net.tasks import gather
-from psgdsim.real.net.tcp import Listener, format_address
+from psgdsim.real.net.tcp import TcpListener, format_address
 from psgdsim.real.worker import reports
-from psgdsim.real.worker.barriers import AsyncStop, DeferredEvaluations, Rows, ServerBarrier, StepEnds, SyncBarrier
+from psgdsim.real.worker.barriers import (
+    AsyncStop,
+    DeferredEvaluations,
+    EvalRows,
+    ServerBarrier,
+    StopDecider,
+    SyncBarrier,
+)
 from psgdsim.real.worker.checkpoints import CheckpointSender
-from psgdsim.real.worker.deadline import Deadline
+from psgdsim.real.worker.deadline import RankDeadline
 from psgdsim.real.worker.engine_node import EngineNode
 from psgdsim.real.worker.evaluations import RankEvaluations
 from psgdsim.real.worker.heartbeat import heartbeat
@@ -40,13 +47,13 @@ from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.paced_node import PacedNode
 from psgdsim.real.worker.reconnect import CoordinatorLost
 from psgdsim.real.worker.recorder import RecordingNode
-from psgdsim.real.worker.resync import Replica
+from psgdsim.real.worker.resync import ReplicaSync
 from psgdsim.real.worker.rows import MAX_ROWS, send_rows
 from psgdsim.real.worker.shaped_node import ShapedNode
-from psgdsim.real.worker.views import Consult, ViewRequests, warm_up_coordinator
+from psgdsim.real.worker.views import ConsultCoordinator, ViewRequests, warm_up_coordinator
 from psgdsim.scenario.experiment import Experiment
 
-_LAST_WORD_TIMEOUT: Final = 10.0
+_ABORT_WAIT_TIMEOUT: Final = 10.0
 """How long a rank that has failed waits for the coordinator to end the run [s]."""
 
 DEFERRED_TIMEOUT: Final = 1.0
@@ -55,12 +62,12 @@ DEFERRED_TIMEOUT: Final = 1.0
 _EMULATING_NODES: Final[dict[str, type[PacedNode]]] = {"user": ShapedNode, "kernel": PacedNode}
 """The node class for each value of `real.emulate` except `none`."""
 
-Expected = TypeVar("Expected", bound=messages.Message)
+MessageT = TypeVar("MessageT", bound=messages.ControlMessage)
 T = TypeVar("T")
-Build = Callable[[messages.Welcome], Experiment]
+BuildExperiment = Callable[[messages.Welcome], Experiment]
 
 
-class Participant:
+class RankSession:
     """One rank, from its welcome to its report.
 
     Args:
@@ -69,40 +76,40 @@ class Participant:
         describe: returns the message that says how this rank rounds, and on which device.
 
     Attributes:
-        is_invited: whether the run restarts, and this process should join it again.
+        should_rejoin: whether the run restarts, and this process should join it again.
         ticket: lets this process reconnect after `CoordinatorLost`; None if it should end.
     """
 
     def __init__(
         self,
-        channel: Channel,
-        listener: Listener,
+        channel: ControlChannel,
+        listener: TcpListener,
         token: bytes,
-        build: Build,
-        describe: Callable[[], messages.Ready],
+        build: BuildExperiment,
+        describe: Callable[[], messages.ProcessReady],
     ) -> None:
         self._channel = channel
-        self._parcels = Sender(channel)
+        self._parcels = ParcelSender(channel)
         self._listener = listener
         self._token = token
         self._build = build
-        self._describe = describe
+        self._ready_message = describe
         self._executor = ThreadPoolExecutor(1, "compute")
-        self._inbox: asyncio.Queue[messages.Message] = asyncio.Queue()
-        self._clock = Clock()
+        self._inbox: asyncio.Queue[messages.ControlMessage] = asyncio.Queue()
+        self._clock = TrainingClock()
         self._views = ViewRequests(channel, self._clock)
-        self._deadline = Deadline(channel.post)
-        self._has_lost = asyncio.Event()
-        self._present: list[int] = []  # the ranks that warm up together
-        self.is_invited = False
+        self._deadline = RankDeadline(channel.post)
+        self._peer_lost = asyncio.Event()
+        self._warm_up_ranks: list[int] = []  # the ranks that warm up together
+        self.should_rejoin = False
         self.ticket: messages.Ticket | None = None
         self._stage = "start-up"
-        self._mesh: Mesh | None = None
-        self._links: Links | None = None
-        self._engine: Engine | None = None
+        self._mesh: PeerMesh | None = None
+        self._connector: PeerConnector | None = None
+        self._group_pool: ProcessGroupPool | None = None
         self._node: RealNode | None = None
-        self._latest: RealNode | None = None  # the node that heartbeats describe: the warm-up's, and then `_node`
-        self._ends: StepEnds | None = None
+        self._active_node: RealNode | None = None  # the node that heartbeats describe: the warm-up's, and then `_node`
+        self._stop_decider: StopDecider | None = None
         self._deferred: DeferredEvaluations | None = None
         self._evaluations: RankEvaluations | None = None
         self._is_running = False
@@ -120,7 +127,7 @@ class Participant:
             ProtocolError: the coordinator refused this worker.
             CoordinatorLost: the connection to the coordinator has ended.
         """
-        main = asyncio.create_task(self._take_part())
+        main = asyncio.create_task(self._run_stages())
         listening = asyncio.create_task(self._listen())
         try:
             await asyncio.wait({main, listening}, return_when=asyncio.FIRST_COMPLETED)
@@ -128,42 +135,42 @@ class Participant:
             if error is not None:
                 await self._report_failure(error)
                 may_return = self.ticket is not None and isinstance(error, PeerLost)
-                await asyncio.wait({listening}, timeout=None if may_return else _LAST_WORD_TIMEOUT)
+                await asyncio.wait({listening}, timeout=None if may_return else _ABORT_WAIT_TIMEOUT)
             elif main.done():
                 await listening
-            await cancel(main)
+            await cancel_tasks(main)
             if not listening.done():
                 return 1
             end = listening.result()
             is_sound = error is None or isinstance(error, PeerLost)
-            self.is_invited = end.is_restart and is_sound and not self._views.has_notice
-            if not self.is_invited:
+            self.should_rejoin = end.is_restart and is_sound and not self._views.has_notice
+            if not self.should_rejoin:
                 self.ticket = None
-            return await self._end(end)
+            return await self._on_run_end(end)
         except ConnectionEnded as error:
             if self._views.has_notice:
                 self.ticket = None
             raise CoordinatorLost(f"lost the coordinator: {error}") from None
         finally:
-            await cancel(main, listening)
-            for closing in (self._parcels, self._engine, self._evaluations, self._links, self._mesh):
+            await cancel_tasks(main, listening)
+            for closing in (self._parcels, self._group_pool, self._evaluations, self._connector, self._mesh):
                 if closing is not None:
                     await closing.close()
             self._executor.shutdown(wait=False, cancel_futures=True)
 
-    async def _end(self, message: messages.Abort | messages.Shutdown) -> int:
+    async def _on_run_end(self, message: messages.AbortRun | messages.Shutdown) -> int:
         """Announce how the run ended; after a failure, send partial results until the rank is dismissed."""
         last = 0 if self._node is None else self._node.log.step - 1
         has_left = self._views.has_notice and self._stage != "reporting"
         if isinstance(message, messages.Shutdown):
-            if not self.is_invited:
+            if not self.should_rejoin:
                 news = "this worker has left" if has_left else "the run has ended,"
                 logger.info(f"{news} after step {last} here")
             is_done = has_left or self._stage in ("reporting", "spare")
             return 0 if is_done else 1
 
-        is_left = has_left and message.is_deserted
-        if is_left:
+        is_last_to_leave = has_left and message.is_deserted
+        if is_last_to_leave:
             logger.info(f"the last workers leave, and save step {last}")
         else:
             logger.info(f"the run has failed: {message.cause}")
@@ -175,64 +182,64 @@ class Participant:
         # A closed socket answers the next heartbeat with a reset, which discards the data that it has not sent yet.
         # An invited process might also join the attempt that is ending.
         await asyncio.wait({dismissed})
-        await cancel(reporting, dismissed)
-        return 0 if is_left else 1
+        await cancel_tasks(reporting, dismissed)
+        return 0 if is_last_to_leave else 1
 
-    async def _listen(self) -> messages.Abort | messages.Shutdown:
+    async def _listen(self) -> messages.AbortRun | messages.Shutdown:
         """Dispatch the coordinator's messages; return the one that ends the run."""
         while True:
             message = await self._channel.receive()
             if isinstance(message, messages.Refused):
                 raise ProtocolError(f"the coordinator refused this process: {message.reason}")
             if isinstance(message, messages.Shutdown) and self._views.has_notice and self._checkpoints is not None:
-                self._checkpoints.forget()
-            if isinstance(message, messages.Abort | messages.Shutdown):
+                self._checkpoints.cancel_save_on_exit()
+            if isinstance(message, messages.AbortRun | messages.Shutdown):
                 return message
             self._dispatch(message)
 
-    def _dispatch(self, message: messages.Message) -> None:
-        """Handle a message at once, or queue it for `_take_part`, which gets a `Welcome` too."""
+    def _dispatch(self, message: messages.ControlMessage) -> None:
+        """Handle a message at once, or queue it for `_run_stages`, which gets a `Welcome` too."""
         match message:
-            case messages.Reach() if self._links is not None:
-                self._links.reach(message)
+            case messages.ConnectToPeer() if self._connector is not None:
+                self._connector.connect_on_request(message)
             case messages.Ticket():
                 self.ticket = message
-            case messages.Lost():
-                self._lose(message)
-            case messages.Reply():
+            case messages.RankLost():
+                self._on_peer_lost(message)
+            case messages.QuorumReply():
                 self._views.on_reply(message)
             case messages.TimeUp() | messages.LastStep():
                 self._deadline.on_message(message)
-            case messages.Want():
-                self._parcels.on_want(message)
+            case messages.ArrayRequest():
+                self._parcels.on_array_request(message)
             case messages.RowsStored() if self._node is not None:
                 self._node.log.release_stored(message.link)
-            case messages.Stop() if isinstance(self._ends, AsyncStop):
-                self._ends.must_end = True
-            case messages.Save() | messages.EvaluationsStored() if self._checkpoints is not None:
+            case messages.StopTraining() if isinstance(self._stop_decider, AsyncStop):
+                self._stop_decider.must_end = True
+            case messages.SaveRequest() | messages.EvaluationsStored() if self._checkpoints is not None:
                 self._checkpoints.on_message(message)
             case _:
-                self._queue(message)
+                self._enqueue(message)
 
-    def _queue(self, message: messages.Message) -> None:
+    def _enqueue(self, message: messages.ControlMessage) -> None:
         if isinstance(message, messages.Welcome):
-            self._enter(message)
+            self._on_welcome(message)
         if isinstance(message, messages.Spare):
             self._stage = "spare"
             logger.info("all ranks of the run are taken; waiting as a spare")
         elif not isinstance(message, messages.Heartbeat):
             self._inbox.put_nowait(message)
 
-    def _lose(self, lost: messages.Lost) -> None:
+    def _on_peer_lost(self, lost: messages.RankLost) -> None:
         """Drop a lost peer, unless a new process has already replaced it."""
-        self._has_lost.set()
-        if self._mesh is None or self._links is None:
+        self._peer_lost.set()
+        if self._mesh is None or self._connector is None:
             return
-        if self._links.is_present(lost.rank, lost.incarnation):
+        if self._connector.is_current(lost.rank, lost.incarnation):
             self._mesh.drop(lost.rank, lost.cause)
-            self._links.forget(lost.rank)
+            self._connector.stop_waiting_for(lost.rank)
 
-    def _enter(self, welcome: messages.Welcome) -> None:
+    def _on_welcome(self, welcome: messages.Welcome) -> None:
         """Assume the assigned rank; from now on, peers may request connections."""
         where = format_address(*self._channel.remote)
         logger.info(f"rank {welcome.rank} of {welcome.num_ranks} in run {welcome.name!r} of {where}")
@@ -241,8 +248,8 @@ class Participant:
         if self.ticket is not None:
             self.ticket.rank = welcome.rank
         self._stage = "start-up"
-        self._present = [rank for rank in range(welcome.num_ranks) if rank not in welcome.absent]
-        self._mesh = Mesh(
+        self._warm_up_ranks = [rank for rank in range(welcome.num_ranks) if rank not in welcome.absent]
+        self._mesh = PeerMesh(
             welcome.rank,
             welcome.num_ranks,
             welcome.max_frame,
@@ -250,16 +257,16 @@ class Participant:
             welcome.absent,
             welcome.relay_neighbours,
         )
-        self._links = Links(
+        self._connector = PeerConnector(
             welcome,
             coordinator=self._channel.remote,
             token=self._token,
-            take=self._mesh.take,
+            take=self._mesh.add_connection,
             on_unreachable=self._channel.post,
-            renew=self._mesh.renew,
+            on_replaced=self._mesh.expect_replacement,
         )
 
-    async def _expect(self, kind: type[Expected]) -> Expected:
+    async def _expect(self, kind: type[MessageT]) -> MessageT:
         message = await self._inbox.get()
         if not isinstance(message, kind):
             raise ProtocolError(f"expected {kind.__name__} of the coordinator; got {type(message).__name__}")
@@ -270,7 +277,7 @@ class Participant:
 
     # --- the run ----------------------------------------------------------------------------------------------
 
-    async def _take_part(self) -> None:
+    async def _run_stages(self) -> None:
         """Go through the stages of a run: start-up, warm-up, training and reporting."""
         welcome = await self._expect(messages.Welcome)
         cores = RankCores(welcome.rank, welcome.neighbours)
@@ -278,15 +285,15 @@ class Participant:
         self._experiment = experiment
         if welcome.inputs:
             digests = await self._in_thread(
-                inputs.of_rank, experiment.scenario, experiment.task.dataset, welcome.inputs
+                inputs.rank_digests, experiment.scenario, experiment.task.dataset, welcome.inputs
             )
-            await self._channel.send(messages.Inputs(digests))
+            await self._channel.send(messages.InputDigests(digests))
         if not experiment.strategy.num_servers:  # a server mostly waits
-            await self._in_thread(cores.keep_apart)
+            await self._in_thread(cores.pin_threads)
         if experiment.scenario.real.collectives != "tcp":
-            self._engine = await self._start_engine(welcome, experiment)
+            self._group_pool = await self._start_group_pool(welcome, experiment)
         self._checkpoints = CheckpointSender(experiment, self._channel, self._parcels)
-        self._ends = self._choose_ends(experiment, welcome.rank)
+        self._stop_decider = self._make_stop_decider(experiment, welcome.rank)
         node = self._training_node(experiment)
         self._node = node
         if experiment.has_ranks_outside_checkpoints:  # a kill would take the rows that wait for a heartbeat
@@ -301,7 +308,7 @@ class Participant:
             self._rejoin(node)
         initial = await self._get_ready(welcome, experiment, node)
 
-        async with self._checkpoints.guarded(welcome, node.log, self._views.give_notice):
+        async with self._checkpoints.saving_on_exit(welcome, node.log, self._views.give_notice):
             if initial is not None:
                 await self._send_evaluation(0, 0.0, initial)
             await self._run_program(node, recording)
@@ -311,22 +318,22 @@ class Participant:
 
     async def _connect_and_build(self, welcome: messages.Welcome) -> Experiment:
         """Connect to the other ranks while the experiment is being built."""
-        assert self._links is not None
-        connecting = self._links.connect(self._listener)
+        assert self._connector is not None
+        connecting = self._connector.connect(self._listener)
         building = self._in_thread(self._build, welcome)
         results = await gather([connecting, building])
         experiment: Experiment = results[1]
         task = dataclasses.replace(experiment.task, first_step=welcome.first_step)
         return dataclasses.replace(experiment, task=task)
 
-    async def _start_engine(self, welcome: messages.Welcome, experiment: Experiment) -> Engine:
+    async def _start_group_pool(self, welcome: messages.Welcome, experiment: Experiment) -> ProcessGroupPool:
         assert self._mesh is not None
         settings = experiment.scenario.real
         store = self._channel.remote[0], welcome.store_port
-        backend = Backend(settings.collectives, store, settings.join_timeout)
+        backend = ProcessGroupBackend(settings.collectives, store, settings.join_timeout)
         await self._in_thread(backend.check)
         device = await self._in_thread(backend.exclusive_device)
-        return Engine(backend, self._mesh, grace=2 * welcome.heartbeat_timeout, exclusive_device=device)
+        return ProcessGroupPool(backend, self._mesh, grace=2 * welcome.heartbeat_timeout, exclusive_device=device)
 
     def _rejoin(self, node: RealNode) -> None:
         """Replace a lost process without a warm-up, because the other ranks are already training."""
@@ -335,13 +342,13 @@ class Participant:
         node.on_first_message = lambda: self._channel.post(self.heartbeat())
         self._mesh.start_reading()
 
-    async def _get_ready(self, welcome: messages.Welcome, experiment: Experiment, node: RealNode) -> Rows | None:
-        """Send `Ready`, wait for `Start`, and start the clock; return the initial evaluation if this rank makes it."""
+    async def _get_ready(self, welcome: messages.Welcome, experiment: Experiment, node: RealNode) -> EvalRows | None:
+        """Send `ProcessReady`, wait for `Start`, and start the clock; return the initial evaluation if this rank makes it."""
         assert self._mesh is not None
         assert self._checkpoints is not None
         schedule = experiment.task.schedule
-        aside = RealNode(self._mesh, self._executor, multicast="unicast", schedule=schedule, phase=ASIDE)
-        self._evaluations = RankEvaluations(experiment, node, aside, self._parcels, self._executor)
+        side_node = RealNode(self._mesh, self._executor, multicast="unicast", schedule=schedule, phase=OUT_OF_BAND)
+        self._evaluations = RankEvaluations(experiment, node, side_node, self._parcels, self._executor)
         initial = None
         is_fresh = welcome.first_step == 1 and welcome.incarnation == 1
         if is_fresh and welcome.rank == experiment.counting_ranks[0] and schedule.evaluates_start:
@@ -349,17 +356,17 @@ class Participant:
         if self._evaluates_while_timed(experiment):
             await self._evaluations.warm_up()
 
-        ready = await self._in_thread(self._describe)
+        ready = await self._in_thread(self._ready_message)
         await self._channel.send(ready)
-        start = await self._checkpoints.receive(self._inbox, node.log, welcome.max_frame * welcome.num_ranks)
+        start = await self._checkpoints.receive_state(self._inbox, node.log, welcome.max_frame * welcome.num_ranks)
 
         self._evaluations.copy_personal(self._mesh, self._checkpoints.personal)
-        if isinstance(self._ends, AsyncStop | ServerBarrier):
-            self._ends.begin(start.time, start.since_best or [])
+        if isinstance(self._stop_decider, AsyncStop | ServerBarrier):
+            self._stop_decider.begin(start.time, start.since_best or [])
         if start.is_mixed:
             replicas = experiment.strategy.replicas(experiment.world_size)
             if welcome.rank in replicas:
-                node.replica = Replica(node, aside, len(replicas), experiment.scenario.real.adopt_every)
+                node.replica_sync = ReplicaSync(node, side_node, len(replicas), experiment.scenario.real.adopt_every)
         self._stage = "training"
         node.after_step = self._views.leave_if_due
         if start.is_late:
@@ -377,34 +384,38 @@ class Participant:
     async def _finish(self, node: RealNode) -> None:
         """Tell the coordinator that the program has ended, and send the results when it collects them."""
         assert self._mesh is not None
-        await self._channel.send(messages.Finished(self._clock(), self._mesh.lost, node.num_engine_calls))
+        await self._channel.send(messages.ProgramFinished(self._clock(), self._mesh.lost, node.num_engine_calls))
         self._stage = "reporting"
-        collect = await self._expect(messages.Collect)
+        collect = await self._expect(messages.CollectResults)
         self.ticket = None  # the run is over
-        await self._report(is_first=collect.owner == node.rank)
+        await self._report(sends_models=collect.owner == node.rank)
         # A second request comes only if the owner of the models is lost before they have arrived.
-        await self._expect(messages.Collect)
+        await self._expect(messages.CollectResults)
         await reports.send_models(self._parcels, node)
 
-    def _choose_ends(self, experiment: Experiment, rank: int) -> StepEnds:
+    def _make_stop_decider(self, experiment: Experiment, rank: int) -> StopDecider:
         schedule = experiment.task.schedule
         counting_ranks = experiment.counting_ranks
         if experiment.strategy.is_lock_step:
             deadline = None if schedule.max_time is None else self._deadline
-            barrier = SyncBarrier(schedule, self._meet, deadline)
+            barrier = SyncBarrier(schedule, self._wait_at_barrier, deadline)
             if rank < experiment.world_size or not experiment.may_server_lead:
                 return barrier
             self._deferred = self._deferred_evaluations(experiment)
             return ServerBarrier(schedule, barrier, self._deferred, self._channel.send)
         if rank == counting_ranks[0]:
             self._deferred = self._deferred_evaluations(experiment)
-        meet = self._meet if len(counting_ranks) > 1 else None
+        meet = self._wait_at_barrier if len(counting_ranks) > 1 else None
         return AsyncStop(schedule, self._deferred, meet)
 
     def _evaluates_while_timed(self, experiment: Experiment) -> bool:
         """Whether this rank's clock would count the compilation of its first evaluation."""
         if experiment.strategy.is_lock_step:
-            return experiment.may_server_lead and self._latest is not None and self._latest.log.has_skipped_workers
+            return (
+                experiment.may_server_lead
+                and self._active_node is not None
+                and self._active_node.log.has_skipped_workers
+            )
         task = experiment.task
         return self._deferred is not None and task.schedule.has_target and not task.measures.needs_replicas
 
@@ -414,7 +425,7 @@ class Participant:
         return DeferredEvaluations(self._evaluate, self._send_evaluation, is_urgent=is_urgent)
 
     def _node_type(self) -> Callable[..., RealNode]:
-        return RealNode if self._engine is None else partial(EngineNode, self._engine)
+        return RealNode if self._group_pool is None else partial(EngineNode, self._group_pool)
 
     def _training_node(self, experiment: Experiment) -> RealNode:
         assert self._mesh is not None
@@ -422,7 +433,7 @@ class Participant:
         emulate = experiment.scenario.real.emulate
         if emulate != "none":
             make = partial(_EMULATING_NODES[emulate], self._channel, experiment)
-        consult: Consult | None = None
+        consult: ConsultCoordinator | None = None
         if experiment.strategy.recovery.elasticity is not None:
             consult = self._views.consult
         return make(
@@ -431,7 +442,7 @@ class Participant:
             multicast=experiment.topology.multicast,
             schedule=experiment.task.schedule,
             num_servers=experiment.strategy.num_servers,
-            ends=self._ends,
+            ends=self._stop_decider,
             clock=self._clock,
             start_log=experiment.start_log,
             phase=TRAINING,
@@ -445,24 +456,26 @@ class Participant:
         assert self._mesh is not None
         schedule = dataclasses.replace(experiment.task.schedule, last_step=1)
         is_alone = self._incarnation > 1  # the others are training, and must not wait for its compilations
-        ends = None
+        barrier = None
         if experiment.strategy.is_lock_step and not is_alone:
-            ends = SyncBarrier(schedule, self._meet)
+            barrier = SyncBarrier(schedule, self._wait_at_barrier)
         rank = self._mesh.rank
         elasticity = experiment.strategy.recovery.elasticity
         if elasticity is None:
             consult = None
-        elif is_alone or rank not in elasticity.groups.whole(self._present):
+        elif is_alone or rank not in elasticity.groups.in_complete_groups(self._warm_up_ranks):
             consult = warm_up_coordinator(rank, [rank], asyncio.Event())
         else:
-            consult = warm_up_coordinator(rank, sorted(elasticity.groups.whole(self._present)), self._has_lost)
+            consult = warm_up_coordinator(
+                rank, sorted(elasticity.groups.in_complete_groups(self._warm_up_ranks)), self._peer_lost
+            )
         return self._node_type()(
             self._mesh,
             self._executor,
             multicast=experiment.topology.multicast,
             schedule=schedule,
             num_servers=experiment.strategy.num_servers,
-            ends=ends,
+            ends=barrier,
             clock=_started_clock(),
             start_log=experiment.start_log,
             phase=WARM_UP,
@@ -481,11 +494,11 @@ class Participant:
         node.models = ()  # heartbeats describe this node until training begins
         gc.collect()  # a program's objects may refer to each other, and hold several models
         if experiment.task.first_step > 1:  # the saved state needs room beside the initial one
-            BLOCKS.release_free()
+            BUFFER_POOL.release_free()
 
     async def _run_program(self, node: RealNode, recording: RecordingNode | None = None) -> None:
         assert self._experiment is not None
-        self._latest = node
+        self._active_node = node
         self._is_running = True
         program = self._experiment.strategy.program(node.rank, node.world_size)
         try:
@@ -496,30 +509,30 @@ class Participant:
         finally:
             self._is_running = False
 
-    async def _meet(self, step: int, is_reached: bool = False) -> bool:  # noqa: FBT001 - see `barriers`
+    async def _wait_at_barrier(self, step: int, is_reached: bool = False) -> bool:  # noqa: FBT001 - see `barriers`
         """Wait at the step barrier for all counting ranks; evaluate if the coordinator asks."""
         self._clock.hold()
-        await self._channel.send(messages.Barrier(step, self._clock(), is_reached))
+        await self._channel.send(messages.BarrierReached(step, self._clock(), is_reached))
         message = await self._inbox.get()
-        while isinstance(message, messages.Evaluate):
+        while isinstance(message, messages.EvalRequest):
             assert self._node is not None
             rows = await self._evaluate(step, self._node.models)
             await self._send_evaluation(step, None, rows)
             message = await self._inbox.get()
-        if not isinstance(message, messages.Resume) or message.step != step:
-            raise ProtocolError(f"expected Resume({step}) of the coordinator; got {message}")
+        if not isinstance(message, messages.ResumeAfterBarrier) or message.step != step:
+            raise ProtocolError(f"expected ResumeAfterBarrier({step}) of the coordinator; got {message}")
         self._clock.release(message.pause)
         return message.go_on
 
-    async def _evaluate(self, step: int, models: Sequence[Params]) -> Rows:
+    async def _evaluate(self, step: int, models: Sequence[Params]) -> EvalRows:
         assert self._evaluations is not None
         return await self._evaluations.evaluate(step, models)
 
-    async def _send_evaluation(self, step: int, time: float | None, rows: Rows) -> None:
+    async def _send_evaluation(self, step: int, time: float | None, rows: EvalRows) -> None:
         if self._checkpoints is not None:
             noted_time = self._clock() if time is None else time
-            self._checkpoints.note_evaluation(step, noted_time, rows)
-        await self._channel.send(messages.Evaluated(step, rows, time))
+            self._checkpoints.record_evaluation(step, noted_time, rows)
+        await self._channel.send(messages.EvalResult(step, rows, time))
 
     async def _evaluate_deferred(self, timeout: float | None = None) -> None:
         """Run the deferred evaluations."""
@@ -534,7 +547,7 @@ class Participant:
         """Return a heartbeat with this rank's progress."""
         if self._node is not None:
             send_rows(self._node.log, self._channel.post, num_left=MAX_ROWS)
-        message = heartbeat(self._latest, is_running=self._is_running)
+        message = heartbeat(self._active_node, is_running=self._is_running)
         message.has_notice = self._views.has_notice
         return message
 
@@ -546,21 +559,23 @@ class Participant:
             traceback.print_exception(error)
         if not isinstance(error, PeerLost | ProtocolError | ConnectionEnded):  # no outage explains it
             self.ticket = None
-        await self._channel.send(reports.failure(where, error, self._mesh))
+        await self._channel.send(reports.failure_message(where, error, self._mesh))
 
-    async def _report_partial(self, abort: messages.Abort) -> None:
+    async def _report_partial(self, abort: messages.AbortRun) -> None:
         if self._checkpoints is not None:
-            await self._checkpoints.hand_over(is_deserted=abort.is_deserted)
-        await self._report(is_first=abort.is_heir, timeout=DEFERRED_TIMEOUT)
+            await self._checkpoints.send_last_steps(is_deserted=abort.is_deserted)
+        await self._report(sends_models=abort.is_heir, timeout=DEFERRED_TIMEOUT)
 
-    async def _report(self, *, is_first: bool, timeout: float | None = None) -> None:
+    async def _report(self, *, sends_models: bool, timeout: float | None = None) -> None:
         """Send this rank's results, including the deferred evaluations that finish within the timeout [s]."""
         if self._node is not None and self._mesh is not None:
             evaluate = partial(self._evaluate_deferred, timeout)
-            await reports.send(self._channel, self._mesh, self._node, evaluate, self._parcels if is_first else None)
+            await reports.send_results(
+                self._channel, self._mesh, self._node, evaluate, self._parcels if sends_models else None
+            )
 
 
-def _started_clock() -> Clock:
-    clock = Clock()
+def _started_clock() -> TrainingClock:
+    clock = TrainingClock()
     clock.start()
     return clock

@@ -17,21 +17,21 @@ from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
 from psgdsim.base.system import budget, event_loop, lifetime
-from psgdsim.base.xla.blocks import BLOCKS, compute_in_calling_thread
+from psgdsim.base.xla.blocks import BUFFER_POOL, compute_in_calling_thread
 from psgdsim.base.xla.heap import LARGE_MODEL_NBYTES, keep_freed_memory
-from psgdsim.models.host import Host
+from psgdsim.models.host import HostExecutor
 from psgdsim.real import fingerprint
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.channel import ControlChannel
 from psgdsim.real.control.peering import listen_near, listen_within
 from psgdsim.real.launchers import devices, launch
 from psgdsim.real.launchers.cores import RankCores
 from psgdsim.real.net.connection import Connection
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, NotThere, connect, stays_here, wait_for
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import NotThere, TcpListener, connect, connect_with_retry, is_same_machine
 from psgdsim.real.worker import console
 from psgdsim.real.worker.compile_turns import compiling_in_turns
-from psgdsim.real.worker.lifecycle import Build, Participant
+from psgdsim.real.worker.lifecycle import BuildExperiment, RankSession
 from psgdsim.real.worker.reconnect import CoordinatorLost, NotReconnected, reconnect
 from psgdsim.scenario.experiment import Experiment
 
@@ -64,17 +64,17 @@ def build_experiment(welcome: messages.Welcome) -> Experiment:
     return build(resolved, is_timed=False, steps_per_epoch=welcome.steps_per_epoch)
 
 
-async def take_part(
+async def join_run(
     host: str,
     port: int,
     *,
     token: str = "",
-    build: Build = build_experiment,
+    build: BuildExperiment = build_experiment,
     timeout: float = CONNECT_TIMEOUT,
     is_started_by_hand: bool = True,
     is_alone: bool = False,
 ) -> int:
-    """Join a run as one rank, until it ends (see `Participant.run`); join it again after a restart or an outage.
+    """Join a run as one rank, until it ends (see `RankSession.run`); join it again after a restart or an outage.
 
     Args:
         host: the coordinator's host.
@@ -87,14 +87,14 @@ async def take_part(
     """
     secret = token.encode()
     level = logging.WARNING if is_started_by_hand else logging.DEBUG
-    claim = Claim(Role.WORKER)
+    claim = IdentityClaim(ConnectionRole.WORKER)
     ticket: messages.Ticket | None = None
     while True:
         if ticket is None:
-            connection = await wait_for(host, port, secret, claim, timeout=timeout, level=level)
+            connection = await connect_with_retry(host, port, secret, claim, timeout=timeout, level=level)
         else:
             connection = await reconnect(partial(connect, host, port, secret, claim), ticket.timeout)
-        result = await _join(connection, port, secret, build, ticket, is_alone=is_alone)
+        result = await _run_session(connection, port, secret, build, ticket, is_alone=is_alone)
         if isinstance(result, int):
             return result
         ticket = result
@@ -103,8 +103,14 @@ async def take_part(
         gc.collect()  # the last attempt's objects refer to each other, and hold its models
 
 
-async def _join(
-    connection: Connection, port: int, secret: bytes, build: Build, ticket: messages.Ticket | None, *, is_alone: bool
+async def _run_session(
+    connection: Connection,
+    port: int,
+    secret: bytes,
+    build: BuildExperiment,
+    ticket: messages.Ticket | None,
+    *,
+    is_alone: bool,
 ) -> int | messages.Ticket | None:
     """Take part in a run for as long as one connection lasts.
 
@@ -112,33 +118,33 @@ async def _join(
         The exit code; or the ticket with which to reconnect; or None if the run restarts with this process.
     """
     preferred = 0 if is_alone else port  # within one machine, any free port will do
-    taken = port if stays_here(connection) else None
+    taken = port if is_same_machine(connection) else None
     listener = _listen(connection.local_host, preferred, taken)
-    channel = Channel(connection, HEARTBEAT_TIMEOUT)
+    channel = ControlChannel(connection, HEARTBEAT_TIMEOUT)
     start_up = contextlib.ExitStack()
     attempt = contextlib.ExitStack()
     built = list[Experiment]()
 
     def build_in_turns(welcome: messages.Welcome) -> Experiment:
-        attempt.enter_context(budget.within(RankCores(welcome.rank, welcome.neighbours).share))
+        attempt.enter_context(budget.restrict_to_share(RankCores(welcome.rank, welcome.neighbours).share))
         start_up.enter_context(compiling_in_turns())
         built.append(build(welcome))
         keep_freed_memory(keeps_large=sum(built[-1].task.backward.leaf_nbytes) < LARGE_MODEL_NBYTES)
         return built[-1]
 
-    def describe() -> messages.Ready:
+    def describe() -> messages.ProcessReady:
         with start_up:  # once the clock runs, no rank waits for another one's compiler
             model = built.pop().task.model
-            ready = _describe(model.host, is_alone=is_alone)
-            return messages.Ready(ready.arithmetic, ready.device, tuple(devices.split_warnings(model)))
+            ready = _describe_device(model.host, is_alone=is_alone)
+            return messages.ProcessReady(ready.arithmetic, ready.device, tuple(devices.mixed_device_warnings(model)))
 
-    participant = Participant(channel, listener, secret, build_in_turns, describe)
+    participant = RankSession(channel, listener, secret, build_in_turns, describe)
     channel.heartbeat = participant.heartbeat
     participant.ticket = ticket
     try:
         channel.post(_hello(listener.port, ticket))
         code = await participant.run()
-        return None if participant.is_invited else code
+        return None if participant.should_rejoin else code
     except CoordinatorLost as error:
         if participant.ticket is None:
             raise
@@ -157,13 +163,13 @@ def _hello(port: int, ticket: messages.Ticket | None) -> messages.Hello:
         pid=os.getpid(),
         port=port,
         machine=socket.gethostname(),
-        rank=launch.asked_rank(),
+        rank=launch.requested_rank(),
         has_launcher=launch.LAUNCHER_VARIABLE in os.environ,
         ticket=ticket,
     )
 
 
-def _listen(host: str, port: int, taken: int | None) -> Listener:
+def _listen(host: str, port: int, taken: int | None) -> TcpListener:
     """Listen on a port that a firewall is likely to allow: in the given range, or near the coordinator's port."""
     first, _, last = os.environ.get(launch.PORTS_VARIABLE, "").partition("..")
     if first.isdecimal() and last.isdecimal():
@@ -171,16 +177,16 @@ def _listen(host: str, port: int, taken: int | None) -> Listener:
     return listen_near(host, port, taken, level=logging.WARNING)
 
 
-def _describe(host: Host | None, *, is_alone: bool) -> messages.Ready:
+def _describe_device(host: HostExecutor | None, *, is_alone: bool) -> messages.ProcessReady:
     """Return this rank's device and how it rounds; ranks on the CPU of one machine round alike."""
     backend = fingerprint.backend()
     if host is not None and host.device != "cpu":  # PyTorch has the accelerator, so jax need not
-        return messages.Ready(f"{fingerprint.fingerprint()} {host.device}", host.device)
+        return messages.ProcessReady(f"{fingerprint.fingerprint()} {host.device}", host.device)
     if host is None:
         devices.check(backend)
     if is_alone and backend == "cpu":
-        return messages.Ready(backend, fingerprint.device())
-    return messages.Ready(fingerprint.fingerprint(), fingerprint.device())
+        return messages.ProcessReady(backend, fingerprint.device())
+    return messages.ProcessReady(fingerprint.fingerprint(), fingerprint.device())
 
 
 def _exit_code(error: PsgdsimError, *, is_child: bool) -> int:
@@ -192,7 +198,7 @@ def _exit_code(error: PsgdsimError, *, is_child: bool) -> int:
     return error.exit_code
 
 
-async def _work(joining: Coroutine[Any, Any, int], *, is_child: bool = False) -> int:
+async def _run_to_exit_code(joining: Coroutine[Any, Any, int], *, is_child: bool = False) -> int:
     """Join the run, and return the process's exit code."""
     code = INTERRUPTED
     try:
@@ -206,9 +212,9 @@ async def _work(joining: Coroutine[Any, Any, int], *, is_child: bool = False) ->
         code = _exit_code(error, is_child=is_child)
     finally:
         # Threads cannot be cancelled and Python joins them at exit, so force the exit if one never finishes.
-        leaving = threading.Timer(STOP_TIMEOUT, os._exit, [code])
-        leaving.daemon = True
-        leaving.start()
+        exit_timer = threading.Timer(STOP_TIMEOUT, os._exit, [code])
+        exit_timer.daemon = True
+        exit_timer.start()
     return code
 
 
@@ -216,7 +222,7 @@ def main(
     host: str,
     port: int,
     *,
-    build: Build = build_experiment,
+    build: BuildExperiment = build_experiment,
     timeout: float = CONNECT_TIMEOUT,
     is_started_by_hand: bool = False,
 ) -> int:
@@ -227,20 +233,20 @@ def main(
         port: the coordinator's port.
         build: makes the experiment from the coordinator's welcome.
         timeout: how long to wait for a coordinator that does not listen yet [s].
-        is_started_by_hand: see `take_part`; also true of any process that was not assigned a rank.
+        is_started_by_hand: see `join_run`; also true of any process that was not assigned a rank.
 
     Returns:
         The process's exit code.
     """
     is_child = lifetime.end_with_parent()
     keep_freed_memory(keeps_large=False)
-    BLOCKS.is_on = True
+    BUFFER_POOL.is_enabled = True
     token = os.environ.get(launch.TOKEN_VARIABLE, "")
     is_launched = not is_started_by_hand and (is_child or launch.RANK_VARIABLE in os.environ)
     # A coordinator that has started this process listens already. Under mpirun or srun, it may still be reading data.
     if is_child and is_launched and launch.LAUNCHER_VARIABLE not in os.environ:
         timeout = min(timeout, CHILD_CONNECT_TIMEOUT)
-    joining = take_part(
+    joining = join_run(
         host,
         port,
         token=token,
@@ -251,7 +257,7 @@ def main(
     )
     level = logging.WARNING if is_launched else logging.INFO
     try:
-        with console.printing(level):
-            return event_loop.run(_work(joining, is_child=is_child))
+        with console.printing_logs(level):
+            return event_loop.run(_run_to_exit_code(joining, is_child=is_child))
     except KeyboardInterrupt:
         return INTERRUPTED

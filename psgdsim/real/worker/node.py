@@ -12,26 +12,26 @@ from typing import Any, Literal
 from psgdsim.base import trees
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.base.lazy import jax
-from psgdsim.base.types import Array, Params, Payload, Personal, PyTree
-from psgdsim.base.xla.blocks import BLOCKS
+from psgdsim.base.types import Array, Params, Payload, PersonalParams, PyTree
+from psgdsim.base.xla.blocks import BUFFER_POOL
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
-from psgdsim.core.mailbox import Loss, Mailbox, Waiter
-from psgdsim.core.network_model import staggered
+from psgdsim.core.mailbox import Mailbox, PeerLoss, PendingReceive
+from psgdsim.core.network_model import staggered_receivers
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
 from psgdsim.core.stop_rules import Schedule
-from psgdsim.core.trace import Moment, RankLog
-from psgdsim.core.views.protocol import Request, View, is_older
+from psgdsim.core.trace import RankLog, RankLogSnapshot
+from psgdsim.core.views.protocol import MembershipRequest, View, is_from_older_view
 from psgdsim.real import fingerprint, in_place
 from psgdsim.real.net.connection import ConnectionEnded
-from psgdsim.real.net.frames import Frame, Sending, pack
-from psgdsim.real.net.mesh import TRAINING, WARM_UP, Mesh
-from psgdsim.real.net.tasks import Jobs, gather
-from psgdsim.real.worker.barriers import StepEnds
+from psgdsim.real.net.frames import InFlightFrame, PackedFrame, pack
+from psgdsim.real.net.mesh import TRAINING, WARM_UP, PeerMesh
+from psgdsim.real.net.tasks import JobGroup, gather
+from psgdsim.real.worker.barriers import StopDecider
 from psgdsim.real.worker.checkpoints import CheckpointSender
 from psgdsim.real.worker.personal import PersonalCopies
-from psgdsim.real.worker.resync import Replica
-from psgdsim.real.worker.views import Consult, Decision
+from psgdsim.real.worker.resync import ReplicaSync
+from psgdsim.real.worker.views import ConsultCoordinator, MembershipAnswer
 from psgdsim.topologies.base import Multicast
 
 
@@ -59,11 +59,11 @@ class RealNode(Node):
         models: the models of the last checkpoint.
         is_between_views: whether it has asked for a new view, and has none yet.
         local: the argument of `keep_local`.
-        copies: on a server whose workers have local parameters, its copies of them.
+        personal_copies: on a server whose workers have local parameters, its copies of them.
         personal: the copies that belong to `models`; empty if they were not collected for that step.
         step_time: when the last step ended [s].
         jobs: the coroutines that the program spawned.
-        replica: resynchronizes its models with those of rank 0 when machines round differently.
+        replica_sync: resynchronizes its models with those of rank 0 when machines round differently.
         phase: the argument `phase`.
         incarnation: the argument `incarnation`.
         messages_sent: the number of messages sent so far, one per receiver.
@@ -78,19 +78,19 @@ class RealNode(Node):
 
     def __init__(
         self,
-        mesh: Mesh,
+        mesh: PeerMesh,
         executor: Executor,
         *,
         multicast: Multicast,
         schedule: Schedule,
         num_servers: int = 0,
-        ends: StepEnds | None = None,
+        ends: StopDecider | None = None,
         clock: Callable[[], float] = lambda: 0.0,
         start_log: Callable[[int, Callable[[], float]], RankLog] = RankLog,
         phase: int = TRAINING,
         checkpoints: CheckpointSender | None = None,
         incarnation: int = 1,
-        consult: Consult | None = None,
+        consult: ConsultCoordinator | None = None,
     ) -> None:
         self.rank = mesh.rank
         self.num_servers = num_servers
@@ -99,26 +99,26 @@ class RealNode(Node):
         self.mailbox = Mailbox()
         self.models: Sequence[Params] = ()
         self.local: Mapping[str, Array] = {}
-        self.copies: PersonalCopies | None = None
-        self.personal: Personal = {}
+        self.personal_copies: PersonalCopies | None = None
+        self.personal: PersonalParams = {}
         self.step_time = 0.0
-        self.jobs = Jobs()
-        self.replica: Replica | None = None
+        self.jobs = JobGroup()
+        self.replica_sync: ReplicaSync | None = None
         self._mesh = mesh
         self._executor = executor
         self._multicast = multicast
         self._schedule = schedule
-        self._ends = ends
+        self._stop_decider = ends
         self._clock = clock
         self.phase = phase
         self._checkpoints = checkpoints
-        self._is_meeting = False
+        self._is_at_barrier = False
         self.incarnation = incarnation
         self.messages_sent = 0
         self.messages_received = 0
         self.num_engine_calls = 0
         self.modelled_nbytes = 0
-        self.on_message: Callable[[Message, wire.Header], None] = lambda _message, _header: None
+        self.on_message: Callable[[Message, wire.FrameHeader], None] = lambda _message, _header: None
         self.on_first_message: Callable[[], None] = lambda: None
         self.on_row: Callable[[], None] = lambda: None
         self.after_step: Callable[[View, int], Awaitable[None]] | None = None
@@ -128,7 +128,7 @@ class RealNode(Node):
         self._view = View(0, tuple(range(self.world_size)))
         self._keeps_states = schedule.is_saved or consult is not None
         self._arrivals: dict[int, float] = {}  # when each incoming frame began [s], by the id of its header
-        self._waiting: dict[Waiter, asyncio.Future[Message]] = {}
+        self._waiting: dict[PendingReceive, asyncio.Future[Message]] = {}
         mesh.attach(phase, self)
 
     @property
@@ -143,10 +143,10 @@ class RealNode(Node):
 
     @property
     def state(self) -> Literal["busy", "waiting", "meeting"]:
-        """Whether it is busy, blocked on a message (`waiting`) or blocked at a barrier (`meeting`)."""
+        """Whether it is busy, blocked on a message (`waiting`) or blocked at a barrier (`at_barrier`)."""
         if self._num_busy or not self.log.is_only_waiting:
             return "busy"
-        return "meeting" if self._is_meeting else "waiting"
+        return "meeting" if self._is_at_barrier else "waiting"
 
     @property
     def waits(self) -> list[str]:
@@ -159,23 +159,23 @@ class RealNode(Node):
 
     async def compute(self, kernel: Kernel, *arguments: PyTree) -> PyTree:
         """Run a kernel in the compute thread, one at a time; a concurrent one in another."""
-        if self.replica is not None:
-            arguments = self.replica.adopted(arguments)
+        if self.replica_sync is not None:
+            arguments = self.replica_sync.substitute(arguments)
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         loop = asyncio.get_running_loop()
         with self.log.during(activity):
             start = self._clock()
             result = NotImplemented
             if kernel.on_host is not None and fingerprint.is_on_host():
-                result = in_place.on_host(kernel, arguments)  # faster than handing it to a thread
+                result = in_place.run_on_host(kernel, arguments)  # faster than handing it to a thread
             if result is NotImplemented:
                 executor = None if kernel.is_concurrent else self._executor
-                start, result = await loop.run_in_executor(executor, self._call, kernel, arguments)
+                start, result = await loop.run_in_executor(executor, self._run_kernel, kernel, arguments)
         self.log.count_samples(kernel, arguments)
         self.log.add_event(activity, kernel.name, start)
         return result
 
-    def _call(self, kernel: Kernel, arguments: tuple[PyTree, ...]) -> tuple[float, PyTree]:
+    def _run_kernel(self, kernel: Kernel, arguments: tuple[PyTree, ...]) -> tuple[float, PyTree]:
         """Run a kernel in this thread; return its start time [s], after the wait for the thread, and its result."""
         start = self._clock()
         function = kernel.function
@@ -195,14 +195,14 @@ class RealNode(Node):
     async def read(self, value: PyTree) -> PyTree:
         """Return the numbers behind a value."""
         with self.busy():
-            return await asyncio.get_running_loop().run_in_executor(self._executor, trees.numbers, value)
+            return await asyncio.get_running_loop().run_in_executor(self._executor, trees.to_host, value)
 
     # --- messages -------------------------------------------------------------------------------------------
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send one frame to one rank."""
         self._check_peer(dst)
-        await self._finish(self._begin(dst, self._pack(payload, tag)))
+        await self._finish_send(self._start_send(dst, self._pack(payload, tag)))
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send one frame per rank, or one to the relay, as the topology says."""
@@ -215,27 +215,27 @@ class RealNode(Node):
         if self._multicast == "unicast":
             frame = self._pack(payload, tag)
             # All frames are queued before the first await, so no later message can overtake them.
-            sendings = [self._begin(dst, frame) for dst in self._in_order(dsts)]
-            await self.gather(*(self._finish(sending) for sending in sendings))
+            sendings = [self._start_send(dst, frame) for dst in self._copy_order(dsts)]
+            await self.gather(*(self._finish_send(sending) for sending in sendings))
         elif self._mesh.has_relay:
-            frame = self._pack(payload, tag, self._mesh.group(dsts))
-            sending = self._begin(dsts[0], frame, copies=len(dsts))
+            frame = self._pack(payload, tag, self._mesh.group_number(dsts))
+            sending = self._start_send(dsts[0], frame, copies=len(dsts))
             self.log.remote_nbytes += frame.nbytes * self._mesh.num_remote_copies(dsts)
-            await self._finish(sending)
+            await self._finish_send(sending)
         else:
-            present = [dst for dst in self._in_order(dsts) if dst not in self._mesh.lost]
-            await self._copy_to(present, self._pack(payload, tag))
+            present = [dst for dst in self._copy_order(dsts) if dst not in self._mesh.lost]
+            await self._send_copies(present, self._pack(payload, tag))
 
-    def _in_order(self, dsts: Sequence[int]) -> Sequence[int]:
+    def _copy_order(self, dsts: Sequence[int]) -> Sequence[int]:
         """Return the receivers of a multicast in the order in which this rank sends their copies."""
-        return staggered(self.rank, dsts)
+        return staggered_receivers(self.rank, dsts)
 
-    async def _copy_to(self, dsts: Sequence[int], frame: Frame) -> None:
+    async def _send_copies(self, dsts: Sequence[int], frame: PackedFrame) -> None:
         """Do the work of a relay: the frame counts as sent once, and a lost receiver is no error."""
 
-        async def finish(sending: Sending) -> None:
+        async def finish(sending: InFlightFrame) -> None:
             with suppress(PeerLost):
-                await self._finish(sending)
+                await self._finish_send(sending)
 
         if not dsts:
             return
@@ -243,17 +243,17 @@ class RealNode(Node):
         self.log.count_sent(frame.nbytes, frame.payload_nbytes, copies=len(dsts))
         self.log.remote_nbytes += frame.nbytes * sum(map(self._mesh.is_remote, dsts))
         self.messages_sent += len(dsts)
-        sendings = [Sending(write, frame, dst, 0, self._clock()) for write, dst in zip(writes, dsts, strict=True)]
+        sendings = [InFlightFrame(write, frame, dst, 0, self._clock()) for write, dst in zip(writes, dsts, strict=True)]
         await self.gather(*map(finish, sendings))
 
-    def _pack(self, payload: Payload, tag: str, group: int = 0) -> Frame:
+    def _pack(self, payload: Payload, tag: str, group: int = 0) -> PackedFrame:
         frame = pack(payload, tag, src=self.rank, group=group, phase=self.phase)
         if frame.nbytes > self._mesh.max_frame:
             limit = f"expected at most {self._mesh.max_frame}, or a larger real.max_message"
             raise ProgramError(f"rank {self.rank}: the message {tag!r} has {frame.nbytes} bytes; {limit}")
         return frame
 
-    def _begin(self, dst: int, frame: Frame, *, copies: int = 0) -> Sending:
+    def _start_send(self, dst: int, frame: PackedFrame, *, copies: int = 0) -> InFlightFrame:
         """Reserve a frame's position in the queue to `dst` (with copies: the relay), even while it is being packed."""
         try:
             if copies:
@@ -266,9 +266,9 @@ class RealNode(Node):
             raise PeerLost(self.rank, dst, str(error)) from None
         self.log.count_sent(frame.nbytes, frame.payload_nbytes, copies=copies)
         self.messages_sent += max(1, copies)
-        return Sending(write, frame, dst, copies, self._clock())
+        return InFlightFrame(write, frame, dst, copies, self._clock())
 
-    async def _finish(self, sending: Sending) -> None:
+    async def _finish_send(self, sending: InFlightFrame) -> None:
         write, frame, dst, copies, start = sending
         with self.log.during("transfer"):
             try:
@@ -303,13 +303,13 @@ class RealNode(Node):
             return message
         self._check_alive(src)
         if timeout is None:
-            return await self._wait(src, tag, None)
+            return await self._wait_for_message(src, tag, None)
         with self.busy():  # the timeout will end the wait, so it cannot be part of a deadlock
-            return await self._wait(src, tag, timeout)
+            return await self._wait_for_message(src, tag, timeout)
 
-    async def _wait(self, src: int | None, tag: str, timeout: float | None) -> Message:
+    async def _wait_for_message(self, src: int | None, tag: str, timeout: float | None) -> Message:
         future: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
-        waiter = Waiter(src, tag, future.set_result)
+        waiter = PendingReceive(src, tag, future.set_result)
         self.mailbox.wait(waiter)
         self._waiting[waiter] = future
         try:
@@ -317,7 +317,7 @@ class RealNode(Node):
                 done, _ = await asyncio.wait({future}, timeout=timeout)
         except asyncio.CancelledError:
             if future.done():  # a message arrived during cancellation: leave it for another receive
-                self._pass_on(future, src)
+                self._requeue(future, src)
             raise
         finally:
             self.mailbox.cancel(waiter)
@@ -327,13 +327,13 @@ class RealNode(Node):
             raise RecvTimeout(self.rank, sender, tag, timeout or 0.0)
         return future.result()
 
-    def _pass_on(self, future: asyncio.Future[Message], src: int | None) -> None:
+    def _requeue(self, future: asyncio.Future[Message], src: int | None) -> None:
         """Hand on the message or error that woke a cancelled receive."""
         error = future.exception()
         if error is None:
             self.mailbox.put_back(future.result())
         elif src is ANY and isinstance(error, PeerLost):
-            self._fail(self.mailbox.tell(Loss(error.peer, error.cause)), error)
+            self._fail_waiters(self.mailbox.deliver_loss(PeerLoss(error.peer, error.cause)), error)
 
     def _check_alive(self, src: int | None) -> None:
         """Raise `PeerLost` if no message can come: the sender is lost or, for `ANY`, all other ranks are."""
@@ -344,9 +344,9 @@ class RealNode(Node):
         if src is not ANY and src in lost:
             raise PeerLost(self.rank, src, lost[src])
 
-    # --- callbacks of the mesh (see `mesh.Receiver`) --------------------------------------------------------
+    # --- callbacks of the mesh (see `mesh.FrameReceiver`) --------------------------------------------------------
 
-    def begin(self, header: wire.Header) -> None:
+    def begin(self, header: wire.FrameHeader) -> None:
         """Note that a frame's body is arriving."""
         self.log.enter("transfer")
         self._arrivals[id(header)] = self._clock()
@@ -355,7 +355,7 @@ class RealNode(Node):
         """Note that a frame's body has arrived, or that it never will."""
         self.log.leave("transfer")
 
-    def deliver(self, header: wire.Header, payload: Payload) -> None:
+    def deliver(self, header: wire.FrameHeader, payload: Payload) -> None:
         """Put the message of a complete frame into the mailbox."""
         start = self._arrivals.pop(id(header))
         self.messages_received += 1
@@ -364,15 +364,15 @@ class RealNode(Node):
         self.log.add_event("receive", header.tag, start, peer=header.src, nbytes=header.nbytes)
         message = Message(header.src, header.tag, payload)
         self.on_message(message, header)
-        if self.copies is not None:
-            self.copies.heard.add(header.src)
+        if self.personal_copies is not None:
+            self.personal_copies.recent_senders.add(header.src)
         self.mailbox.put(message)
 
     def lose(self, peer: int, cause: str) -> None:
         """Fail the receives that wait for a peer that is gone."""
-        self._fail(self.mailbox.lose(Loss(peer, cause)), PeerLost(self.rank, peer, cause))
+        self._fail_waiters(self.mailbox.record_loss(PeerLoss(peer, cause)), PeerLost(self.rank, peer, cause))
 
-    def _fail(self, waiters: Sequence[Waiter], error: PeerLost) -> None:
+    def _fail_waiters(self, waiters: Sequence[PendingReceive], error: PeerLost) -> None:
         for waiter in waiters:
             self._waiting[waiter].set_exception(error)
 
@@ -397,30 +397,30 @@ class RealNode(Node):
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         """End a step, and return whether to continue; the decision may be the coordinator's."""
-        if self.replica is None:
+        if self.replica_sync is None:
             self.models = models
         else:
-            self.models = await self.replica.after_step(step, models)
+            self.models = await self.replica_sync.after_step(step, models)
         self.end_step(step)
-        goes_on = await self._decide(step)
-        if self.replica is not None:
-            if not goes_on:
-                self.models = await self.replica.after_last(step, models)
-            state = self.replica.adopted(state)
-        if self.copies is not None and (self._schedule.is_saved or not goes_on):
+        continues = await self._should_continue(step)
+        if self.replica_sync is not None:
+            if not continues:
+                self.models = await self.replica_sync.after_last(step, models)
+            state = self.replica_sync.substitute(state)
+        if self.personal_copies is not None and (self._schedule.is_saved or not continues):
             with self.busy():
-                self.personal = await self.copies.collect()
+                self.personal = await self.personal_copies.collect()
         if self._checkpoints is not None:
-            await self._checkpoints.keep(self.log, step, state, self.personal, is_end=not goes_on)
-        if goes_on and self.after_step is not None:
+            await self._checkpoints.after_step(self.log, step, state, self.personal, is_end=not continues)
+        if continues and self.after_step is not None:
             await self.after_step(self._view, step)
-        return goes_on
+        return continues
 
-    async def _decide(self, step: int) -> bool:
+    async def _should_continue(self, step: int) -> bool:
         """Return whether the run continues after a step."""
-        if self._ends is None:
+        if self._stop_decider is None:
             return step < self._schedule.last_step
-        return await self._ends.decide(self, step)
+        return await self._stop_decider.should_continue(self, step)
 
     def keep_local(self, local: Mapping[str, Array]) -> None:
         """Declare this worker's local parameters; its server asks for them when it needs them."""
@@ -436,36 +436,36 @@ class RealNode(Node):
         """Return this rank's saved state when resuming, and otherwise the given initial state."""
         if self._checkpoints is None:
             return state
-        return self._checkpoints.restored(state)
+        return self._checkpoints.restored_state(state)
 
     async def is_last(self, step: int) -> bool:
         """Return whether the time limit ends the run at this step; the decision may be the coordinator's."""
         if self.phase == WARM_UP:  # also compile the end of a round before the clock starts
             return True
-        if self._ends is None:
+        if self._stop_decider is None:
             return False
-        return await self._ends.is_last(self, step)
+        return await self._stop_decider.is_last(self, step)
 
-    async def consult(self, request: Request) -> Decision:
+    async def consult(self, request: MembershipRequest) -> MembershipAnswer:
         """Return the coordinator's answer."""
         if self._consult is None:
-            default: Decision = await super().consult(request)
+            default: MembershipAnswer = await super().consult(request)
             return default
         request = request._replace(lost=tuple(self._mesh.lost))
         self.is_between_views |= request.kind == "regroup"
         if request.is_watch:
             answer = await self._consult(request)
         else:
-            with self.meeting():
+            with self.at_barrier():
                 answer = await self._consult(request)
         if isinstance(answer, View):
             self._view = answer
             self.is_between_views = False
             self.log.step = answer.step + 1
-        self.mailbox.drop(partial(is_older, self._view.number))
+        self.mailbox.drop_stale(partial(is_from_older_view, self._view.number))
         return answer
 
-    def moment(self) -> Moment:
+    def moment(self) -> RankLogSnapshot:
         """Return the values that a step's row would have if the step ended now."""
         return self.log.moment()
 
@@ -477,23 +477,23 @@ class RealNode(Node):
         """Leave out the samples since the last step."""
         self.log.drop_samples()
 
-    def end_step(self, step: int, moment: Moment | None = None) -> None:
+    def end_step(self, step: int, moment: RankLogSnapshot | None = None) -> None:
         """Close the row of a step."""
         if self.incarnation > 1:
             self.log.record_incarnation(self.incarnation)
         self.step_time = self.log.close_step(step, moment)["time"]
         self.on_row()
-        BLOCKS.release_idle()
+        BUFFER_POOL.release_idle()
 
     @contextmanager
-    def meeting(self) -> Iterator[None]:
+    def at_barrier(self) -> Iterator[None]:
         """Mark the rank as waiting at a barrier for the duration of a block."""
-        self._is_meeting = True
+        self._is_at_barrier = True
         try:
             with self.log.during("wait"):
                 yield
         finally:
-            self._is_meeting = False
+            self._is_at_barrier = False
 
     @contextmanager
     def busy(self) -> Iterator[None]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import Any
 
-from psgdsim.base.types import Params, Personal
+from psgdsim.base.types import Params, PersonalParams
 from psgdsim.real.net.tasks import gather
 
 
@@ -20,27 +20,27 @@ class PersonalCopies:
         known: the copies in the checkpoint that the run resumes from.
 
     Attributes:
-        heard: the senders of the program's messages since the last `collect`.
+        recent_senders: the senders of the program's messages since the last `collect`.
     """
 
     def __init__(
         self,
         ask: Callable[[int], Coroutine[Any, Any, Sequence[Params]]],
         lost: Callable[[], Collection[int]],
-        known: Personal,
+        known: PersonalParams,
     ) -> None:
         self._lost = lost
-        self._ask = ask
-        self._known = known
-        self.heard: set[int] = set()
+        self._request = ask
+        self._by_rank = known
+        self.recent_senders: set[int] = set()
 
-    async def collect(self) -> Personal:
+    async def collect(self) -> PersonalParams:
         """Return the latest local parameters of all clients that have any."""
-        ranks = sorted(self.heard)
-        self.heard = set()
-        replies = await gather([self._ask(rank) for rank in ranks])
+        ranks = sorted(self.recent_senders)
+        self.recent_senders = set()
+        replies = await gather([self._request(rank) for rank in ranks])
         answers = dict(zip(ranks, replies, strict=True))
         outdated = {*answers, *self._lost()}
-        kept = {rank: local for rank, local in self._known.items() if rank not in outdated}
-        self._known = kept | {rank: answer[0] for rank, answer in answers.items() if answer}
-        return self._known
+        unchanged = {rank: local for rank, local in self._by_rank.items() if rank not in outdated}
+        self._by_rank = unchanged | {rank: answer[0] for rank, answer in answers.items() if answer}
+        return self._by_rank

@@ -13,12 +13,12 @@ from typing import Final
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net.connection import Connection
-from psgdsim.real.net.tcp import NotThere, Refused
+from psgdsim.real.net.tcp import ConnectRefused, NotThere
 
 REFUSAL_TIMEOUT: Final = 30.0
 """How long the coordinator's port may be closed; it is between two attempts of a run, or while a tunnel reopens [s]."""
 
-PAUSE: Final = 0.5
+RETRY_INTERVAL: Final = 0.5
 """The time before each attempt to connect [s]."""
 
 
@@ -40,10 +40,10 @@ async def reconnect(connect: Callable[[], Awaitable[Connection]], timeout: float
     deadline = clock() + timeout
     refused_since = math.inf
     while True:
-        await asyncio.sleep(PAUSE)
+        await asyncio.sleep(RETRY_INTERVAL)
         try:
             return await connect()
-        except Refused as error:
+        except ConnectRefused as error:
             refused_since = min(refused_since, clock())
             if clock() >= min(deadline, refused_since + REFUSAL_TIMEOUT):
                 raise NotReconnected(f"the coordinator has ended: {error}") from None

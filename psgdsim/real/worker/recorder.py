@@ -11,16 +11,16 @@ from psgdsim.base.errors import PeerLost, RecvTimeout
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import run_checkpoints, wire
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node
-from psgdsim.core.views.protocol import Request
+from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.core.wrapped_node import WrappedNode
 from psgdsim.real import record_format
 from psgdsim.real.control import messages
-from psgdsim.real.record_format import Call, Entry
+from psgdsim.real.record_format import CallKind, RecordEntry
 from psgdsim.real.worker.node import RealNode
-from psgdsim.real.worker.views import Decision
+from psgdsim.real.worker.views import MembershipAnswer
 from psgdsim.scenario.experiment import Experiment
 
-INTERVAL: Final = 0.25
+FLUSH_INTERVAL: Final = 0.25
 """How long entries are buffered before they are sent [s]."""
 
 T = TypeVar("T")
@@ -45,71 +45,75 @@ class RecordingNode(WrappedNode):
     unpaired = Node.unpaired
     view = Node.view  # a replay has no other
 
-    def __init__(self, node: RealNode, experiment: Experiment, post: Callable[[messages.Message], None]) -> None:
+    def __init__(self, node: RealNode, experiment: Experiment, post: Callable[[messages.ControlMessage], None]) -> None:
         super().__init__(node)
         self._experiment = experiment
         self._post = post
         has_hashes = experiment.scenario.real.record == "hashes"
-        self._hashes = record_format.hashes if has_hashes else None
+        self._hashes = record_format.leaf_hashes if has_hashes else None
         self._is_expendable = _is_expendable(experiment, node.rank)
-        self._entries: list[Entry] = []
-        self._numbers = itertools.count(1)
+        self._entries: list[RecordEntry] = []
+        self._call_numbers = itertools.count(1)
         self._sent_at = node.now
-        self._headers: dict[int, wire.Header] = {}  # of the messages that have not been received yet, by their id
+        self._headers: dict[int, wire.FrameHeader] = {}  # of the messages that have not been received yet, by their id
         node.on_message = self._keep_header
 
     async def run(self) -> None:
         """Run the rank's program."""
         task = self._experiment.task
         program = self._experiment.strategy.program(self.rank, self.world_size)
-        # Each flag marks one change of the programs' calls that older records lack; see `Entry.answer`.
-        self._note("begin", 0, (record_format.FORMAT, task.first_step, True, True))
+        # Each flag marks one change of the programs' calls that older records lack; see `RecordEntry.answer`.
+        self._add_entry("begin", 0, (record_format.FORMAT, task.first_step, True, True))
         self._flush()  # the process may die before its first message
         try:
-            await self._node.jobs.run(self._watched(program(self, task)))
-            self._note("end", 0, record_format.hashes(self._node.models))
+            await self._node.jobs.run(self._recording_start(program(self, task)))
+            self._add_entry("end", 0, record_format.leaf_hashes(self._node.models))
         finally:
             self._flush()
 
     # --- the record -------------------------------------------------------------------------------------------
 
-    async def noted(self, call: Call, awaited: Awaitable[T], answer: Callable[[T], object] | None = None) -> T:
+    async def record_call(
+        self, call: CallKind, awaited: Awaitable[T], answer: Callable[[T], object] | None = None
+    ) -> T:
         """Await a call of the real node and record its outcome; `answer` converts the result for the record."""
         # A process may die at any time, so the entries that led to a message must be sent before the message.
         is_urgent = call == "send" and self._is_expendable
-        if is_urgent or self._node.now - self._sent_at > INTERVAL:
+        if is_urgent or self._node.now - self._sent_at > FLUSH_INTERVAL:
             self._flush()
-        number = next(self._numbers)
+        number = next(self._call_numbers)
         try:
             result = await awaited
         except (Exception, asyncio.CancelledError) as error:
-            self._note(call, number, error=error)
+            self._add_entry(call, number, error=error)
             raise
         if answer is None:
-            self._note(call, number)
+            self._add_entry(call, number)
         else:
-            self._note(call, number, answer(result))
+            self._add_entry(call, number, answer(result))
         return result
 
-    def _note(self, call: Call, number: int, answer: object = None, error: BaseException | None = None) -> None:
-        plain_error = None if error is None else _plain(error)
-        self._entries.append(Entry(call, number, self._node.now, answer, plain_error))
+    def _add_entry(
+        self, call: CallKind, number: int, answer: object = None, error: BaseException | None = None
+    ) -> None:
+        plain_error = None if error is None else _serialize_error(error)
+        self._entries.append(RecordEntry(call, number, self._node.now, answer, plain_error))
 
     def _flush(self) -> None:
         if self._entries:
-            for part in messages.parts("record", record_format.chunk(self._entries)):
+            for part in messages.split_into_parts("record", record_format.encode_chunk(self._entries)):
                 self._post(part)
         self._entries = []
         self._sent_at = self._node.now
 
-    def _watched(self, coroutine: Coroutine[Any, Any, Any]) -> _Watched:
-        number = next(self._numbers)
-        return _Watched(coroutine, lambda error: self._note("start", number, error=error))
+    def _recording_start(self, coroutine: Coroutine[Any, Any, Any]) -> _StartReportingCoroutine:
+        number = next(self._call_numbers)
+        return _StartReportingCoroutine(coroutine, lambda error: self._add_entry("start", number, error=error))
 
-    def _keep_header(self, message: Message, header: wire.Header) -> None:
+    def _keep_header(self, message: Message, header: wire.FrameHeader) -> None:
         self._headers[id(message)] = header
 
-    def _name(self, message: Message) -> list[int]:
+    def _message_id(self, message: Message) -> list[int]:
         """Return the sender, group and checksum that identify a message in the record."""
         header = self._headers.pop(id(message))
         return [header.src, header.group, header.checksum]
@@ -119,40 +123,40 @@ class RecordingNode(WrappedNode):
     @property
     def now(self) -> float:
         """The current time, which is recorded [s]."""
-        self._note("now", 0)
+        self._add_entry("now", 0)
         return self._entries[-1].time
 
     async def compute(self, kernel: Kernel, *arguments: PyTree) -> PyTree:
         """Run a kernel."""
-        return await self.noted("compute", self._node.compute(kernel, *arguments), self._hashes)
+        return await self.record_call("compute", self._node.compute(kernel, *arguments), self._hashes)
 
     async def read(self, value: PyTree) -> PyTree:
         """Return the numbers behind a value."""
-        return await self.noted("read", self._node.read(value))
+        return await self.record_call("read", self._node.read(value))
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send to one rank."""
-        await self.noted("send", self._node.send(dst, payload, tag=tag))
+        await self.record_call("send", self._node.send(dst, payload, tag=tag))
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Send to several ranks."""
-        await self.noted("send", self._node.multicast(dsts, payload, tag=tag))
+        await self.record_call("send", self._node.multicast(dsts, payload, tag=tag))
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
         """Wait for a message, and note which one it is."""
-        return await self.noted("recv", self._node.recv(src, tag=tag, timeout=timeout), self._name)
+        return await self.record_call("recv", self._node.recv(src, tag=tag, timeout=timeout), self._message_id)
 
     async def sleep(self, seconds: float) -> None:
         """Do nothing for a while."""
-        await self.noted("sleep", self._node.sleep(seconds))
+        await self.record_call("sleep", self._node.sleep(seconds))
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
         """Run coroutines at the same time."""
-        return await self.noted("gather", self._node.gather(*map(self._watched, coroutines)))
+        return await self.record_call("gather", self._node.gather(*map(self._recording_start, coroutines)))
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         """Start a coroutine beside this one."""
-        return _RecordedJob(self, self._node.spawn(self._watched(coroutine)))
+        return _RecordedJob(self, self._node.spawn(self._recording_start(coroutine)))
 
     async def restore(self, state: PyTree) -> PyTree:
         """Return the initial state; a restored one is recorded in full, because its checkpoint will be deleted."""
@@ -162,26 +166,26 @@ class RecordingNode(WrappedNode):
                 return None
             return run_checkpoints.dumps(restored)
 
-        return await self.noted("restore", self._node.restore(state), as_recorded)
+        return await self.record_call("restore", self._node.restore(state), as_recorded)
 
     def saved_local(self) -> Mapping[str, Array]:
         """Return the local parameters to resume with; if there are any, they are recorded in full."""
         saved = self._node.saved_local()
         if saved:
-            self._note("saved_local", 0, run_checkpoints.dumps(saved))
+            self._add_entry("saved_local", 0, run_checkpoints.dumps(saved))
         return saved
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
         """End a step, and record whether the run continues."""
-        return await self.noted("checkpoint", self._node.checkpoint(step, models, state), bool)
+        return await self.record_call("checkpoint", self._node.checkpoint(step, models, state), bool)
 
     async def is_last(self, step: int) -> bool:
         """Return whether the time limit ends the run at this step."""
-        return await self.noted("is_last", self._node.is_last(step), bool)
+        return await self.record_call("is_last", self._node.is_last(step), bool)
 
-    async def consult(self, request: Request) -> Decision:
+    async def consult(self, request: MembershipRequest) -> MembershipAnswer:
         """Return the coordinator's answer, and record it."""
-        return await self.noted("consult", self._node.consult(request), lambda answer: answer)
+        return await self.record_call("consult", self._node.consult(request), lambda answer: answer)
 
 
 def _is_expendable(experiment: Experiment, rank: int) -> bool:
@@ -194,7 +198,7 @@ def _is_expendable(experiment: Experiment, rank: int) -> bool:
     return recovery.survives_loss or recovery.awaits_lost
 
 
-def _plain(error: BaseException) -> tuple[str, list[object]]:
+def _serialize_error(error: BaseException) -> tuple[str, list[object]]:
     """Return an exception as plain data; those that programs handle keep all their arguments."""
     name = type(error).__name__
     if type(error) not in (PeerLost, RecvTimeout):
@@ -219,33 +223,33 @@ class _RecordedJob:
         self._job.cancel()
 
     async def wait(self) -> Any:
-        return await self._node.noted("wait", self._job.wait())
+        return await self._node.record_call("wait", self._job.wait())
 
 
-class _Watched(Coroutine[Any, Any, Any]):
+class _StartReportingCoroutine(Coroutine[Any, Any, Any]):
     """A coroutine that reports its start, or an earlier cancellation, which an `async def` wrapper would miss."""
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any], on_done: Callable[[BaseException | None], None]) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], on_start: Callable[[BaseException | None], None]) -> None:
         self._coroutine = coroutine
-        self._on_done = on_done
+        self._on_start = on_start
         self._has_started = False
 
-    def _start(self, error: BaseException | None) -> None:
+    def _report_start(self, error: BaseException | None) -> None:
         if not self._has_started:
             self._has_started = True
-            self._on_done(error)
+            self._on_start(error)
 
     def send(self, value: Any) -> Any:
-        self._start(None)
+        self._report_start(None)
         return self._coroutine.send(value)
 
     def throw(self, error: Any, *_: Any) -> Any:
-        self._start(error)
+        self._report_start(error)
         return self._coroutine.throw(error)
 
     def close(self) -> None:
         self._coroutine.close()
 
     def __await__(self) -> Generator[Any, None, Any]:
-        self._start(None)
+        self._report_start(None)
         return self._coroutine.__await__()

@@ -19,24 +19,24 @@ from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.system import event_loop, lifetime
 from psgdsim.core import wire
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.control.peering import Links
+from psgdsim.real.control.channel import ControlChannel
+from psgdsim.real.control.peering import PeerConnector
 from psgdsim.real.launchers import launch
-from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
-from psgdsim.real.net.handshake import Claim, Role
+from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
 from psgdsim.real.net.mesh import MAX_GROUPS, TRAINING, keep_alive
-from psgdsim.real.net.tcp import Listener, connect
+from psgdsim.real.net.tcp import TcpListener, connect
 from psgdsim.real.worker import console
 
 HEARTBEAT_TIMEOUT: Final = 10.0
 OUTBOX_NBYTES: Final = 2**26
 """The queue limit per receiver, above which senders block [byte]; a single frame is always accepted."""
 
-Frame = tuple[bytearray, bytearray]
+RawFrame = tuple[bytearray, bytearray]
 """A frame's header, and what follows it."""
 
 
-class Outbox:
+class RelayOutbox:
     """The frames that wait for one receiver, in order.
 
     Args:
@@ -44,16 +44,16 @@ class Outbox:
         on_copied: called with each frame's header once it is sent.
     """
 
-    def __init__(self, connection: Connection, on_copied: Callable[[wire.Header], None]) -> None:
+    def __init__(self, connection: Connection, on_copied: Callable[[wire.FrameHeader], None]) -> None:
         self.connection = connection
         self._on_copied = on_copied
-        self._frames: deque[tuple[wire.Header, Frame]] = deque()
+        self._frames: deque[tuple[wire.FrameHeader, RawFrame]] = deque()
         self._nbytes = 0
         self._is_lost = False
         self._changed = asyncio.Condition()
         self._writer = asyncio.create_task(self._write())
 
-    async def put(self, header: wire.Header, frame: Frame) -> None:
+    async def put(self, header: wire.FrameHeader, frame: RawFrame) -> None:
         """Add a frame, once there is room."""
         async with self._changed:
             await self._changed.wait_for(lambda: self._is_lost or self._nbytes < OUTBOX_NBYTES)
@@ -88,11 +88,11 @@ class Outbox:
 
     async def close(self) -> None:
         """Drop the queued frames and close the connection."""
-        await cancel(self._writer)
+        await cancel_tasks(self._writer)
         await self.connection.close()
 
 
-class Relay:
+class MulticastRelay:
     """Copy frames among the ranks of a run.
 
     Args:
@@ -109,22 +109,22 @@ class Relay:
         self._num_ranks = num_ranks
         self._max_frame = max_frame
         self._on_failure = on_failure
-        self._outboxes: dict[int, Outbox] = {}
+        self._outboxes: dict[int, RelayOutbox] = {}
         self._groups: dict[tuple[int, int], list[int]] = {}
-        self._copied: Counter[int] = Counter()
+        self._copied_nbytes: Counter[int] = Counter()
         # The relay stops reading from a rank whose receivers are slow, so silence proves nothing here. The coordinator
         # still monitors that rank.
-        beating = keep_alive(0, self._connections, timeout, is_heard=lambda: False)
+        beating = keep_alive(0, self._connections, timeout, is_reading=lambda: False)
         self._tasks = {asyncio.create_task(beating)}
 
-    def take(self, rank: int, connection: Connection) -> None:
+    def add_connection(self, rank: int, connection: Connection) -> None:
         """Take the connection to a rank."""
-        self._outboxes[rank] = Outbox(connection, self._count)
+        self._outboxes[rank] = RelayOutbox(connection, self._count_copy)
         self._tasks.add(asyncio.create_task(self._read(rank, connection)))
         if len(self._outboxes) == self._num_ranks:
             self.is_complete.set()
 
-    def renew(self, rank: int) -> None:
+    def close_replaced(self, rank: int) -> None:
         """Close the connection to a rank's old process, which a new one has replaced."""
         if rank in self._outboxes:
             self._tasks.add(asyncio.create_task(self._outboxes.pop(rank).close()))
@@ -132,9 +132,9 @@ class Relay:
     def _connections(self) -> list[Connection]:
         return [outbox.connection for outbox in self._outboxes.values()]
 
-    def _count(self, header: wire.Header) -> None:
+    def _count_copy(self, header: wire.FrameHeader) -> None:
         if header.phase == TRAINING:
-            self._copied[header.src] += header.nbytes
+            self._copied_nbytes[header.src] += header.nbytes
 
     async def _read(self, rank: int, connection: Connection) -> None:
         await self.is_complete.wait()
@@ -151,20 +151,20 @@ class Relay:
         except ProtocolError as error:
             self._on_failure(f"rank {rank}: {error}")
 
-    async def _forward(self, header: wire.Header, frame: Frame) -> None:
-        place = header.src, header.group
-        if header.kind == wire.ALIVE:
+    async def _forward(self, header: wire.FrameHeader, frame: RawFrame) -> None:
+        key = header.src, header.group
+        if header.kind == wire.HEARTBEAT:
             return
         if header.kind == wire.GROUP:
             _, rest = frame
-            self._groups[place] = self._check_group(header, wire.unpack(header, rest))
-        elif place not in self._groups:
+            self._groups[key] = self._check_group(header, wire.unpack(header, rest))
+        elif key not in self._groups:
             raise ProtocolError(f"sent a frame to group {header.group}, which it never announced")
         else:
-            for dst in self._groups[place]:
+            for dst in self._groups[key]:
                 await self._outboxes[dst].put(header, frame)
 
-    def _check_group(self, header: wire.Header, members: object) -> list[int]:
+    def _check_group(self, header: wire.FrameHeader, members: object) -> list[int]:
         if not 0 < header.group <= MAX_GROUPS:
             raise ProtocolError(f"announced group number {header.group}; expected 1 to {MAX_GROUPS}")
         valid = set(range(self._num_ranks)) - {header.src}
@@ -174,39 +174,39 @@ class Relay:
             raise ProtocolError(f"announced the group {str(members)[:100]}; expected each rank at most once")
         return members
 
-    def drop(self, rank: int, *, is_late: bool = False) -> None:
+    def drop(self, rank: int, *, is_replaced: bool = False) -> None:
         """Stop sending to a lost rank, so that no sender blocks on its queue.
 
         Args:
             rank: the lost rank.
-            is_late: whether another process has taken its place already.
+            is_replaced: whether another process has taken its place already.
         """
-        if not is_late and rank in self._outboxes:
+        if not is_replaced and rank in self._outboxes:
             self._outboxes[rank].abort()
 
     async def flush(self) -> dict[int, int]:
         """Drain all queues; return the bytes forwarded, by original sender."""
         for outbox in self._outboxes.values():
             await outbox.flush()
-        return dict(self._copied)
+        return dict(self._copied_nbytes)
 
     async def close(self) -> None:
         """Close all connections."""
-        await cancel(*self._tasks)
+        await cancel_tasks(*self._tasks)
         for outbox in self._outboxes.values():
             await outbox.close()
 
 
-async def take_part(host: str, port: int, token: str) -> int:
+async def run_relay(host: str, port: int, token: str) -> int:
     """Be the relay of a run until it ends; returns the process's exit code."""
     secret = token.encode()
-    connection = await connect(host, port, secret, Claim(Role.RELAY))
-    listener = Listener(connection.local_host, 0, level=logging.WARNING)
-    channel = Channel(connection, HEARTBEAT_TIMEOUT)
+    connection = await connect(host, port, secret, IdentityClaim(ConnectionRole.RELAY))
+    listener = TcpListener(connection.local_host, 0, level=logging.WARNING)
+    channel = ControlChannel(connection, HEARTBEAT_TIMEOUT)
     try:
-        hello = messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.asked_rank())
+        hello = messages.Hello(__version__, os.getpid(), listener.port, socket.gethostname(), launch.requested_rank())
         await channel.send(hello)
-        await _Service(channel, listener, secret).run()
+        await _RelaySession(channel, listener, secret).run()
     except ConnectionEnded as error:
         raise ProtocolError(f"lost the coordinator: {error}") from None
     finally:
@@ -215,15 +215,15 @@ async def take_part(host: str, port: int, token: str) -> int:
     return 0
 
 
-class _Service:
+class _RelaySession:
     """The relay's side of the control channel: it starts the copying, and follows the coordinator's messages."""
 
-    def __init__(self, channel: Channel, listener: Listener, secret: bytes) -> None:
+    def __init__(self, channel: ControlChannel, listener: TcpListener, secret: bytes) -> None:
         self._channel = channel
         self._listener = listener
         self._secret = secret
-        self._relay: Relay | None = None
-        self._links: Links | None = None
+        self._relay: MulticastRelay | None = None
+        self._connector: PeerConnector | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
@@ -231,53 +231,55 @@ class _Service:
         try:
             while True:
                 message = await self._channel.receive()
-                if isinstance(message, messages.Shutdown | messages.Abort):
+                if isinstance(message, messages.Shutdown | messages.AbortRun):
                     return
                 await self._handle(message)
         finally:
-            await cancel(*self._tasks)
-            for closing in (self._links, self._relay):
+            await cancel_tasks(*self._tasks)
+            for closing in (self._connector, self._relay):
                 if closing is not None:
                     await closing.close()
 
-    async def _handle(self, message: messages.Message) -> None:
+    async def _handle(self, message: messages.ControlMessage) -> None:
         if isinstance(message, messages.Refused):
             raise ProtocolError(f"the coordinator refused this process: {message.reason}")
         if isinstance(message, messages.Welcome):
-            self._enter(message)
-        if self._relay is None or self._links is None:
+            self._on_welcome(message)
+        if self._relay is None or self._connector is None:
             return
-        if isinstance(message, messages.Reach):
-            self._links.reach(message)
-        elif isinstance(message, messages.Lost):
-            is_replaced = not self._links.is_present(message.rank, message.incarnation)
-            self._relay.drop(message.rank, is_late=is_replaced)
-            self._links.forget(message.rank)
-        elif isinstance(message, messages.Collect):
+        if isinstance(message, messages.ConnectToPeer):
+            self._connector.connect_on_request(message)
+        elif isinstance(message, messages.RankLost):
+            is_replaced = not self._connector.is_current(message.rank, message.incarnation)
+            self._relay.drop(message.rank, is_replaced=is_replaced)
+            self._connector.stop_waiting_for(message.rank)
+        elif isinstance(message, messages.CollectResults):
             copied = await self._relay.flush()
             self._channel.post(messages.RelayReport(copied))
 
-    def _enter(self, welcome: messages.Welcome) -> None:
+    def _on_welcome(self, welcome: messages.Welcome) -> None:
         self._channel.timeout = welcome.heartbeat_timeout
-        self._relay = Relay(welcome.num_ranks, welcome.max_frame, welcome.heartbeat_timeout, self._fail)
-        self._links = Links(
+        self._relay = MulticastRelay(
+            welcome.num_ranks, welcome.max_frame, welcome.heartbeat_timeout, self._report_failure
+        )
+        self._connector = PeerConnector(
             welcome,
             coordinator=self._channel.remote,
             token=self._secret,
-            take=self._relay.take,
+            take=self._relay.add_connection,
             on_unreachable=self._channel.post,
-            renew=self._relay.renew,
+            on_replaced=self._relay.close_replaced,
         )
         # Connecting runs in the background, so that `Reach` messages are handled meanwhile.
-        self._tasks.add(asyncio.create_task(self._connect(self._relay, self._links)))
+        self._tasks.add(asyncio.create_task(self._connect(self._relay, self._connector)))
 
-    async def _connect(self, relay: Relay, links: Links) -> None:
-        await links.connect(self._listener)
+    async def _connect(self, relay: MulticastRelay, connector: PeerConnector) -> None:
+        await connector.connect(self._listener)
         relay.is_complete.set()  # also if some ranks are absent
-        await self._channel.send(messages.Ready())
+        await self._channel.send(messages.ProcessReady())
 
-    def _fail(self, cause: str) -> None:
-        self._channel.post(messages.Failed("copying", cause))
+    def _report_failure(self, cause: str) -> None:
+        self._channel.post(messages.ProcessFailed("copying", cause))
 
 
 def main(host: str, port: int) -> int:
@@ -288,8 +290,8 @@ def main(host: str, port: int) -> int:
     """
     lifetime.end_with_parent()
     try:
-        with console.printing(logging.WARNING):
-            return event_loop.run(take_part(host, port, os.environ.get(launch.TOKEN_VARIABLE, "")))
+        with console.printing_logs(logging.WARNING):
+            return event_loop.run(run_relay(host, port, os.environ.get(launch.TOKEN_VARIABLE, "")))
     except PsgdsimError as error:
         console.write_line(sys.stderr, f"psgdsim relay: {error}")
         return error.exit_code

@@ -10,12 +10,12 @@ from typing import Final
 import msgspec
 
 from psgdsim.base import trees
-from psgdsim.base.errors import PeerLost, told
+from psgdsim.base.errors import PeerLost, format_error
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.control.messages import MAX_CAUSE
-from psgdsim.real.control.parcels import Sender
-from psgdsim.real.net.mesh import TRAINING, Mesh
+from psgdsim.real.control.channel import ControlChannel
+from psgdsim.real.control.messages import MAX_CAUSE_LENGTH
+from psgdsim.real.control.parcels import ParcelSender
+from psgdsim.real.net.mesh import TRAINING, PeerMesh
 from psgdsim.real.worker.node import RealNode
 from psgdsim.real.worker.rows import send_rows
 
@@ -23,7 +23,7 @@ FLUSH_TIMEOUT: Final = 1.0
 """How long a rank waits for outgoing messages to drain before it reports [s]."""
 
 
-def failure(where: str, error: BaseException, mesh: Mesh | None) -> messages.Failed:
+def failure_message(where: str, error: BaseException, mesh: PeerMesh | None) -> messages.ProcessFailed:
     """Return the failure message for an error; errors from outside psgdsim include the line that raised them.
 
     Args:
@@ -33,10 +33,10 @@ def failure(where: str, error: BaseException, mesh: Mesh | None) -> messages.Fai
     """
     lost_peer = error.peer if isinstance(error, PeerLost) else None
     silence = 0.0 if mesh is None or lost_peer is None else mesh.silence(lost_peer)
-    return messages.Failed(where, told(error)[:MAX_CAUSE], lost_peer, silence)
+    return messages.ProcessFailed(where, format_error(error)[:MAX_CAUSE_LENGTH], lost_peer, silence)
 
 
-def report(node: RealNode, sent_nbytes: int, control_nbytes: int) -> list[messages.Part]:
+def report_parts(node: RealNode, sent_nbytes: int, control_nbytes: int) -> list[messages.DataPart]:
     """Return a rank's report in chunks.
 
     Args:
@@ -44,17 +44,21 @@ def report(node: RealNode, sent_nbytes: int, control_nbytes: int) -> list[messag
         sent_nbytes: the sockets' count for the program's messages [byte].
         control_nbytes: the sockets' count for all other traffic [byte].
     """
-    digest = trees.digest(trees.numbers(list(node.models)))
-    found = node.log.report(trees.numbers, digest, len(node.mailbox.unread))
-    found.sent_nbytes = node.log.nbytes_before + sent_nbytes + node.modelled_nbytes
-    found.control_nbytes = control_nbytes
+    digest = trees.digest(trees.to_host(list(node.models)))
+    rank_report = node.log.report(trees.to_host, digest, len(node.mailbox.unread))
+    rank_report.sent_nbytes = node.log.nbytes_before + sent_nbytes + node.modelled_nbytes
+    rank_report.control_nbytes = control_nbytes
     if node.log.keeps_rows:  # the coordinator has them
-        found.rows = []
-    return messages.parts("report", msgspec.msgpack.encode(found))
+        rank_report.rows = []
+    return messages.split_into_parts("report", msgspec.msgpack.encode(rank_report))
 
 
-async def send(
-    channel: Channel, mesh: Mesh, node: RealNode, evaluate: Callable[[], Awaitable[None]], models_by: Sender | None
+async def send_results(
+    channel: ControlChannel,
+    mesh: PeerMesh,
+    node: RealNode,
+    evaluate: Callable[[], Awaitable[None]],
+    model_sender: ParcelSender | None,
 ) -> None:
     """Send a rank's results, starting with those that were most expensive to compute.
 
@@ -63,22 +67,22 @@ async def send(
         mesh: the rank's connections.
         node: the rank's node.
         evaluate: runs the deferred evaluations.
-        models_by: sends its models, if they are the run's.
+        model_sender: sends its models, if they are the run's.
     """
     with contextlib.suppress(TimeoutError):  # after a failure, a peer may have stopped reading
         async with asyncio.timeout(FLUSH_TIMEOUT):
             await mesh.flush()
     mesh.attach(TRAINING, None)  # late frames must not change data that a thread is reading
-    if models_by is not None:
-        await send_models(models_by, node)
+    if model_sender is not None:
+        await send_models(model_sender, node)
     await evaluate()
     send_rows(node.log, channel.post)
-    control_nbytes = mesh.sent("control") + channel.sent_nbytes
-    for part in await asyncio.to_thread(report, node, mesh.sent("data"), control_nbytes):
+    control_nbytes = mesh.sent_nbytes("control") + channel.sent_nbytes
+    for part in await asyncio.to_thread(report_parts, node, mesh.sent_nbytes("data"), control_nbytes):
         await channel.send(part)
 
 
-async def send_models(parcels: Sender, node: RealNode) -> None:
+async def send_models(parcels: ParcelSender, node: RealNode) -> None:
     """Send a rank's models as those of the run; the node must no longer change."""
     if node.personal:  # first, because the models complete a report
         await parcels.send("personal", node.personal)

@@ -26,28 +26,28 @@ class _ProgramNode(Protocol):
     messages_received: int
 
     def record(self, **values: float) -> None: ...
-    def meeting(self) -> AbstractContextManager[None]: ...
+    def at_barrier(self) -> AbstractContextManager[None]: ...
 
 
-class Replica:
+class ReplicaSync:
     """One rank's side of the resynchronization.
 
     Args:
         node: the program's node.
-        aside: another node of this rank, whose messages are neither counted nor traced as the program's.
+        side_node: another node of this rank, whose messages are neither counted nor traced as the program's.
         num_replicas: the number of ranks, counted from rank 0, that hold the same models.
         period: steps from one adoption to the next.
     """
 
-    def __init__(self, node: _ProgramNode, aside: Node, num_replicas: int, period: int) -> None:
+    def __init__(self, node: _ProgramNode, side_node: Node, num_replicas: int, period: int) -> None:
         self._node = node
-        self._aside = aside
+        self._side_node = side_node
         self._period = period
         self._children = range(num_replicas)[2 * node.rank + 1 : 2 * node.rank + 3]
         self._replaced: list[Array] = []  # held, so that no other array gets one of their ids
         self._adopted: dict[int, Array] = {}  # by the id of the array that it replaces
 
-    def adopted(self, tree: PyTree) -> PyTree:
+    def substitute(self, tree: PyTree) -> PyTree:
         """Return a tree with the adopted arrays in place of this rank's own."""
         if not any(id(leaf) in self._adopted for leaf in jax.tree.leaves(tree)):
             return tree
@@ -58,38 +58,38 @@ class Replica:
         if step % self._period == 0:
             drift = await self._adopt(models)
             self._node.record(drift=drift)
-        return self.adopted(models)
+        return self.substitute(models)
 
     async def after_last(self, step: int, models: Sequence[Params]) -> PyTree:
         """Return the models with which the run ends."""
         if step % self._period:  # otherwise `after_step` has just adopted them
             await self._adopt(models)
-        return self.adopted(models)
+        return self.substitute(models)
 
     async def _adopt(self, models: Sequence[Params]) -> float:
         """Pass the models of rank 0 down a binary tree; return their largest difference to this rank's."""
         node = self._node
-        own = [leaf for leaf in jax.tree.leaves(models) if hasattr(leaf, "dtype")]
-        first = own
+        local = [leaf for leaf in jax.tree.leaves(models) if hasattr(leaf, "dtype")]
+        reference = local
         # The wait and its messages count as the program's, so that the coordinator still notices a deadlock.
-        with node.meeting():
+        with node.at_barrier():
             if node.rank:
                 parent = (node.rank - 1) // 2
-                message = await self._aside.recv(parent, tag=_TAG)
-                first = message.payload
+                message = await self._side_node.recv(parent, tag=_TAG)
+                reference = message.payload
                 node.messages_received += 1
             for child in self._children:
                 node.messages_sent += 1
-                await self._aside.send(child, first, tag=_TAG)
-        if first is own:
+                await self._side_node.send(child, reference, tag=_TAG)
+        if reference is local:
             return 0.0
-        drift = max(map(_distance, self.adopted(own), first), default=0.0)
-        self._replaced = own
-        self._adopted = dict(zip(map(id, own), jax.device_put(first), strict=True))
+        drift = max(map(_max_abs_difference, self.substitute(local), reference), default=0.0)
+        self._replaced = local
+        self._adopted = dict(zip(map(id, local), jax.device_put(reference), strict=True))
         return drift
 
 
-def _distance(one: Array, other: Array) -> float:
+def _max_abs_difference(left: Array, right: Array) -> float:
     with np.errstate(invalid="ignore"):  # a run that has diverged
-        difference = np.asarray(one, np.float64) - np.asarray(other, np.float64)
+        difference = np.asarray(left, np.float64) - np.asarray(right, np.float64)
         return float(np.abs(difference).max(initial=0.0))

@@ -13,7 +13,7 @@ MAX_ROWS: Final = 256
 """The maximum number of step rows in a message."""
 
 
-def send_rows(log: RankLog, post: Callable[[messages.Message], None], num_left: int = 0) -> None:
+def send_rows(log: RankLog, post: Callable[[messages.ControlMessage], None], num_left: int = 0) -> None:
     """Send the coordinator the rows that it lacks, until at most `num_left` are left."""
     while log.num_new_rows > num_left:
         post(messages.NewRows(as_numbers(log.new_rows(MAX_ROWS))))
@@ -21,6 +21,6 @@ def send_rows(log: RankLog, post: Callable[[messages.Message], None], num_left: 
 
 def as_numbers(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Replace the arrays in rows with plain numbers; each array holds kilobytes, as well as device memory."""
-    for row, plain in zip(rows, plain_rows(rows, trees.numbers), strict=True):
+    for row, plain in zip(rows, plain_rows(rows, trees.to_host), strict=True):
         row.update(plain)
     return rows

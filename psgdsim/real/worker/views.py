@@ -8,15 +8,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from psgdsim.base.log import logger
-from psgdsim.core.views.protocol import COMMITTED, Request, View
-from psgdsim.real.clock import Clock
+from psgdsim.core.views.protocol import COMMITTED, MembershipRequest, View
+from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
+from psgdsim.real.control.channel import ControlChannel
 
-Decision = View | str | None
-"""The coordinator's answer to a `Request`: a view, the verdict of a vote, or None."""
+MembershipAnswer = View | str | None
+"""The coordinator's answer to a `MembershipRequest`: a view, the verdict of a vote, or None."""
 
-Consult = Callable[[Request], Awaitable[Decision]]
+ConsultCoordinator = Callable[[MembershipRequest], Awaitable[MembershipAnswer]]
 
 
 VOTE_TIMEOUT: Final = 5.0
@@ -26,12 +26,12 @@ VOTE_TIMEOUT: Final = 5.0
 class ViewRequests:
     """Matches the coordinator's replies with the requests of this process, and tells it of a notice."""
 
-    def __init__(self, channel: Channel, clock: Clock) -> None:
+    def __init__(self, channel: ControlChannel, clock: TrainingClock) -> None:
         self._channel = channel
         self._clock = clock
-        self._replies: dict[tuple[str, int], asyncio.Future[messages.Reply]] = {}
+        self._replies: dict[tuple[str, int], asyncio.Future[messages.QuorumReply]] = {}
         self._notice_time: float | None = None
-        self._vote = Request("commit", 0)
+        self._vote = MembershipRequest("commit", 0)
 
     @property
     def has_notice(self) -> bool:
@@ -59,18 +59,18 @@ class ViewRequests:
         is_due = time.perf_counter() - self._notice_time >= VOTE_TIMEOUT
         has_voted = self._vote.step == step
         if is_due and not has_voted:
-            await self.consult(Request("regroup", view.number, step))
+            await self.consult(MembershipRequest("regroup", view.number, step))
 
-    async def consult(self, request: Request) -> Decision:
+    async def consult(self, request: MembershipRequest) -> MembershipAnswer:
         """Send a request, and return the answer."""
         if request.kind == "commit":
             self._vote = request
         elif request.kind == "regroup" and self.has_notice:
             self._send_rows()
         key = request.kind, request.view
-        future: asyncio.Future[messages.Reply] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[messages.QuorumReply] = asyncio.get_running_loop().create_future()
         self._replies[key] = future
-        self._channel.post(messages.Ask(request))
+        self._channel.post(messages.QuorumQuery(request))
         try:
             reply = await future
         finally:
@@ -82,17 +82,17 @@ class ViewRequests:
             self._clock.start(reply.time)  # the members' clocks have paused for evaluations meanwhile
         return reply.view
 
-    def on_reply(self, reply: messages.Reply) -> None:
+    def on_reply(self, reply: messages.QuorumReply) -> None:
         """Take a reply; its request may have been cancelled."""
         future = self._replies.get((reply.kind, reply.number))
         if future is not None and not future.done():
             future.set_result(reply)
 
 
-def warm_up_coordinator(rank: int, members: Sequence[int], has_lost: asyncio.Event) -> Consult:
+def warm_up_coordinator(rank: int, members: Sequence[int], has_lost: asyncio.Event) -> ConsultCoordinator:
     """Return a stand-in for the coordinator in a warm-up; once any member is lost, each other one warms up alone."""
 
-    async def consult(request: Request) -> Decision:
+    async def consult(request: MembershipRequest) -> MembershipAnswer:
         if request.kind == "commit":
             return COMMITTED
         if request.is_watch:

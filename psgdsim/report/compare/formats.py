@@ -10,19 +10,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import median
 from typing import Final, Literal
 
-from psgdsim.base.display import Block, Table, as_text
-from psgdsim.base.errors import listed
-from psgdsim.base.io.csv_files import table_text
-from psgdsim.base.terminal import FILE, Page
-from psgdsim.base.text_tables import Styled
+from psgdsim.base.display import DisplayBlock, TextTable, as_text
+from psgdsim.base.errors import format_list
+from psgdsim.base.io.csv_files import dicts_to_csv
+from psgdsim.base.terminal import FILE_LAYOUT, TextLayout
+from psgdsim.base.text_tables import StyledText
 from psgdsim.base.units import time_unit
-from psgdsim.base.wording import for_caller
-from psgdsim.report.compare.brief import brief_rows
+from psgdsim.base.wording import cli_or_python
+from psgdsim.report.compare.brief import shorten_row_labels
 from psgdsim.report.compare.groups import value_text
 from psgdsim.report.compare.statistics import CONFIDENCE, Interval, is_significant
-from psgdsim.report.compare.steps import STEADY_RATE, STEP, UTILISATION
-from psgdsim.report.compare.table import CLOSEST, MODELS, OF_ALL_MODELS, RankedTable, Row
-from psgdsim.report.units import bytes_unit, number_text, rounded
+from psgdsim.report.compare.steps import STEADY_RATE, STEP_TIME, UTILISATION
+from psgdsim.report.compare.table import ALL_MODELS_SPEEDUP, CLOSEST, MODELS, RankedTable, Row
+from psgdsim.report.units import bytes_unit, number_text, round_long_decimals
 
 Format = Literal["text", "markdown", "latex", "csv"]
 Cells = list[list[str]]
@@ -31,10 +31,26 @@ WIDTH: Final = 100
 """The measures that are shown by default would fill a line of this length; a narrower page gets a second table."""
 
 _HEADERS: Final = {"sent [MB]": "sent", "rows/s": "samples/s"}
-_OF_STEPS: Final = (STEP, UTILISATION, STEADY_RATE)
-_FIRST: Final = ("test accuracy", "epsilon", "time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "test loss")
-_LAST: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
-_NO_METRICS: Final = ("time [s]", "sent [MB]", "speed-up", OF_ALL_MODELS, "efficiency", "lost steps", *_LAST)
+_STEP_COLUMNS: Final = (STEP_TIME, UTILISATION, STEADY_RATE)
+_FIRST_COLUMNS: Final = (
+    "test accuracy",
+    "epsilon",
+    "time [s]",
+    "sent [MB]",
+    "speed-up",
+    ALL_MODELS_SPEEDUP,
+    "test loss",
+)
+_LAST_COLUMNS: Final = ("steps", "rows/s", "waiting", "busiest link", "staleness")
+_SYSTEM_COLUMNS: Final = (
+    "time [s]",
+    "sent [MB]",
+    "speed-up",
+    ALL_MODELS_SPEEDUP,
+    "efficiency",
+    "lost steps",
+    *_LAST_COLUMNS,
+)
 _PERCENT: Final = ("test accuracy", "test_accuracy_mean", "efficiency", UTILISATION, "waiting", "busiest link")
 _EXACT_DIGITS: Final = 9
 _NOTES: Final = {
@@ -42,57 +58,59 @@ _NOTES: Final = {
     "a to b: the range of two seeds": r"\d to -?\d",
 }
 """The notes below a LaTeX table, each with the pattern of the cells that it explains."""
-_LATEX: Final = {
+_LATEX_ESCAPES: Final = {
     **{character: f"\\{character}" for character in "&%$#_{}"},
     "\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$",
     "|": "$|$", "±": r"$\pm$", "[": "{[}", "*": "$^*$",
 }  # fmt: skip
 
 
-def as_table(found: RankedTable, form: Format = "text", *, is_wide: bool = False, page: Page = FILE) -> str:
+def as_table(
+    table: RankedTable, form: Format = "text", *, is_wide: bool = False, page: TextLayout = FILE_LAYOUT
+) -> str:
     """Return a comparison as a table, with all measures if `is_wide`; `page` is the layout of plain text."""
     if form == "csv":
-        owner = {"metrics_of": found.metrics_of} if found.metrics_of else {}
-        return table_text([], [without_nan(row) | owner for row in found.records("p-value")]).rstrip("\n")
+        owner = {"metrics_of": table.metrics_of} if table.metrics_of else {}
+        return dicts_to_csv([], [without_nan(row) | owner for row in table.records("p-value")]).rstrip("\n")
     if form == "text":
-        return as_text(_text(found, None if is_wide else max(WIDTH, page.width)), page)
-    head, *cells = as_cells(found, None if is_wide else WIDTH, has_units_in_header=form == "latex")
-    parts = [[cells[i] for i in part] for part in found.parts]
-    return "\n".join((_markdown if form == "markdown" else _latex)(head, parts, footnote(found)))
+        return as_text(_text_blocks(table, None if is_wide else max(WIDTH, page.width)), page)
+    head, *cells = as_cells(table, None if is_wide else WIDTH, has_units_in_header=form == "latex")
+    parts = [[cells[i] for i in part] for part in table.parts]
+    return "\n".join((_markdown_lines if form == "markdown" else _latex_lines)(head, parts, footnote(table)))
 
 
-def _text(found: RankedTable, width: int | None) -> Iterator[Block]:
+def _text_blocks(table: RankedTable, width: int | None) -> Iterator[DisplayBlock]:
     omitted = ""
-    if width and _is_crowded(found, width):
-        found, omitted = brief_rows(found)
-    head, *cells = as_cells(found, width)
+    if width and _is_crowded(table, width):
+        table, omitted = shorten_row_labels(table)
+    head, *cells = as_cells(table, width)
     num_keys = head.index(MODELS if MODELS in head else "runs")
-    for part in found.parts:
-        if len(part) > 1 and found.rows[part[0]].measures[found.by].num:
-            cells[part[0]][:num_keys] = [Styled(cell, "good") for cell in cells[part[0]][:num_keys]]
-    yield Table(head, cells, [part[0] for part in found.parts[1:]], num_keys=num_keys)
-    yield from filter(None, [footnote(found), omitted, _hidden(found, head) if width else ""])
+    for part in table.parts:
+        if len(part) > 1 and table.rows[part[0]].measures[table.by].num:
+            cells[part[0]][:num_keys] = [StyledText(cell, "good") for cell in cells[part[0]][:num_keys]]
+    yield TextTable(head, cells, [part[0] for part in table.parts[1:]], num_keys=num_keys)
+    yield from filter(None, [footnote(table), omitted, _hidden_columns_note(table, head) if width else ""])
 
 
-def _hidden(found: RankedTable, head: Sequence[str]) -> str:
+def _hidden_columns_note(table: RankedTable, head: Sequence[str]) -> str:
     """Return a line about the measures that differ between the rows but have no column; empty if there are none."""
-    names = [name for name in as_cells(found)[0] if name not in head]
-    how = for_caller("--wide", "to_pandas()")
-    return f"hidden columns: {listed(names, 3)}; {how} shows all" if names else ""
+    names = [name for name in as_cells(table)[0] if name not in head]
+    how = cli_or_python("--wide", "to_pandas()")
+    return f"hidden columns: {format_list(names, 3)}; {how} shows all" if names else ""
 
 
-def _is_crowded(found: RankedTable, width: int) -> bool:
+def _is_crowded(table: RankedTable, width: int) -> bool:
     """Whether the settings are too wide to stand beside even one measure."""
-    columns = zip(*as_cells(found, width), strict=True)
-    return _length([max(map(len, column)) for column in columns]) > width
+    columns = zip(*as_cells(table, width), strict=True)
+    return _line_length([max(map(len, column)) for column in columns]) > width
 
 
-def as_blocks(found: RankedTable) -> Iterator[Block]:
+def as_blocks(table: RankedTable) -> Iterator[DisplayBlock]:
     """Yield a comparison for a notebook, which has room for all measures that differ."""
-    head, *cells = as_cells(found)
-    yield Table(head, cells, [part[0] for part in found.parts[1:]])
-    yield footnote(found)
-    yield from found.notes()
+    head, *cells = as_cells(table)
+    yield TextTable(head, cells, [part[0] for part in table.parts[1:]])
+    yield footnote(table)
+    yield from table.notes()
 
 
 def without_nan(row: Mapping[str, object]) -> dict[str, object]:
@@ -100,33 +118,37 @@ def without_nan(row: Mapping[str, object]) -> dict[str, object]:
     return {key: None if isinstance(value, float) and math.isnan(value) else value for key, value in row.items()}
 
 
-def footnote(found: RankedTable) -> str:
+def footnote(table: RankedTable) -> str:
     """Return the meaning of the asterisk in a table's header; empty if there is none."""
-    return f"* of {found.metrics_of}" if found.metrics_of else ""
+    return f"* of {table.metrics_of}" if table.metrics_of else ""
 
 
-def as_cells(found: RankedTable, width: int | None = None, *, has_units_in_header: bool = False) -> Cells:
+def as_cells(table: RankedTable, width: int | None = None, *, has_units_in_header: bool = False) -> Cells:
     """Return a comparison as text cells, header first, omitting measures that are equal in all rows.
 
     The last measures are omitted too, until the lines have at most `width` characters.
     """
-    keys = list(dict.fromkeys([*found.within, *(key for row in found.rows for key in row.settings)]))
+    keys = list(dict.fromkeys([*table.within, *(key for row in table.rows for key in row.settings)]))
     left = [
-        [header, *(rounded(value_text(key, row.settings.get(key, ""))) for row in found.rows)]
+        [header, *(round_long_decimals(value_text(key, row.settings.get(key, ""))) for row in table.rows)]
         for key, header in setting_names(keys).items()
     ]
-    if any(MODELS in row.measures for row in found.rows):  # a throughput means little without it
-        left.append([MODELS, *(f"{row.measures[MODELS].mean:.0f}" for row in found.rows)])
-    pairs = itertools.zip_longest(found.rows, found.unfinished)
+    if any(MODELS in row.measures for row in table.rows):  # a throughput means little without it
+        left.append([MODELS, *(f"{row.measures[MODELS].mean:.0f}" for row in table.rows)])
+    pairs = itertools.zip_longest(table.rows, table.unfinished)
     left.append(["runs", *(f"{row.num} of {row.num + more}" if more else str(row.num) for row, more in pairs)])
-    firsts = {part[0] for part in found.parts}
-    chances = [
-        "" if math.isnan(row.chance) or i in firsts else _p_value(row.chance) for i, row in enumerate(found.rows)
+    firsts = {part[0] for part in table.parts}
+    p_values = [
+        "" if math.isnan(row.chance) or i in firsts else _format_p_value(row.chance) for i, row in enumerate(table.rows)
     ]
-    right = [["p-value", *chances]] if any(chances) else []
-    middle = [_column(name, found, has_unit_in_header=has_units_in_header) for name in _names(found)]
-    middle = [column for i, column in enumerate(middle) if not i or _is_new(column, middle[:i])]
-    while width and len(middle) > 1 and _length([max(map(len, each)) for each in (*left, *middle, *right)]) > width:
+    right = [["p-value", *p_values]] if any(p_values) else []
+    middle = [_column(name, table, has_unit_in_header=has_units_in_header) for name in _measure_names(table)]
+    middle = [column for i, column in enumerate(middle) if not i or _is_informative(column, middle[:i])]
+    while (
+        width
+        and len(middle) > 1
+        and _line_length([max(map(len, column)) for column in (*left, *middle, *right)]) > width
+    ):
         middle.pop()
     return list(map(list, zip(*left, middle[0], *right, *middle[1:], strict=True)))
 
@@ -138,52 +160,52 @@ def setting_names(keys: Sequence[str]) -> dict[str, str]:
     return {key: end if counts[end] == 1 and end not in ("kind", "epsilon") else key for key, end in ends.items()}
 
 
-def _column(name: str, found: RankedTable, *, has_unit_in_header: bool) -> list[str]:
+def _column(name: str, table: RankedTable, *, has_unit_in_header: bool) -> list[str]:
     if not has_unit_in_header:
-        return [_header(name, found), *(_cell(name, row, found) for row in found.rows)]
-    means = [each.mean for row in found.rows if (each := row.measures.get(name)) and each.num]
+        return [_header(name, table), *(_cell(name, row, table) for row in table.rows)]
+    means = [value.mean for row in table.rows if (value := row.measures.get(name)) and value.num]
     unit, size = _unit(name, median(means or [1.0]))
     suffix = f" [{unit}]" if unit else ""
-    return [_header(name, found) + suffix, *(_cell(name, row, found, size) for row in found.rows)]
+    return [_header(name, table) + suffix, *(_cell(name, row, table, size) for row in table.rows)]
 
 
-def _is_new(column: Sequence[str], earlier: Cells) -> bool:
+def _is_informative(column: Sequence[str], earlier: Cells) -> bool:
     """Whether a column has numbers and repeats no to-target column, as `time` does if runs stop there."""
     return any(column[1:]) and not any(" to " in other[0] and other[1:] == column[1:] for other in earlier)
 
 
-def _names(found: RankedTable) -> list[str]:
+def _measure_names(table: RankedTable) -> list[str]:
     """Return the measures that tell the rows apart, the most informative first."""
-    names = list(dict.fromkeys(name for row in found.rows for name in row.measures))
+    names = list(dict.fromkeys(name for row in table.rows for name in row.measures))
     names = [
-        found.by,
+        table.by,
         *(name for name in names if " to " in name),
-        *_OF_STEPS,
-        *_FIRST,
-        *(n for n in names if n not in _LAST),
-        *_LAST,
+        *_STEP_COLUMNS,
+        *_FIRST_COLUMNS,
+        *(n for n in names if n not in _LAST_COLUMNS),
+        *_LAST_COLUMNS,
     ]
 
     def is_shown(name: str) -> bool:
-        cells = {_cell(name, row, found) for row in found.rows if name in row.measures}
-        return name == found.by or (name not in (CLOSEST, MODELS) and len(cells) > (len(found.rows) > 1))
+        cells = {_cell(name, row, table) for row in table.rows if name in row.measures}
+        return name == table.by or (name not in (CLOSEST, MODELS) and len(cells) > (len(table.rows) > 1))
 
     return list(filter(is_shown, dict.fromkeys(names)))
 
 
-def _header(name: str, found: RankedTable) -> str:
+def _header(name: str, table: RankedTable) -> str:
     text = _HEADERS.get(name, re.sub("^MB to ", "sent to ", name.removesuffix(" [s]")))
-    return f"{text}*" if found.metrics_of and name not in _NO_METRICS else text
+    return f"{text}*" if table.metrics_of and name not in _SYSTEM_COLUMNS else text
 
 
-def _cell(name: str, row: Row, found: RankedTable, size: float | None = None) -> str:
+def _cell(name: str, row: Row, table: RankedTable, size: float | None = None) -> str:
     value = row.measures.get(name)
     if value is not None and value.num:
         return measure_text(name, value, size) + (f" ({value.num} of {row.num})" if value.num < row.num else "")
-    if name != found.by or CLOSEST not in row.measures:
+    if name != table.by or CLOSEST not in row.measures:
         return "inf" if name == "epsilon" else ""
     closest = row.measures[CLOSEST]
-    return f"never (best {mean_text(str(found.metric).replace('_', ' '), closest)})" if closest.num else "never"
+    return f"never (best {mean_text(str(table.metric).replace('_', ' '), closest)})" if closest.num else "never"
 
 
 def mean_text(name: str, value: Interval) -> str:
@@ -203,15 +225,15 @@ def measure_text(name: str, value: Interval, size: float | None = None) -> str:
         '698 to 1,296 ms'
     """
     unit, size = _unit(name, value.mean) if size is None else ("", size)
-    digits = 3 if name in (*_NO_METRICS, *_OF_STEPS, *_PERCENT) or " to " in name else 4
+    digits = 3 if name in (*_SYSTEM_COLUMNS, *_STEP_COLUMNS, *_PERCENT) or " to " in name else 4
     if value.is_range:
-        ends = (number_text(end / size, digits) for end in extent(value))
+        ends = (number_text(end / size, digits) for end in value_range(value))
         return f"{' to '.join(dict.fromkeys(ends))} {unit}".rstrip()
     margin = f" ± {number_text(value.margin / size, 2)}" if value.margin > 0 else ""
     return f"{number_text(value.mean / size, digits)}{margin} {unit}".rstrip()
 
 
-def extent(value: Interval) -> tuple[float, float]:
+def value_range(value: Interval) -> tuple[float, float]:
     """Return the minimum and maximum of an interval of two runs; otherwise the mean twice."""
     if not (value.is_range and value.margin > 0):
         return value.mean, value.mean
@@ -230,19 +252,19 @@ def _unit(name: str, mean: float) -> tuple[str, float]:
     return ("%", 0.01) if name in _PERCENT else ("", 1.0)
 
 
-def _p_value(chance: float) -> str:
-    if chance < 0.001:
+def _format_p_value(p_value: float) -> str:
+    if p_value < 0.001:
         return "<0.001"
-    text = f"{chance:.2g}"
-    is_rounded_over = is_significant(chance) and not is_significant(float(text))
+    text = f"{p_value:.2g}"
+    is_rounded_over = is_significant(p_value) and not is_significant(float(text))
     return f"<{text}" if is_rounded_over else text
 
 
-def _length(widths: Sequence[int]) -> int:
+def _line_length(widths: Sequence[int]) -> int:
     return sum(widths) + 2 * (len(widths) - 1)
 
 
-def _markdown(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
+def _markdown_lines(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
     def escaped(text: str) -> str:
         return re.sub(r"[\\|*`$]|<(?!\d)|(?<!\w)_|_(?!\w)", r"\\\g<0>", text)
 
@@ -252,8 +274,8 @@ def _markdown(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[st
         yield from ("", escaped(note))
 
 
-def _latex(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
-    escapes = str.maketrans(_LATEX)
+def _latex_lines(head: list[str], parts: Sequence[Cells], note: str) -> Iterator[str]:
+    escapes = str.maketrans(_LATEX_ESCAPES)
 
     def line(row: Sequence[str]) -> str:
         return " & ".join(cell.translate(escapes) for cell in row) + r" \\"

@@ -10,23 +10,30 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from psgdsim.base.diagnostics import Diagnostic, with_code
-from psgdsim.base.errors import PsgdsimError, shown
+from psgdsim.base.errors import PsgdsimError, format_value
 from psgdsim.base.log import logger
-from psgdsim.report.compare.differences import SEED, as_resumed, differences
-from psgdsim.report.compare.plans import STAGE_KEYS, Listing, counted_runs, is_plan, plan_among, plan_warnings
+from psgdsim.report.compare.differences import SEED, differences, settings_after_resume
+from psgdsim.report.compare.plans import (
+    STAGE_KEYS,
+    PlanListing,
+    counted_runs,
+    is_plan,
+    plan_warnings,
+    single_plan_listing,
+)
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import has_modelled_bytes, is_outdated, provenance_warnings
 from psgdsim.runs.sweeps import StoredSweep, load_sweep, outcome
 from psgdsim.runs.sweeps.result import resumed_runs
-from psgdsim.runs.sweeps.table import RECORD, TABLE, read_left_out
+from psgdsim.runs.sweeps.table import RECORD_FILE, TABLE_FILE, read_left_out
 from psgdsim.scenario.sweep import is_label
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml
 
-SIZE: Final = "world_size"
+WORLD_SIZE: Final = "world_size"
 STATUS: Final = "status"
 
-_KIND: Final = "{kind: "
+_KIND_PREFIX: Final = "{kind: "
 
 Folder: TypeAlias = str | os.PathLike[str]
 """The folder of a run, a sweep or a plan, or the result that has it."""
@@ -34,14 +41,14 @@ Folder: TypeAlias = str | os.PathLike[str]
 Source: TypeAlias = "Folder | HasSources | Iterable[Source]"
 
 
-class Run(NamedTuple):
+class LabelledRun(NamedTuple):
     """A run and the settings that distinguish it from the others: scenario keys and their values, as YAML."""
 
     result: StoredRun
     settings: Mapping[str, str]
 
 
-class Group(NamedTuple):
+class SeedGroup(NamedTuple):
     """Runs of the same settings with different seeds."""
 
     settings: Mapping[str, str]
@@ -57,7 +64,9 @@ def _label(key: str, value: str) -> str:
     """Return a short label for a setting; parts are named by their kind, as in `top_k, ratio: 0.01`."""
     if is_label(key) or key.endswith("kind"):
         return value
-    return short_value(value) if value.startswith(_KIND) else f"{key.rpartition('.')[2]}={value_text(key, value)}"
+    return (
+        short_value(value) if value.startswith(_KIND_PREFIX) else f"{key.rpartition('.')[2]}={value_text(key, value)}"
+    )
 
 
 def value_text(key: str, value: str) -> str:
@@ -67,35 +76,37 @@ def value_text(key: str, value: str) -> str:
         >>> value_text("faults", "[{kind: crash, rank: 5, at: null, at_step: 27}]"), value_text("faults", "[]")
         ('crash (rank 5, at step 27)', 'none')
     """
-    if key not in ("faults", "changes") or not (value == "[]" or value.startswith(f"[{_KIND}")):
+    if key not in ("faults", "changes") or not (value == "[]" or value.startswith(f"[{_KIND_PREFIX}")):
         return short_value(value)
-    return " and ".join(map(_in_words, parse(f"{key}: {value}", key).data[key])) or "none"
+    return " and ".join(map(_describe_part, parse(f"{key}: {value}", key).data[key])) or "none"
 
 
-def _in_words(part: Any) -> str:
+def _describe_part(part: Any) -> str:
     if not (isinstance(part, dict) and "kind" in part):
         return as_yaml(part)
-    given = {name: value for name, value in part.items() if name != "kind" and value is not None}
-    words = ", ".join(f"{name.replace('_', ' ')} {as_yaml(value)}" for name, value in given.items())
+    options = {name: value for name, value in part.items() if name != "kind" and value is not None}
+    words = ", ".join(f"{name.replace('_', ' ')} {as_yaml(value)}" for name, value in options.items())
     return f"{part['kind']} ({words})" if words else str(part["kind"])
 
 
 def short_value(value: str) -> str:
     """Return the value of a setting, a part without its braces and the word `kind`."""
-    return value[len(_KIND) : -1] if value.startswith(_KIND) else value
+    return value[len(_KIND_PREFIX) : -1] if value.startswith(_KIND_PREFIX) else value
 
 
-def without(settings: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
+def without_keys(settings: Mapping[str, str], keys: Collection[str]) -> dict[str, str]:
     """Return the settings without the given keys."""
     return {key: value for key, value in settings.items() if key not in keys}
 
 
-def runs_of(found: Iterable[Group], *omitted: str) -> list[Run]:
+def ungroup_runs(seed_groups: Iterable[SeedGroup], *omitted: str) -> list[LabelledRun]:
     """Return the runs of all groups, with the `omitted` keys removed from their settings."""
-    return [Run(result, without(group.settings, omitted)) for group in found for result in group.runs]
+    return [
+        LabelledRun(result, without_keys(group.settings, omitted)) for group in seed_groups for result in group.runs
+    ]
 
 
-class Reading(NamedTuple):
+class LoadedRuns(NamedTuple):
     """The runs loaded from the folders that a user named, with warnings.
 
     Attributes:
@@ -107,13 +118,13 @@ class Reading(NamedTuple):
         plan: the plan's question and answer, if the runs belong to a plan.
     """
 
-    runs: list[Run]
-    unfinished: list[Run]
+    runs: list[LabelledRun]
+    unfinished: list[LabelledRun]
     warnings: list[Diagnostic]
     provenance: Sequence[str] = ()
-    plan: Listing | None = None
+    plan: PlanListing | None = None
 
-    def announced(self) -> Reading:
+    def log_provenance(self) -> LoadedRuns:
         """Log the warnings of `provenance`, and return `self`."""
         for line in self.provenance:
             logger.warning(line)
@@ -129,61 +140,67 @@ class HasSources(Protocol):
         """The run folders and the sweeps."""
 
 
-def folders_in(given: Iterable[Source]) -> list[Folder]:
+def folders_in(sources: Iterable[Source]) -> list[Folder]:
     """Flatten paths, results and nested lists into a list of folders.
 
     Raises:
         PsgdsimError: a source has another type.
     """
-    found: list[Folder] = []
-    for each in given:
-        if isinstance(each, HasSources):
-            found += each.sources
-        elif isinstance(each, str | os.PathLike):
-            found += _sweeps_of_both_modes(Path(each)) or [each]
-        elif isinstance(each, Iterable) and not isinstance(each, Mapping | bytes):
-            found += folders_in(each)
+    folders: list[Folder] = []
+    for source in sources:
+        if isinstance(source, HasSources):
+            folders += source.sources
+        elif isinstance(source, str | os.PathLike):
+            folders += _sweeps_of_both_modes(Path(source)) or [source]
+        elif isinstance(source, Iterable) and not isinstance(source, Mapping | bytes):
+            folders += folders_in(source)
         else:
-            raise PsgdsimError(f"expected runs, sweeps or their folders; got {shown(each)}")
-    return found
+            raise PsgdsimError(f"expected runs, sweeps or their folders; got {format_value(source)}")
+    return folders
 
 
 def _sweeps_of_both_modes(folder: Path) -> list[Folder]:
     """Return the two sweeps in a folder of `psgdsim fidelity`; none for any other folder."""
     sweeps = [folder / mode for mode in ("sim", "real")]
-    return [*sweeps] if all((each / TABLE).exists() for each in sweeps) and not (folder / TABLE).exists() else []
+    return (
+        [*sweeps]
+        if all((sweep / TABLE_FILE).exists() for sweep in sweeps) and not (folder / TABLE_FILE).exists()
+        else []
+    )
 
 
-def read(folders: Iterable[Source]) -> Reading:
+def read_runs(folders: Iterable[Source]) -> LoadedRuns:
     """Load runs and sweeps, and find the settings that distinguish them.
 
     Raises:
         PsgdsimError: a folder is neither a run nor a sweep, or no run completed.
     """
-    found: dict[Path, tuple[StoredRun, str]] = {}
+    loaded: dict[Path, tuple[StoredRun, str]] = {}
     swept: dict[Path, Mapping[str, str]] = {}
-    warnings, named, given = list[str](), set[Path](), folders_in(folders)
-    places = list(map(Path, given))
-    for each, folder in zip(given, places, strict=True):
-        if isinstance(each, StoredSweep):  # a later sweep that has reused a run has put its own settings on it
-            swept |= {each.folder / name: settings for name, settings in each.settings.items()}
-        if (folder / TABLE).exists():
-            sweep = load_sweep(each)
-            swept |= {run: as_resumed(sweep.settings[run.name], run) for run in resumed_runs(sweep)}
-            found |= {result.folder.resolve(): (result, error) for result, error in _of_sweep(sweep, warnings)}
+    warnings, named, sources = list[str](), set[Path](), folders_in(folders)
+    paths = list(map(Path, sources))
+    for source, folder in zip(sources, paths, strict=True):
+        if isinstance(source, StoredSweep):  # a later sweep that has reused a run has put its own settings on it
+            swept |= {source.folder / name: settings for name, settings in source.settings.items()}
+        if (folder / TABLE_FILE).exists():
+            sweep = load_sweep(source)
+            swept |= {run: settings_after_resume(sweep.settings[run.name], run) for run in resumed_runs(sweep)}
+            loaded |= {result.folder.resolve(): (result, error) for result, error in _load_sweep_runs(sweep, warnings)}
         else:
             result = load_run(folder)
-            found.setdefault(folder.resolve(), (result, _why_unfinished(result)))
+            loaded.setdefault(folder.resolve(), (result, _why_unfinished(result)))
             named.add(result.folder)
-    plan = plan_among(given)
-    settings = _settings([result for result, _ in found.values()], places, plan, swept)
-    every = [(Run(result, each), why) for (result, why), each in zip(found.values(), settings, strict=True)]
-    runs = [run for run, why in every if not why] or [run for run, _ in every if run.result.folder in named]
+    plan = single_plan_listing(sources)
+    settings = _distinguishing_settings([result for result, _ in loaded.values()], paths, plan, swept)
+    all_runs = [
+        (LabelledRun(result, labels), why) for (result, why), labels in zip(loaded.values(), settings, strict=True)
+    ]
+    runs = [run for run, why in all_runs if not why] or [run for run, _ in all_runs if run.result.folder in named]
     if not runs:
         raise PsgdsimError("expected at least one run that completed; got none")
     used = {run.result.folder for run in runs}
-    unfinished = [run for run, _ in every if run.result.folder not in used]
-    warnings += _unfinished_warnings(every, used)
+    unfinished = [run for run, _ in all_runs if run.result.folder not in used]
+    warnings += _unfinished_warnings(all_runs, used)
     if len({has_modelled_bytes(run.result) for run in runs}) > 1:
         warnings.append(
             Diagnostic(
@@ -192,29 +209,32 @@ def read(folders: Iterable[Source]) -> Reading:
             )
         )
     counted = used | named
-    provenance = provenance_warnings([run.result for run, _ in every if run.result.folder in counted])
-    runs = _once_per_seed(_with_status(runs), warnings)
-    return Reading(runs, unfinished, [*provenance, *with_code("left-out-runs", warnings)], provenance, plan)
+    provenance = provenance_warnings([run.result for run, _ in all_runs if run.result.folder in counted])
+    runs = _drop_duplicates(_with_status(runs), warnings)
+    return LoadedRuns(runs, unfinished, [*provenance, *with_code("left-out-runs", warnings)], provenance, plan)
 
 
-def _settings(
-    results: Sequence[StoredRun], places: Sequence[Path], plan: Listing | None, swept: Mapping[Path, Mapping[str, str]]
+def _distinguishing_settings(
+    results: Sequence[StoredRun],
+    paths: Sequence[Path],
+    plan: PlanListing | None,
+    swept: Mapping[Path, Mapping[str, str]],
 ) -> list[dict[str, str]]:
     if plan is not None:
-        return [{**plan.runs[each.folder.name], SEED: str(each.summary[SEED])} for each in results]
-    omitted = STAGE_KEYS if all(map(is_plan, places)) else ()
-    return [without(each, omitted) for each in differences(results, swept)]
+        return [{**plan.runs[result.folder.name], SEED: str(result.summary[SEED])} for result in results]
+    omitted = STAGE_KEYS if all(map(is_plan, paths)) else ()
+    return [without_keys(settings, omitted) for settings in differences(results, swept)]
 
 
-def read_named(folders: Iterable[Source]) -> Reading:
-    """Read like `read`, but count the unfinished runs whose folders were named explicitly."""
-    given = folders_in(folders)
-    found, places = read(given), list(map(Path, given))
-    runs = _with_status([*found.runs, *(run for run in found.unfinished if run.result.folder in places)])
-    return found._replace(runs=runs, unfinished=[run for run in found.unfinished if run.result.folder not in places])
+def read_named_runs(folders: Iterable[Source]) -> LoadedRuns:
+    """Read like `read_runs`, but count the unfinished runs whose folders were named explicitly."""
+    sources = folders_in(folders)
+    loaded, paths = read_runs(sources), list(map(Path, sources))
+    runs = _with_status([*loaded.runs, *(run for run in loaded.unfinished if run.result.folder in paths)])
+    return loaded._replace(runs=runs, unfinished=[run for run in loaded.unfinished if run.result.folder not in paths])
 
 
-def _of_sweep(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[StoredRun, str]]:
+def _load_sweep_runs(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[StoredRun, str]]:
     """Yield each run in a sweep's table with its error; add a warning for runs without results, or with newer ones."""
     folder, table = sweep.folder, sweep.table
     counts = Counter[str]()
@@ -230,14 +250,14 @@ def _of_sweep(sweep: StoredSweep, warnings: list[str]) -> Iterator[tuple[StoredR
         except PsgdsimError:
             counts[f"failed: {error}".partition("\n")[0] if status == "failed" else "are missing"] += 1
             continue
-        is_as_listed = status == "failed" and (result.folder / RECORD).exists()  # it has not been resumed since
+        is_as_listed = status == "failed" and (result.folder / RECORD_FILE).exists()  # it has not been resumed since
         yield result, f"failed: {error}".partition("\n")[0] if is_as_listed else _why_unfinished(result)
     num = max(len(errors), sweep.num_planned)
     counts["have not been run yet"] = num - len(errors)
     counts["were resumed after the sweep"] = len(resumed_runs(sweep))
     warnings += [f"{folder}: {count} of {num} runs {why}" for why, count in counts.items() if count]
     if names := read_left_out(folder):
-        warnings.append(f"{folder}: the sweep {outcome.left_out(names)}")
+        warnings.append(f"{folder}: the sweep {outcome.left_out_line(names)}")
 
 
 def _why_unfinished(result: StoredRun) -> str:
@@ -247,28 +267,30 @@ def _why_unfinished(result: StoredRun) -> str:
     return {"killed": "were killed", "running": "are still running"}.get(status, "")
 
 
-def _unfinished_warnings(every: Sequence[tuple[Run, str]], used: Collection[Path]) -> Iterator[str]:
-    reasons = {run.result.folder: why for run, why in every}
-    for group in groups([run for run, _ in every]):
+def _unfinished_warnings(all_runs: Sequence[tuple[LabelledRun, str]], used: Collection[Path]) -> Iterator[str]:
+    reasons = {run.result.folder: why for run, why in all_runs}
+    for group in group_runs([run for run, _ in all_runs]):
         if bad := [result.folder for result in group.runs if reasons[result.folder]]:
             fate = "counted with their partial results" if bad[0] in used else "left out"
             yield f"{group.name}: {len(bad)} of {len(group.runs)} runs {reasons[bad[0]]} ({fate})"
 
 
-def _with_status(runs: Sequence[Run]) -> list[Run]:
+def _with_status(runs: Sequence[LabelledRun]) -> list[LabelledRun]:
     """Keep runs that ended early apart from those that completed."""
     if len({run.result.summary["status"] for run in runs}) == 1:
         return list(runs)
-    return [Run(result, {**settings, STATUS: result.summary["status"]}) for result, settings in runs]
+    return [LabelledRun(result, {**settings, STATUS: result.summary["status"]}) for result, settings in runs]
 
 
-def _once_per_seed(runs: Sequence[Run], warnings: list[str]) -> list[Run]:
+def _drop_duplicates(runs: Sequence[LabelledRun], warnings: list[str]) -> list[LabelledRun]:
     """Drop duplicate simulations, outdated ones first. Repeated real runs differ in timing and are kept."""
-    found: dict[object, list[Run]] = {}
+    by_settings: dict[object, list[LabelledRun]] = {}
     for run in runs:
         summary = run.result.summary
-        found.setdefault((*{**run.settings, SEED: summary.get(SEED)}.items(), summary["steps"]), []).append(run)
-    duplicates = (sorted(same, key=lambda run: is_outdated(run.result)) for same in found.values() if len(same) > 1)
+        by_settings.setdefault((*{**run.settings, SEED: summary.get(SEED)}.items(), summary["steps"]), []).append(run)
+    duplicates = (
+        sorted(same, key=lambda run: is_outdated(run.result)) for same in by_settings.values() if len(same) > 1
+    )
     repeated = [run for same in duplicates for run in same[1:]]
     left_out = {run.result.folder for run in repeated if run.result.summary["mode"] == "sim"}
     if left_out:
@@ -283,10 +305,10 @@ def _once_per_seed(runs: Sequence[Run], warnings: list[str]) -> list[Run]:
     return [run for run in runs if run.result.folder not in left_out]
 
 
-def groups(runs: Sequence[Run], *omitted: str) -> list[Group]:
+def group_runs(runs: Sequence[LabelledRun], *omitted: str) -> list[SeedGroup]:
     """Group the runs by all settings except the seed and the keys in `omitted`."""
-    found: dict[tuple[tuple[str, str], ...], list[StoredRun]] = {}
+    by_settings: dict[tuple[tuple[str, str], ...], list[StoredRun]] = {}
     for run in runs:
-        key = tuple(without(run.settings, {SEED, *omitted}).items())
-        found.setdefault(key, []).append(run.result)
-    return [Group(dict(key), tuple(results)) for key, results in found.items()]
+        key = tuple(without_keys(run.settings, {SEED, *omitted}).items())
+        by_settings.setdefault(key, []).append(run.result)
+    return [SeedGroup(dict(key), tuple(results)) for key, results in by_settings.items()]

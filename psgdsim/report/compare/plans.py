@@ -13,18 +13,18 @@ from psgdsim.report.large_models import probe_warnings
 from psgdsim.runs.results import write_text
 from psgdsim.runs.sweeps import StoredSweep
 
-ANSWER: Final = "plan.txt"
+ANSWER_FILE: Final = "plan.txt"
 """The file that tells the folder of a plan from that of another sweep."""
 
-LISTING: Final = "answer.json"
+LISTING_FILE: Final = "answer.json"
 
 STAGE_KEYS: Final = ("max_steps", "checkpoint")
 """The keys in which the stages of one candidate differ."""
 
-BY_BANDS: Final = "the order is the plan's, which may follow from longer runs than those whose times are shown"
+PLAN_ORDER_NOTE: Final = "the order is the plan's, which may follow from longer runs than those whose times are shown"
 
 
-class Listing(NamedTuple):
+class PlanListing(NamedTuple):
     """The question of a plan that has ended, and its answer.
 
     Attributes:
@@ -43,17 +43,17 @@ class Listing(NamedTuple):
     objective: str
 
     @property
-    def varied(self) -> str | None:
+    def varied_key(self) -> str | None:
         """The key that the plan varies; None if all listed runs have the same value."""
-        return self.over if len({each.get(self.over) for each in self.runs.values()}) > 1 else None
+        return self.over if len({settings.get(self.over) for settings in self.runs.values()}) > 1 else None
 
-    def place(self, run: Path) -> int:
+    def run_position(self, run: Path) -> int:
         """Return a run's index in the listing; at each value, the runs of better methods come first."""
         return list(self.runs).index(run.name)
 
     def write(self, folder: Path) -> None:
         """Write the listing to the plan's folder."""
-        write_text(folder / LISTING, json.dumps(self._asdict(), indent=2) + "\n")
+        write_text(folder / LISTING_FILE, json.dumps(self._asdict(), indent=2) + "\n")
 
 
 @runtime_checkable
@@ -61,40 +61,40 @@ class HasListing(Protocol):
     """A result that keeps the listing of its plan, whatever later plans write to its folder."""
 
     @property
-    def listing(self) -> Listing | None:
+    def listing(self) -> PlanListing | None:
         """The plan's question and answer."""
 
 
-def read_listing(folder: str | os.PathLike[str]) -> Listing | None:
+def read_listing(folder: str | os.PathLike[str]) -> PlanListing | None:
     """Return the listing in a folder; None unless it is that of a plan that has ended, since version 0.8."""
     if isinstance(folder, HasListing):
         return folder.listing
     try:
-        found = json.loads(Path(folder, LISTING).read_text(encoding="utf-8"))
-        return Listing(*(found[name] for name in Listing._fields))
+        data = json.loads(Path(folder, LISTING_FILE).read_text(encoding="utf-8"))
+        return PlanListing(*(data[name] for name in PlanListing._fields))
     except (OSError, ValueError, LookupError, TypeError):
         return None
 
 
-def plan_among(folders: Sequence[str | os.PathLike[str]]) -> Listing | None:
+def single_plan_listing(folders: Sequence[str | os.PathLike[str]]) -> PlanListing | None:
     """Return the plan's listing if `folders` is a single plan folder, else None."""
     return read_listing(folders[0]) if len(folders) == 1 else None
 
 
 def is_plan(folder: Path) -> bool:
     """Whether a sweep's folder belongs to a plan."""
-    return (folder / ANSWER).exists()
+    return (folder / ANSWER_FILE).exists()
 
 
 def counted_runs(plan: StoredSweep, runs: Iterable[Path]) -> list[Path]:
     """Return the runs in a plan's listing; without a listing, the last run of each candidate and seed."""
     if listing := read_listing(plan):
         return [folder for folder in runs if folder.name in listing.runs]
-    found: dict[object, Path] = {}
+    last_runs: dict[object, Path] = {}
     for folder in runs:
         settings = swept_settings(folder) or {"folder": folder.name}
-        found[frozenset(item for item in settings.items() if item[0] not in STAGE_KEYS)] = folder
-    return list(found.values())
+        last_runs[frozenset(item for item in settings.items() if item[0] not in STAGE_KEYS)] = folder
+    return list(last_runs.values())
 
 
 def plan_warnings(plan: StoredSweep, runs: Iterable[Path]) -> Iterator[str]:

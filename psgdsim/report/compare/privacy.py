@@ -10,7 +10,7 @@ from psgdsim.runs.results import StoredRun
 
 BUDGET_KEYS: Final = ("strategy.privacy.noise", "strategy.privacy.epsilon")
 
-_ALIKE: Final = 1.1
+_SAME_BUDGET_RATIO: Final = 1.1
 """Epsilons within this factor count as one budget; runs that stop at a target differ by up to a round's."""
 
 
@@ -20,7 +20,7 @@ def epsilon_of(result: StoredRun) -> float:
     return math.inf if epsilon is None else float(epsilon)
 
 
-def is_trade_off(epsilons: Iterable[float]) -> bool:
+def has_different_budgets(epsilons: Iterable[float]) -> bool:
     """Whether the epsilons are different budgets; NaN and infinity both mean no privacy."""
-    known = [math.inf if math.isnan(each) else each for each in epsilons]
-    return max(known, default=0) > _ALIKE * min(known, default=0)
+    known = [math.inf if math.isnan(epsilon) else epsilon for epsilon in epsilons]
+    return max(known, default=0) > _SAME_BUDGET_RATIO * min(known, default=0)

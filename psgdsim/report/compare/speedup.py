@@ -7,25 +7,25 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.report.compare.differences import MODE, SEED
-from psgdsim.report.compare.groups import SIZE, Group, Run, groups
-from psgdsim.report.compare.statistics import Interval, interval, rate
+from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, SeedGroup, group_runs
+from psgdsim.report.compare.statistics import Interval, mean_interval, model_throughput
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
 from psgdsim.runs.sweeps.table import added_baselines
 from psgdsim.scenario.stored import scenario_data
 
-ADDED: Final = "plain SGD"
+ADDED_BASELINE_NAME: Final = "plain SGD"
 """The name of the baseline that a sweep has added."""
 
 _MODES: Final = {"sim": "simulated", "real": "real"}
 
-Curve = dict[int, Interval]
+ScalingCurve = dict[int, Interval]
 """A number for each world size."""
 
 
-def baseline(runs: Sequence[Run], among: Sequence[Run] = ()) -> Group:
+def find_baseline(runs: Sequence[LabelledRun], among: Sequence[LabelledRun] = ()) -> SeedGroup:
     """Return the fastest one-worker setting of the runs, or else the baseline that their sweep has added.
 
     If neither exists, the baseline comes from `among`, such as the runs of other panels.
@@ -33,40 +33,42 @@ def baseline(runs: Sequence[Run], among: Sequence[Run] = ()) -> Group:
     Raises:
         PsgdsimError: no run on one worker took time.
     """
-    why = f"there is no run with world_size=1: sweep with {_option()}"
+    why = f"there is no run with world_size=1: sweep with {_baseline_option()}"
     if not any(run.result.summary.get("seconds", {}).get("compute") for run in runs):
         why = "alone, it would take no time: give the scenario a `compute`"
-    for settings in _candidates(runs, among):
-        rates = [interval(list(map(rate, group.runs))).mean for group in settings]
-        if timed := [each for each in rates if each > 0]:
+    for settings in _baseline_candidates(runs, among):
+        rates = [mean_interval(list(map(model_throughput, group.runs))).mean for group in settings]
+        if timed := [mean for mean in rates if mean > 0]:
             return settings[rates.index(max(timed))]
         if settings:
             why = "those took no time: give the scenario a `compute`"
     raise PsgdsimError(f"speed-up compares with one rank; {why}")
 
 
-def _candidates(runs: Sequence[Run], among: Sequence[Run]) -> Iterator[list[Group]]:
+def _baseline_candidates(runs: Sequence[LabelledRun], among: Sequence[LabelledRun]) -> Iterator[list[SeedGroup]]:
     yield _on_one_worker(runs)
     added: dict[str, list[StoredRun]] = {}
     for result in added_baselines(run.result for run in runs):
         added.setdefault(repr({**scenario_data(result.folder), SEED: None}), []).append(result)
-    yield [Group({"name": ADDED}, tuple(same)) for same in added.values()]
+    yield [SeedGroup({"name": ADDED_BASELINE_NAME}, tuple(same)) for same in added.values()]
     yield _on_one_worker(among)
 
 
-def _on_one_worker(runs: Sequence[Run]) -> list[Group]:
-    return groups([run for run in runs if run.result.summary[SIZE] == 1], SIZE)
+def _on_one_worker(runs: Sequence[LabelledRun]) -> list[SeedGroup]:
+    return group_runs([run for run in runs if run.result.summary[WORLD_SIZE] == 1], WORLD_SIZE)
 
 
-def is_scaling(runs: Sequence[Run]) -> bool:
+def is_scaling(runs: Sequence[LabelledRun]) -> bool:
     """Return whether runs of several sizes have a baseline, or a setting that is tried at several sizes."""
     results = [run.result for run in runs]
-    sizes = {result.summary[SIZE] for result in results}
-    has_curve = any(len({each.summary[SIZE] for each in group.runs}) > 1 for group in groups(runs, SIZE))
+    sizes = {result.summary[WORLD_SIZE] for result in results}
+    has_curve = any(
+        len({result.summary[WORLD_SIZE] for result in group.runs}) > 1 for group in group_runs(runs, WORLD_SIZE)
+    )
     return len(sizes) > 1 and (has_curve or 1 in sizes or bool(added_baselines(results)))
 
 
-def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group]:
+def baselines_by_mode(runs: Sequence[LabelledRun], among: Sequence[LabelledRun] = ()) -> dict[str, SeedGroup]:
     """Return the baseline of each mode; emulated and simulated runs have the same clock and may share it.
 
     Calibrated simulations use the real baseline, so that two speed-ups differ only as their runs do.
@@ -74,65 +76,69 @@ def baselines(runs: Sequence[Run], among: Sequence[Run] = ()) -> dict[str, Group
     Raises:
         PsgdsimError: no mode has a baseline.
     """
-    shared = baseline(runs, among)
-    real = [run.result for run in of_mode([*runs, *among], "real")]
-    found = {}
+    shared = find_baseline(runs, among)
+    real = [run.result for run in runs_in_mode([*runs, *among], "real")]
+    by_mode = {}
     for mode in dict.fromkeys(run.result.summary[MODE] for run in runs):
         try:
-            found[mode] = baseline(of_mode(runs, mode), of_mode(among, mode))
+            by_mode[mode] = find_baseline(runs_in_mode(runs, mode), runs_in_mode(among, mode))
         except PsgdsimError:
             if all(map(is_emulated, real)):
-                found[mode] = shared
-    if "real" in found and all(map(is_calibrated, real)):
-        return dict.fromkeys(found, found["real"])
-    return found
+                by_mode[mode] = shared
+    if "real" in by_mode and all(map(is_calibrated, real)):
+        return dict.fromkeys(by_mode, by_mode["real"])
+    return by_mode
 
 
-def baseline_warnings(runs: Sequence[Run]) -> Iterator[str]:
+def baseline_warnings(runs: Sequence[LabelledRun]) -> Iterator[str]:
     """Yield a warning for a mode that has no baseline of its own, while the other one has."""
-    if not all(of_mode(runs, mode) for mode in _MODES):
+    if not all(runs_in_mode(runs, mode) for mode in _MODES):
         return
     try:
-        units = baselines(runs)
+        units = baselines_by_mode(runs)
     except PsgdsimError:
         return
     for mode, words in _MODES.items():
         if mode not in units:
-            yield f"the {words} runs have no speed-up: add a {words} run with world_size=1, or sweep with {_option()}"
+            yield f"the {words} runs have no speed-up: add a {words} run with world_size=1, or sweep with {_baseline_option()}"
         elif (other := units[mode].runs[0].summary[MODE]) != mode:
             yield f"the speed-up of the {words} runs is relative to the {_MODES[other]} run on one worker"
 
 
-def _option() -> str:
-    return for_caller("--baseline", "baseline=True")
+def _baseline_option() -> str:
+    return cli_or_python("--baseline", "baseline=True")
 
 
-def of_mode(runs: Sequence[Run], mode: str) -> list[Run]:
+def runs_in_mode(runs: Sequence[LabelledRun], mode: str) -> list[LabelledRun]:
     """Return the simulated runs, or the real ones."""
     return [run for run in runs if run.result.summary[MODE] == mode]
 
 
-def speedup(units: dict[str, Group], *, all_models: bool = False) -> Callable[[StoredRun], float]:
+def speedup_measure(units: dict[str, SeedGroup], *, all_models: bool = False) -> Callable[[StoredRun], float]:
     """Return a measure of throughput relative to the baseline's run with the same seed, or else to its mean."""
-    means = {mode: interval(list(map(rate, group.runs))).mean for mode, group in units.items()}
-    paired = {(mode, run.summary[SEED]): rate(run) for mode, group in units.items() for run in group.runs}
+    means = {mode: mean_interval(list(map(model_throughput, group.runs))).mean for mode, group in units.items()}
+    paired = {(mode, run.summary[SEED]): model_throughput(run) for mode, group in units.items() for run in group.runs}
 
     def measure(run: StoredRun) -> float:
         mode = run.summary[MODE]
-        own = paired.get((mode, run.summary[SEED]), 0.0)
-        return rate(run) * (num_models(run) if all_models else 1) / (own if own > 0 else means.get(mode, math.nan))
+        same_seed = paired.get((mode, run.summary[SEED]), 0.0)
+        return (
+            model_throughput(run)
+            * (num_models(run) if all_models else 1)
+            / (same_seed if same_seed > 0 else means.get(mode, math.nan))
+        )
 
     return measure
 
 
-def curves_of(runs: Sequence[Run], measure: Callable[[StoredRun], float]) -> dict[str, Curve]:
+def scaling_curves(runs: Sequence[LabelledRun], measure: Callable[[StoredRun], float]) -> dict[str, ScalingCurve]:
     """Return a measure over the number of workers for each setting, with its margin over seeds."""
     curves = {}
-    for group in groups([run for run in runs if not math.isnan(measure(run.result))], SIZE):
-        found: dict[int, list[float]] = {}
+    for group in group_runs([run for run in runs if not math.isnan(measure(run.result))], WORLD_SIZE):
+        by_size: dict[int, list[float]] = {}
         for run in group.runs:
-            found.setdefault(run.summary[SIZE], []).append(measure(run))
-        curves[group.name] = {size: interval(found[size]) for size in sorted(found)}
+            by_size.setdefault(run.summary[WORLD_SIZE], []).append(measure(run))
+        curves[group.name] = {size: mean_interval(by_size[size]) for size in sorted(by_size)}
     return curves
 
 
@@ -144,7 +150,7 @@ def models_text(runs: Sequence[StoredRun]) -> str:
     return f"{counts[0]} models" if len(counts) == 1 else f"{counts[0]} to {counts[-1]} models"
 
 
-def with_models(group: Group) -> str:
+def label_with_models(group: SeedGroup) -> str:
     """Return the name of a setting, and the number of its models if there are several."""
     text = models_text(group.runs)
     if not group.settings:

@@ -9,7 +9,7 @@ from statistics import fmean, stdev
 from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.core.privacy import EPSILON
+from psgdsim.core.privacy import EPSILON_COLUMN
 from psgdsim.report.metrics import Quantity, is_minimised, metric_over, rows_per_second, worker_seconds
 from psgdsim.runs.results import StoredRun
 
@@ -44,17 +44,17 @@ class Interval(NamedTuple):
         """The half-width to show around the mean: half the range of two values, or else the margin.
 
         Example:
-            >>> round(interval([1.0, 2.0]).spread, 9)
+            >>> round(mean_interval([1.0, 2.0]).spread, 9)
             0.5
         """
-        return self.margin / _quantile(self.num) if self.is_range else self.margin
+        return self.margin / _t_quantile(self.num) if self.is_range else self.margin
 
 
-def interval(values: Sequence[float]) -> Interval:
+def mean_interval(values: Sequence[float]) -> Interval:
     """Return the mean of the values with its confidence interval, ignoring NaN and infinite values.
 
     Example:
-        >>> [round(number, 3) for number in interval([1.0, 2.0, 3.0])]
+        >>> [round(number, 3) for number in mean_interval([1.0, 2.0, 3.0])]
         [2.0, 2.484, 3]
     """
     finite = [value for value in values if math.isfinite(value)]
@@ -66,10 +66,10 @@ def interval(values: Sequence[float]) -> Interval:
     deviation = math.sqrt(math.fsum((value - mean) ** 2 for value in finite) / (len(finite) - 1))
     if deviation < _ROUNDING * abs(mean):
         return Interval(mean, 0.0, len(finite))
-    return Interval(mean, _quantile(len(finite)) * deviation / math.sqrt(len(finite)), len(finite))
+    return Interval(mean, _t_quantile(len(finite)) * deviation / math.sqrt(len(finite)), len(finite))
 
 
-def _quantile(num: int) -> float:
+def _t_quantile(num: int) -> float:
     """Return the margin of a mean of `num` values, in standard errors."""
     from scipy.special import stdtrit  # scipy.stats takes much longer to import
 
@@ -81,7 +81,7 @@ def is_significant(p_value: float) -> bool:
     return p_value < _SIGNIFICANCE
 
 
-def chance(values: Sequence[float], others: Sequence[float]) -> float:
+def welch_p_value(values: Sequence[float], others: Sequence[float]) -> float:
     """Return the two-sided p-value of Welch's t-test for equal means; NaN if it is undefined."""
     from scipy.stats import ttest_ind
 
@@ -93,7 +93,7 @@ def chance(values: Sequence[float], others: Sequence[float]) -> float:
         return float(ttest_ind(values, others, equal_var=False).pvalue)
 
 
-def paired_chance(values: Sequence[float], others: Sequence[float]) -> float:
+def paired_p_value(values: Sequence[float], others: Sequence[float]) -> float:
     """Return the two-sided p-value of the paired t-test for equal means; NaN if it is undefined."""
     from scipy.special import stdtr
 
@@ -106,11 +106,11 @@ def paired_chance(values: Sequence[float], others: Sequence[float]) -> float:
     return float(2 * stdtr(len(gaps) - 1, -abs(fmean(gaps)) / error)) if error else 0.0
 
 
-def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable[[StoredRun], float]:
+def cost_to_target(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable[[StoredRun], float]:
     """Return a measure of the time [s], bytes [MB] or steps until a metric reached a target; infinite if never."""
 
     def measure(result: StoredRun) -> float:
-        if metric == EPSILON and "privacy" in result.summary:
+        if metric == EPSILON_COLUMN and "privacy" in result.summary:
             raise PsgdsimError("target: expected a metric that improves; got epsilon: plot it as the x axis instead")
         quantities, values = metric_over(result, metric, x)
         reached = (values <= target if is_minimised([result], metric) else values >= target).nonzero()[0]
@@ -119,7 +119,7 @@ def until(target: float, x: Quantity, metric: str = "test_accuracy") -> Callable
     return measure
 
 
-def rate(result: StoredRun) -> float:
+def model_throughput(result: StoredRun) -> float:
     """Return one model's throughput [samples/s]; NaN if no time passed or the run did not record its samples."""
     try:
         return rows_per_second(result, all_models=False)
@@ -129,10 +129,10 @@ def rate(result: StoredRun) -> float:
 
 def summary_number(result: StoredRun, key: str) -> float:
     """Return a number in a run's summary; NaN if it has none."""
-    return _number(result.summary.get(key))
+    return _float_or_nan(result.summary.get(key))
 
 
-def waiting(result: StoredRun) -> float:
+def waiting_share(result: StoredRun) -> float:
     """Return the fraction of time that workers spend waiting."""
     seconds = worker_seconds(result)
     total = math.fsum(seconds.values())
@@ -144,19 +144,19 @@ def busiest_link(result: StoredRun) -> float:
     return max((link["utilisation"] for link in result.summary["links"].values()), default=math.nan)
 
 
-def _number(value: float | None) -> float:
+def _float_or_nan(value: float | None) -> float:
     return math.nan if value is None else float(value)
 
 
 MEASURES: Final[dict[str, Callable[[StoredRun], float]]] = {
-    "time [s]": lambda result: _number(result.summary["time_s"]),
+    "time [s]": lambda result: _float_or_nan(result.summary["time_s"]),
     "sent [MB]": lambda result: result.summary["bytes"]["total"] / 1e6,
     "steps": lambda result: float(result.summary["steps"]),
-    "test accuracy": lambda result: _number(result.summary["final"]["test_accuracy"]),
-    "test loss": lambda result: _number(result.summary["final"]["test_loss"]),
-    "rows/s": rate,
-    "waiting": waiting,
+    "test accuracy": lambda result: _float_or_nan(result.summary["final"]["test_accuracy"]),
+    "test loss": lambda result: _float_or_nan(result.summary["final"]["test_loss"]),
+    "rows/s": model_throughput,
+    "waiting": waiting_share,
     "busiest link": busiest_link,
-    "staleness": lambda result: _number(result.summary["staleness"].get("mean")),
+    "staleness": lambda result: _float_or_nan(result.summary["staleness"].get("mean")),
 }
 """The measures, by column name."""

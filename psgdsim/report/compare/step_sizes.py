@@ -10,8 +10,8 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.compare.groups import SIZE, Group
-from psgdsim.report.compare.ranking import RATE, Ranking, some_settings
+from psgdsim.report.compare.groups import WORLD_SIZE, SeedGroup
+from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking, format_setting_names
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.stored import scenario_data
@@ -19,11 +19,11 @@ from psgdsim.scenario.stored import scenario_data
 if TYPE_CHECKING:
     from psgdsim.strategies.capabilities import Steps
 
-_ALIKE: Final = 1.5
+_NEGLIGIBLE_FACTOR: Final = 1.5
 """Factors up to this one, such as those of a few backup workers, are finer than a grid of learning rates."""
 
 
-class _Setting(NamedTuple):
+class _StepSizeSetting(NamedTuple):
     """A row of a ranking; `rate` is None if the scenario has no learning rate."""
 
     name: str
@@ -32,7 +32,7 @@ class _Setting(NamedTuple):
     num_updates: float
 
     @classmethod
-    def of(cls, group: Group) -> _Setting | None:
+    def from_group(cls, group: SeedGroup) -> _StepSizeSetting | None:
         """Return the setting of a group, or None if its updates per step are unknown."""
         scenario = scenario_data(group.runs[0].folder)
         known = [num for run in group.runs if (num := updates_per_step(run.summary, scenario))]
@@ -42,13 +42,13 @@ class _Setting(NamedTuple):
     @property
     def method(self) -> str:
         """The settings for which a learning rate is tuned."""
-        return repr([self.scenario.get(key) for key in ("strategy", SIZE)])
+        return repr([self.scenario.get(key) for key in ("strategy", WORLD_SIZE)])
 
     @property
     def conditions(self) -> str:
         """The settings that make a comparison of strategies look fair if they are equal."""
         strategy = self.scenario.get("strategy") or {}
-        common = [self.scenario.get(key) for key in ("optimizer", SIZE, "batch_size", "global_batch_size")]
+        common = [self.scenario.get(key) for key in ("optimizer", WORLD_SIZE, "batch_size", "global_batch_size")]
         return repr([*common, strategy.get("full_batch", False), self.server_optimizer])
 
     @property
@@ -78,15 +78,17 @@ def updates_per_step(summary: Mapping[str, Any], scenario: Mapping[str, Any]) ->
     if part is not None and part.is_built_in:
         with suppress(PsgdsimError, ValueError):
             steps: Steps = read_spec(FAMILIES["strategies"], spec).build().steps
-            return steps.num_full_updates(scenario[SIZE], summary.get("steps", 0), staleness)
+            return steps.num_full_updates(scenario[WORLD_SIZE], summary.get("steps", 0), staleness)
     return 1.0
 
 
-def step_size_warnings(ranking: Ranking, parts: Sequence[Sequence[Group]]) -> Iterator[str]:
+def step_size_warnings(ranking: GroupRanking, parts: Sequence[Sequence[SeedGroup]]) -> Iterator[str]:
     """Yield a warning if a part of a ranking has strategies that move by different amounts at one learning rate."""
     if ranking.metric is None or ranking.reading.plan is not None:  # a plan tunes each method
         return
-    settings = {group.runs[0].folder: setting for group in ranking.ranked if (setting := _Setting.of(group))}
+    settings = {
+        group.runs[0].folder: setting for group in ranking.ranked if (setting := _StepSizeSetting.from_group(group))
+    }
     rates = defaultdict[str, set[float | None]](set)
     for setting in settings.values():
         rates[setting.method].add(setting.rate)
@@ -99,20 +101,20 @@ def step_size_warnings(ranking: Ranking, parts: Sequence[Sequence[Group]]) -> It
     if advice:
         yield (
             "at one learning rate, strategies with more updates per sample move further; "
-            f"tune {RATE} for {some_settings(advice)}"
+            f"tune {LEARNING_RATE_KEY} for {format_setting_names(advice)}"
         )
 
 
-def _distance_from_synchronous(setting: _Setting) -> float:
+def _distance_from_synchronous(setting: _StepSizeSetting) -> float:
     return abs(math.log(setting.num_updates))
 
 
-def _advice(setting: _Setting, rows: Sequence[_Setting]) -> str | None:
+def _advice(setting: _StepSizeSetting, rows: Sequence[_StepSizeSetting]) -> str | None:
     """Say how a setting differs from the comparable row that is most like synchronous SGD; None if they are alike."""
     comparable = [row for row in rows if row.conditions == setting.conditions]
     reference = min(comparable, key=_distance_from_synchronous)
     factor = setting.num_updates / reference.num_updates
-    if not setting.rate or max(factor, 1 / factor) <= _ALIKE:
+    if not setting.rate or max(factor, 1 / factor) <= _NEGLIGIBLE_FACTOR:
         return None
     even_rate = f", so try {setting.rate / factor:.3g}" if setting.is_plain_sgd else ""
     return f"{setting.name} ({factor:.3g} times as many as {reference.name}{even_rate})"

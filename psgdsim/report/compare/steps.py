@@ -8,18 +8,18 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from psgdsim.compat.summaries import former_step
-from psgdsim.report.compare.statistics import rate
+from psgdsim.report.compare.statistics import model_throughput
 from psgdsim.runs.results import StoredRun
 from psgdsim.scenario.stored import scenario_data
 
-STEP: Final = "time per step [s]"
+STEP_TIME: Final = "time per step [s]"
 UTILISATION: Final = "utilisation"
 STEADY_RATE: Final = "steady samples/s"
 
-NOTABLE: Final = 1e-3
+NOTABLE_DIFFERENCE: Final = 1e-3
 """The relative difference between a steady step and a run's mean step that is worth a note."""
 
-_OF_WHOLE_RUNS: Final = {
+_UNSTEADY_REASONS: Final = {
     "disturbed": "with faults, changes or timed checkpoints; a longer run meets others",
     "short": "shorter than a round; raise max_steps",
     None: "unfinished or of an older psgdsim; a short one counts its last exchange in full",
@@ -35,46 +35,46 @@ def is_untrained(run: StoredRun) -> bool:
     return bool(scenario_data(run.folder).get("model", {}).get("kind") == "sized")
 
 
-def _entry(run: StoredRun, key: str) -> float:
+def _step_statistic(run: StoredRun, key: str) -> float:
     if not (is_untrained(run) and run.summary["steps"]):
         return math.nan
     return float(run.summary[key] if key in run.summary else former_step(run.summary)[key])
 
 
-def _gain(run: StoredRun) -> float:
+def _steady_speedup(run: StoredRun) -> float:
     """Return how many times as fast a run's steady step is as its mean step."""
     seconds = run.summary.get("step_s")
     return float(run.summary["time_s"] / run.summary["steps"] / seconds) if seconds else 1.0
 
 
-def _has_gains(runs: Sequence[StoredRun]) -> bool:
-    return any(abs(_gain(run) - 1) > NOTABLE for run in runs)
+def _has_steady_speedup(runs: Sequence[StoredRun]) -> bool:
+    return any(abs(_steady_speedup(run) - 1) > NOTABLE_DIFFERENCE for run in runs)
 
 
 STEP_MEASURES: Final[dict[str, Callable[[StoredRun], float]]] = {
-    STEP: lambda run: _entry(run, "step_s"),
-    UTILISATION: lambda run: _entry(run, "utilisation"),
-    STEADY_RATE: lambda run: rate(run) * _gain(run),
+    STEP_TIME: lambda run: _step_statistic(run, "step_s"),
+    UTILISATION: lambda run: _step_statistic(run, "utilisation"),
+    STEADY_RATE: lambda run: model_throughput(run) * _steady_speedup(run),
 }
 
 
 def ranking_measure(runs: Sequence[StoredRun]) -> str:
     """Return the measure that ranks untrained runs: the time of a step, or the throughput if their steps differ."""
     summaries = [run.summary for run in runs if run.summary["steps"]]
-    sizes = {each.get("committed_samples", each.get("samples", 0)) / each["steps"] for each in summaries}
+    sizes = {summary.get("committed_samples", summary.get("samples", 0)) / summary["steps"] for summary in summaries}
     if len(sizes) <= 1:
-        return STEP
-    return STEADY_RATE if _has_gains(runs) else "rows/s"
+        return STEP_TIME
+    return STEADY_RATE if _has_steady_speedup(runs) else "rows/s"
 
 
 def step_notes(runs: Sequence[StoredRun]) -> Iterator[str]:
     """Yield notes if the time per step differs from time divided by steps, or is not a steady state."""
-    if _has_gains(runs):
+    if _has_steady_speedup(runs):
         yield (
             "time per step, utilisation and the ranking are those of a long run; time and samples/s also count the "
             "start, and the last step, which waits for all exchanges"
         )
     bases = Counter(run.summary.get("step_basis") for run in runs)
-    for basis, why in _OF_WHOLE_RUNS.items():
+    for basis, why in _UNSTEADY_REASONS.items():
         if bases[basis]:
             yield f"time per step is the mean of the whole run in {bases[basis]} of {len(runs)} runs: those {why}"

@@ -13,18 +13,27 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from psgdsim.base.diagnostics import Diagnostic, with_code
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import for_caller, setting_advice
-from psgdsim.core.metrics.workers import SUFFIXES
-from psgdsim.report.compare.groups import SIZE, Folder, Group, Reading, Run, Source, folders_in, read
-from psgdsim.report.compare.plans import BY_BANDS
-from psgdsim.report.compare.privacy import epsilon_of, is_trade_off
-from psgdsim.report.compare.ranking import RATE, Measure, Ranking, split, varying_keys
-from psgdsim.report.compare.resolution import is_unresolved, rarity_warnings
-from psgdsim.report.compare.speedup import baseline_warnings, baselines, of_mode, speedup
-from psgdsim.report.compare.statistics import MEASURES, Interval, interval, summary_number, until
+from psgdsim.base.wording import cli_or_python, setting_advice
+from psgdsim.core.metrics.workers import STATISTIC_SUFFIXES
+from psgdsim.report.compare.groups import (
+    WORLD_SIZE,
+    Folder,
+    LabelledRun,
+    LoadedRuns,
+    SeedGroup,
+    Source,
+    folders_in,
+    read_runs,
+)
+from psgdsim.report.compare.plans import PLAN_ORDER_NOTE
+from psgdsim.report.compare.privacy import epsilon_of, has_different_budgets
+from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking, Measure, split_groups, varying_keys
+from psgdsim.report.compare.resolution import is_unresolved, resolution_warnings
+from psgdsim.report.compare.speedup import baseline_warnings, baselines_by_mode, runs_in_mode, speedup_measure
+from psgdsim.report.compare.statistics import MEASURES, Interval, cost_to_target, mean_interval, summary_number
 from psgdsim.report.compare.step_sizes import step_size_warnings
-from psgdsim.report.compare.steps import STEP, STEP_MEASURES, UTILISATION, is_untrained, step_notes
-from psgdsim.report.large_models import model_warnings, whose
+from psgdsim.report.compare.steps import STEP_MEASURES, STEP_TIME, UTILISATION, is_untrained, step_notes
+from psgdsim.report.large_models import metric_label_suffix, model_warnings
 from psgdsim.report.metrics import (
     LOSSES,
     added_metrics,
@@ -32,12 +41,12 @@ from psgdsim.report.metrics import (
     check_target,
     first_metric,
     is_evaluated,
-    label_of,
-    own_target,
+    metric_label,
+    metric_value,
     require_metric,
-    value_of,
+    scenario_target,
 )
-from psgdsim.report.personal import judging, personal_warnings
+from psgdsim.report.personal import default_metric, personal_warnings
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.progress import is_calibrated, is_emulated, num_models
@@ -52,20 +61,20 @@ if TYPE_CHECKING:
 CLOSEST: Final = "closest value"
 """The measure for the best value that the metric of a target had during a run."""
 
-OF_FAULTS: Final = {"efficiency": "efficiency", "lost steps": "lost_steps"}
+FAULT_MEASURES: Final = {"efficiency": "efficiency", "lost steps": "lost_steps"}
 """The measures of runs that are elastic or may restart, and their keys in a summary."""
 
 MODELS: Final = "models"
-OF_ALL_MODELS: Final = "speed-up of all models"
+ALL_MODELS_SPEEDUP: Final = "speed-up of all models"
 """The measures of runs that train several models at once; `speed-up` and `rows/s` are those of one."""
 
 PRINTED_NAMES: Final = {"rows/s": "samples/s", "rows/s ±": "samples/s ±", "chance": "p-value"}
 
-ENDS: Final = ("", " ±", " runs")
+COLUMN_SUFFIXES: Final = ("", " ±", " runs")
 """The suffixes of a measure's column names in a data frame."""
 
 
-Options = tuple[float | None, str | None, str | None, str | None]
+CompareOptions = tuple[float | None, str | None, str | None, str | None]
 
 
 class Row(NamedTuple):
@@ -100,7 +109,7 @@ class RankedTable:
     metrics_of: str = ""
     unresolved: tuple[bool, ...] = ()
     sources: tuple[Folder, ...] = field(default=(), compare=False)
-    options: Options = field(default=(None, None, None, None), compare=False)
+    options: CompareOptions = field(default=(None, None, None, None), compare=False)
     scenarios: tuple[str, ...] = field(default=(), compare=False)
 
     def __fspath__(self) -> str:
@@ -128,12 +137,16 @@ class RankedTable:
 
     def records(self, chance: str = "chance") -> list[dict[str, object]]:
         """Return the rows of `to_pandas` as dicts, with the p-value under the key `chance`."""
-        found: list[dict[str, object]] = []
+        records: list[dict[str, object]] = []
         for row in self.rows:
-            measures = {name + end: x for name, each in row.measures.items() for end, x in zip(ENDS, each, strict=True)}
+            measures = {
+                name + end: x
+                for name, stats in row.measures.items()
+                for end, x in zip(COLUMN_SUFFIXES, stats, strict=True)
+            }
             settings = {key: value if is_label(key) else scalar(value) for key, value in row.settings.items()}
-            found.append({**settings, "runs": row.num, **measures, chance: row.chance})
-        return found
+            records.append({**settings, "runs": row.num, **measures, chance: row.chance})
+        return records
 
 
 def compare(
@@ -166,22 +179,22 @@ def compare(
         >>> import psgdsim
         >>> rows = psgdsim.compare("runs/codecs-sweep", target=0.9).rows  # doctest: +SKIP
     """
-    given = folders_in(folders)
-    found = compare_runs(read(given).announced(), target, best_of, target_loss, metric, by)
+    sources = folders_in(folders)
+    table = compare_runs(read_runs(sources).log_provenance(), target, best_of, target_loss, metric, by)
     if target_loss is not None:
-        target, metric = target_loss, found.metric
-    return replace(found, sources=tuple(given), options=(target, metric, best_of, by))
+        target, metric = target_loss, table.metric
+    return replace(table, sources=tuple(sources), options=(target, metric, best_of, by))
 
 
-def options_for(sources: Sequence[Source], given: Options) -> Options:
+def resolve_options(sources: Sequence[Source], options: CompareOptions) -> CompareOptions:
     """Return the options; if none is set and the only source is a comparison, that comparison's options."""
-    if len(sources) == 1 and isinstance(sources[0], RankedTable) and all(each is None for each in given):
+    if len(sources) == 1 and isinstance(sources[0], RankedTable) and all(option is None for option in options):
         return sources[0].options
-    return given
+    return options
 
 
 def compare_runs(
-    reading: Reading,
+    reading: LoadedRuns,
     target: float | None = None,
     best_of: str | None = None,
     target_loss: float | None = None,
@@ -191,53 +204,53 @@ def compare_runs(
     """Compare runs that have been read, as `compare` does."""
     runs = reading.runs
     if plan := reading.plan:
-        by = by or plan.varied
+        by = by or plan.varied_key
         if target is None and target_loss is None and metric in (None, plan.metric):
             metric, target = plan.metric, plan.target
-    tuned, within = tuned_and_split(runs, best_of, by)
-    ranking, measures, name = _measures(reading, target, target_loss, metric)
-    measures |= _scaling(runs)
-    parts = list(split(ranking.best_of(tuned), within).values())
+    tuned, within = parse_grouping_keys(runs, best_of, by)
+    ranking, measures, name = _build_ranking(reading, target, target_loss, metric)
+    measures |= _scaling_measures(runs)
+    parts = list(split_groups(ranking.best_of(tuned), within).values())
     answered = plan if plan and (metric, target, by or "") == (plan.metric, plan.target, plan.over) else None
     is_by_bands = answered is not None and any(run.result.summary.get("timed_as") for run in runs)
     if answered and is_by_bands:
-        parts = [sorted(part, key=lambda group: answered.place(group.runs[0].folder)) for part in parts]
+        parts = [sorted(part, key=lambda group: answered.run_position(group.runs[0].folder)) for part in parts]
     pairs = [(group, part[0]) for part in parts for group in part]
     chosen = [group for group, best in pairs if tuned or group is best]
-    edges = [line for key in tuned or {RATE} - {*within} for line in ranking.edge_warnings(chosen, key)]
+    edges = [line for key in tuned or {LEARNING_RATE_KEY} - {*within} for line in ranking.edge_warnings(chosen, key)]
     behind = list(itertools.starmap(ranking.is_behind, pairs))
     if answered:  # the plan ran poor candidates with a single seed
         behind = [group is not best and group.runs[0].folder.name not in answered.best for group, best in pairs]
     return RankedTable(
-        tuple(_row(group, measures, ranking.chance(group, best)) for group, best in pairs),
+        tuple(_build_row(group, measures, ranking.p_value(group, best)) for group, best in pairs),
         name,
         (
             *reading.warnings,
-            *with_code("comparison-method", [BY_BANDS] if is_by_bands else []),
+            *with_code("comparison-method", [PLAN_ORDER_NOTE] if is_by_bands else []),
             *with_code("unfair-comparison", _warnings(runs, ranking)),
             *with_code("untuned-setting", edges),
-            *with_code("untuned-setting", step_size_warnings(ranking, [] if RATE in tuned else parts)),
-            *with_code("rare-evaluations", rarity_warnings(ranking, pairs)),
-            *with_code("comparison-method", _trade_offs(parts)),
+            *with_code("untuned-setting", step_size_warnings(ranking, [] if LEARNING_RATE_KEY in tuned else parts)),
+            *with_code("rare-evaluations", resolution_warnings(ranking, pairs)),
+            *with_code("comparison-method", _epsilon_warnings(parts)),
             *with_code("diverged", _late_divergences(ranking, [group for group, _ in pairs])),
         ),
         tuple(ranking.num_unfinished(group) for group, _ in pairs),
         within,
         tuple(behind),
         ranking.metric,
-        whose(run.result.summary for run in runs).removeprefix(" of "),
+        metric_label_suffix(run.result.summary for run in runs).removeprefix(" of "),
         tuple(is_unresolved(ranking, group, best) for group, best in pairs),
         scenarios=tuple(str(group.runs[0].summary["scenario"]) for group, _ in pairs),
     )
 
 
-def _trade_offs(parts: Sequence[Sequence[Group]]) -> Iterator[str]:
-    if any(is_trade_off(epsilon_of(group.runs[0]) for group in part) for part in parts):
-        plot = for_caller("`psgdsim plot --x epsilon`", 'plot(x="epsilon")')
+def _epsilon_warnings(parts: Sequence[Sequence[SeedGroup]]) -> Iterator[str]:
+    if any(has_different_budgets(epsilon_of(group.runs[0]) for group in part) for part in parts):
+        plot = cli_or_python("`psgdsim plot --x epsilon`", 'plot(x="epsilon")')
         yield f"the settings spend different epsilons, so the first need not be the best; see {plot}"
 
 
-def _late_divergences(ranking: Ranking, shown: Sequence[Group]) -> Iterator[str]:
+def _late_divergences(ranking: GroupRanking, shown: Sequence[SeedGroup]) -> Iterator[str]:
     """Yield a warning for each setting whose time to the target hides that it diverged afterwards."""
     if ranking.target is None:
         return
@@ -247,21 +260,21 @@ def _late_divergences(ranking: Ranking, shown: Sequence[Group]) -> Iterator[str]
             yield f"{group.name}: a run reached the target, but then diverged"
 
 
-def _scaling(runs: Sequence[Run]) -> dict[str, Measure]:
+def _scaling_measures(runs: Sequence[LabelledRun]) -> dict[str, Measure]:
     """Return the number of models if a run has several, and the speed-ups if the runs have a baseline."""
     has_models = any(num_models(run.result) > 1 for run in runs)
     measures: dict[str, Measure] = {MODELS: num_models} if has_models else {}
-    if len({run.result.summary[SIZE] for run in runs}) > 1 or added_baselines(run.result for run in runs):
+    if len({run.result.summary[WORLD_SIZE] for run in runs}) > 1 or added_baselines(run.result for run in runs):
         with suppress(PsgdsimError):
-            units = baselines(runs)
-            measures["speed-up"] = speedup(units)
+            units = baselines_by_mode(runs)
+            measures["speed-up"] = speedup_measure(units)
             if has_models:
-                measures[OF_ALL_MODELS] = speedup(units, all_models=True)
+                measures[ALL_MODELS_SPEEDUP] = speedup_measure(units, all_models=True)
     return measures
 
 
-def tuned_and_split(
-    runs: Sequence[Run], best_of: str | None, by: str | None
+def parse_grouping_keys(
+    runs: Sequence[LabelledRun], best_of: str | None, by: str | None
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the keys of `best_of` and of `by`; raise `PsgdsimError` if they do not fit the runs or each other."""
     tuned, within = varying_keys(runs, "best_of", best_of), varying_keys(runs, "by", by)
@@ -270,7 +283,7 @@ def tuned_and_split(
     return tuned, within
 
 
-def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
+def _warnings(runs: Sequence[LabelledRun], ranking: GroupRanking) -> Iterator[str]:
     if len({run.result.summary.get("model_state") for run in runs} - {None}) > 1:
         yield (
             "some runs are evaluated with running means, which lag, and some not: give the model the state 'recomputed'"
@@ -279,34 +292,34 @@ def _warnings(runs: Sequence[Run], ranking: Ranking) -> Iterator[str]:
         yield Diagnostic(
             "comparison-method", "a run with several models has the metrics of its best one, and the throughput of one"
         )
-    real = [run.result for run in of_mode(runs, "real")]
-    if of_mode(runs, "sim") and not all(is_emulated(each) or is_calibrated(each) for each in real):
+    real = [run.result for run in runs_in_mode(runs, "real")]
+    if runs_in_mode(runs, "sim") and not all(is_emulated(result) or is_calibrated(result) for result in real):
         yield (
             "the real runs have the speed of their machines, not the scenario's topology and compute; "
             f"{setting_advice('real.emulate', 'user')} gives them those"
         )
-    if len({run.result.summary[SIZE] for run in runs}) > 1:
+    if len({run.result.summary[WORLD_SIZE] for run in runs}) > 1:
         yield from with_code("no-baseline", baseline_warnings(runs))
     if ranking.metric is None and all(is_untrained(run.result) for run in runs):
         yield from with_code("comparison-method", step_notes([run.result for run in runs]))
     yield from with_code("personal-models", personal_warnings([run.result for run in runs], ranking.metric))
     yield from model_warnings(run.result.summary for run in runs)
-    if ranking.target is None and len(ranking.ranked) > 1 and (own := own_target(run.result for run in runs)):
-        metric, target = own
+    if ranking.target is None and len(ranking.ranked) > 1 and (stop := scenario_target(run.result for run in runs)):
+        metric, target = stop
         flags, arguments = f"--target {target:g}", f"target={target:g}"
         if metric != "test_accuracy":
             flags = f"--metric {metric} {flags}"
             arguments = f"metric={metric!r}, {arguments}"
-        options = for_caller(flags, arguments)
+        options = cli_or_python(flags, arguments)
         yield Diagnostic(
             "comparison-method",
             f"the runs stop at their target, so their final values are alike; rank them with {options}",
         )
 
 
-def _measures(
-    reading: Reading, target: float | None, loss: float | None, metric: str | None
-) -> tuple[Ranking, dict[str, Measure], str]:
+def _build_ranking(
+    reading: LoadedRuns, target: float | None, loss: float | None, metric: str | None
+) -> tuple[GroupRanking, dict[str, Measure], str]:
     """Return the ranking, the measures to show, and the name of the ranking measure."""
     check_target(target, metric)
     check_target(loss, "test_loss")
@@ -315,44 +328,44 @@ def _measures(
     if metric is not None and loss is not None:
         raise PsgdsimError("expected a metric or a target loss; got both: give the metric's value as the target")
     results = [run.result for run in reading.runs]
-    measures = _shown(results, metric)
+    measures = _available_measures(results, metric)
     if loss is not None:
         target, name = loss, f"loss {loss:g}"
-        metric = judging(results, first_metric(results, LOSSES) or "test_loss")
+        metric = default_metric(results, first_metric(results, LOSSES) or "test_loss")
     elif target is not None:
-        metric = metric or judging(results, "test_accuracy")
+        metric = metric or default_metric(results, "test_accuracy")
         name = f"{target:g}" if metric == "test_accuracy" else f"{metric} {target:g}"
     elif metric is None and (usual := first_metric(results, ("test_accuracy", "test_loss"))) is not None:
-        metric = judging(results, usual)
+        metric = default_metric(results, usual)
     if metric is None:
-        ranking = Ranking(reading, None)
-        return ranking, measures | {ranking.without_metric: ranking.measure}, ranking.without_metric
-    require_metric(results, metric, for_caller("compare --target-loss", "target_loss="))
+        ranking = GroupRanking(reading, None)
+        return ranking, measures | {ranking.fallback_measure: ranking.measure}, ranking.fallback_measure
+    require_metric(results, metric, cli_or_python("compare --target-loss", "target_loss="))
     by_bytes = target is not None and reading.plan is not None and reading.plan.objective == "bytes"
-    ranking = Ranking(reading, metric, target, by_bytes)
+    ranking = GroupRanking(reading, metric, target, by_bytes)
     if target is None:
-        by = label_of(metric) if is_evaluated(results, metric) else f"mean {metric}"
+        by = metric_label(metric) if is_evaluated(results, metric) else f"mean {metric}"
         return ranking, measures | {by: ranking.measure}, by
     time, sent = f"time to {name} [s]", f"MB to {name}"
-    to_target = {time: ranking.seconds, sent: ranking.sent, f"steps to {name}": until(target, "step", metric)}
+    to_target = {time: ranking.seconds, sent: ranking.sent, f"steps to {name}": cost_to_target(target, "step", metric)}
     return ranking, {**to_target, **measures, CLOSEST: partial(best_value, metric=metric)}, sent if by_bytes else time
 
 
-def _shown(results: Sequence[StoredRun], metric: str | None) -> dict[str, Measure]:
+def _available_measures(results: Sequence[StoredRun], metric: str | None) -> dict[str, Measure]:
     """Return the measures that the runs have, independent of the ranking."""
-    added = [name for name in added_metrics(results) if name == metric or not name.endswith(SUFFIXES)]
-    measures = MEASURES | {name: partial(value_of, metric=name) for name in added}
+    added = [name for name in added_metrics(results) if name == metric or not name.endswith(STATISTIC_SUFFIXES)]
+    measures = MEASURES | {name: partial(metric_value, metric=name) for name in added}
     has_no_test_set = first_metric(results, ("test_loss", "train_loss")) == "train_loss"
-    if has_no_test_set or any("script" in each.summary for each in results):
-        measures[label_of("train_loss")] = partial(value_of, metric="train_loss")
+    if has_no_test_set or any("script" in result.summary for result in results):
+        measures[metric_label("train_loss")] = partial(metric_value, metric="train_loss")
     if all(map(is_untrained, results)):
-        measures |= {name: STEP_MEASURES[name] for name in (STEP, UTILISATION)}
-    for name, key in OF_FAULTS.items():
-        if any(key in each.summary for each in results):
+        measures |= {name: STEP_MEASURES[name] for name in (STEP_TIME, UTILISATION)}
+    for name, key in FAULT_MEASURES.items():
+        if any(key in result.summary for result in results):
             measures[name] = partial(summary_number, key=key)
     return measures
 
 
-def _row(group: Group, measures: Mapping[str, Measure], chance: float) -> Row:
-    found = {name: interval(list(map(measure, group.runs))) for name, measure in measures.items()}
-    return Row(group.settings, len(group.runs), found, chance)
+def _build_row(group: SeedGroup, measures: Mapping[str, Measure], chance: float) -> Row:
+    intervals = {name: mean_interval(list(map(measure, group.runs))) for name, measure in measures.items()}
+    return Row(group.settings, len(group.runs), intervals, chance)

@@ -12,22 +12,22 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from psgdsim.base.display import Block, as_html, as_text, page_of_str
+from psgdsim.base.display import DisplayBlock, as_html, as_text, layout_for_str
 from psgdsim.base.log import logger
-from psgdsim.base.terminal import Page
+from psgdsim.base.terminal import TextLayout
 from psgdsim.models.base import Model
 from psgdsim.report.explain.explanation import Bound as Bound
 from psgdsim.report.explain.explanation import Explanation as Explanation
 from psgdsim.report.explain.explanation import explain as explain_record
-from psgdsim.report.explain.records import Clock, record_of, simulate
+from psgdsim.report.explain.records import SimulatedTiming, read_run_trace, simulate_timing
 from psgdsim.report.explain.timeline import read_timeline
-from psgdsim.report.scripts import waits_of
+from psgdsim.report.scripts import script_waits
 from psgdsim.report.units import number_text
 from psgdsim.runs.results import load_run
-from psgdsim.runs.results.provenance import lateness
+from psgdsim.runs.results.provenance import slow_emulation_warning
 from psgdsim.runs.results.read import objects_for
 from psgdsim.runs.results.traffic import checkpoint_note
-from psgdsim.scenario.parts.local_code import holding_code
+from psgdsim.scenario.parts.local_code import pins_digests
 from psgdsim.scenario.reading.objects import Data
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.stored import scenario_data
@@ -50,11 +50,11 @@ class WhatIf(NamedTuple):
     steps_before: int
     explanation: Explanation | None
 
-    def _blocks(self) -> Iterator[Block]:
+    def _blocks(self) -> Iterator[DisplayBlock]:
         step, before = self.seconds / max(1, self.steps), self.seconds_before / max(1, self.steps_before)
         change = f" ({100 * (step / before - 1):+.0f} %)" if before else ""
         yield f"a step takes {step:.4g} s instead of {before:.4g} s{change}"
-        whole, whole_before = (number_text(each, 4) for each in (self.seconds, self.seconds_before))
+        whole, whole_before = (number_text(time, 4) for time in (self.seconds, self.seconds_before))
         yield f"{self.steps} steps take {whole} s; before, {self.steps_before} took {whole_before} s"
         if (explanation := self.explanation) is None:
             return
@@ -64,24 +64,24 @@ class WhatIf(NamedTuple):
             yield explanation.table()
         yield from explanation.caveats()
 
-    def text(self, page: Page) -> str:
+    def text(self, page: TextLayout) -> str:
         """Return the result as text for a terminal or a file."""
         return as_text(self._blocks(), page)
 
     def __repr__(self) -> str:
-        return self.text(page_of_str())
+        return self.text(layout_for_str())
 
     def _repr_html_(self) -> str:
         return as_html(self._blocks())
 
 
-class _OfElasticRun(WhatIf):
+class _ElasticWhatIf(WhatIf):
     """A `WhatIf` with mean worker counts. More tuple fields would break callers that unpack it."""
 
     workers: float
     workers_before: float
 
-    def _blocks(self) -> Iterator[Block]:
+    def _blocks(self) -> Iterator[DisplayBlock]:
         yield f"{number_text(self.workers)} workers train on average instead of {number_text(self.workers_before)}"
         yield from super()._blocks()
 
@@ -101,19 +101,19 @@ def explain(folder: str | os.PathLike[str]) -> Explanation:
         ...     print(f"{bound.part:.0%} {bound.what}")
     """
     run = load_run(folder)
-    if warning := lateness([run]):
+    if warning := slow_emulation_warning([run]):
         logger.warning(warning)
-    how = "simulated" if run.summary["mode"] == "sim" else "real"
-    waits = waits_of(run.summary)
+    mode = "simulated" if run.summary["mode"] == "sim" else "real"
+    waits = script_waits(run.summary)
     if waits and not read_timeline(run.folder)[0]:
-        found = Explanation(run.summary["time_s"], run.summary["steps"], (), ())
+        explanation = Explanation(run.summary["time_s"], run.summary["steps"], (), ())
     else:
-        found = explain_record(record_of(run))
-    found = replace(found, other_traffic=checkpoint_note(run.summary, scenario_data(run.folder)))
-    return replace(found, folder=run.folder, subject=f"{run.summary['scenario']}, {how}", waits=waits)
+        explanation = explain_record(read_run_trace(run))
+    explanation = replace(explanation, other_traffic=checkpoint_note(run.summary, scenario_data(run.folder)))
+    return replace(explanation, folder=run.folder, subject=f"{run.summary['scenario']}, {mode}", waits=waits)
 
 
-@holding_code
+@pins_digests
 def what_if(
     folder: str | os.PathLike[str],
     changes: Overrides,
@@ -134,18 +134,18 @@ def what_if(
         PsgdsimError: there is no run, or the simulation failed.
     """
     run, objects = load_run(folder), objects_for(folder, model, data)
-    now = simulate(run, objects, assignments_of(changes))
+    now = simulate_timing(run, objects, assignments_of(changes))
     is_known = run.summary["mode"] == "sim" and run.summary["status"] == "completed"
-    before = _clock_of(run.summary) if is_known else simulate(run, objects)
+    before = _stored_timing(run.summary) if is_known else simulate_timing(run, objects)
     explanation = None if now.record is None else explain_record(now.record)
-    found = WhatIf(now.seconds, now.steps, before.seconds, before.steps, explanation)
-    if all(each.mean_workers == each.world_size for each in (now, before)):
-        return found
-    elastic = _OfElasticRun(*found)
+    result = WhatIf(now.seconds, now.steps, before.seconds, before.steps, explanation)
+    if all(timing.mean_workers == timing.world_size for timing in (now, before)):
+        return result
+    elastic = _ElasticWhatIf(*result)
     elastic.workers = now.mean_workers
     elastic.workers_before = before.mean_workers
     return elastic
 
 
-def _clock_of(summary: Mapping[str, Any]) -> Clock:
-    return Clock(summary["time_s"], summary["steps"], None, summary["world_size"], summary.get("membership"))
+def _stored_timing(summary: Mapping[str, Any]) -> SimulatedTiming:
+    return SimulatedTiming(summary["time_s"], summary["steps"], None, summary["world_size"], summary.get("membership"))

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.report.compare.groups import Group
+from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     COMPUTE_LESS,
@@ -17,70 +17,72 @@ from psgdsim.report.explain.causes import (
     SEND_LESS_OFTEN,
     SKIP_STRAGGLERS,
 )
-from psgdsim.report.explain.limits import limit_of
-from psgdsim.report.scripts import waits_of
+from psgdsim.report.explain.limits import main_bottleneck
+from psgdsim.report.scripts import script_waits
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.remarks import read_remarks
 
-RISING: Final = 0.01
+RISING_THRESHOLD: Final = 0.01
 """Test accuracy has not levelled off if it rose by more than this between the last two evaluations."""
 
 
-class Finding(NamedTuple):
+class ReportFinding(NamedTuple):
     """An observation about runs, and advice, in one sentence each."""
 
-    what: str
+    text: str
     advice: str = ""
 
 
-class _Symptom(NamedTuple):
+class _RunSymptom(NamedTuple):
     """A finding about one run, with a score that orders the settings."""
 
     score: float
-    what: str
+    text: str
     advice: str
 
 
-class _Kind(NamedTuple):
+class _FindingKind(NamedTuple):
     """A kind of finding.
 
     Args:
-        of: returns a run's symptom; None if the finding does not apply.
-        several: the headline used when there are several settings.
+        detect: returns a run's symptom; None if the finding does not apply.
+        headline: the headline used when there are several settings.
     """
 
-    of: Callable[[StoredRun], _Symptom | None]
-    several: str
+    detect: Callable[[StoredRun], _RunSymptom | None]
+    headline: str
 
 
-def findings(found: Sequence[Group]) -> Iterator[Finding]:
+def findings(groups: Sequence[SeedGroup]) -> Iterator[ReportFinding]:
     """Yield the findings and warnings of each setting, merging those that several settings share."""
     for kind in _KINDS:
-        symptoms = [(group.name, each) for group in found if (each := kind.of(group.runs[0])) is not None]
-        if len(found) == 1 and symptoms:
+        symptoms = [(group.name, detected) for group in groups if (detected := kind.detect(group.runs[0])) is not None]
+        if len(groups) == 1 and symptoms:
             _, symptom = symptoms[0]
-            yield Finding(f"{symptom.what}.", symptom.advice)
+            yield ReportFinding(f"{symptom.text}.", symptom.advice)
         elif symptoms:
-            yield _merged(kind, symptoms, len(found))
+            yield _merge_symptoms(kind, symptoms, len(groups))
     warnings: dict[Diagnostic, list[str]] = {}
-    for group in found:
+    for group in groups:
         for warning in read_remarks(group.runs[0].summary):
             if not warning.is_silenced:
                 warnings.setdefault(warning, []).append(group.name)
     for warning, names in warnings.items():
-        yield Finding(warning if len(names) == len(found) else f"{names[0]}: {warning}")
+        yield ReportFinding(warning if len(names) == len(groups) else f"{names[0]}: {warning}")
 
 
-def _merged(kind: _Kind, symptoms: Sequence[tuple[str, _Symptom]], num_settings: int) -> Finding:
+def _merge_symptoms(
+    kind: _FindingKind, symptoms: Sequence[tuple[str, _RunSymptom]], num_settings: int
+) -> ReportFinding:
     """Return the finding of the highest-scoring setting; name the setting in the advice if advice differs."""
     name, worst = max(symptoms, key=lambda pair: pair[1].score)
     where = f"in {len(symptoms)} of {num_settings} settings, most with {name}" if len(symptoms) > 1 else f"with {name}"
-    fits_all = all(each.advice == worst.advice for _, each in symptoms)
-    advice = worst.advice if fits_all else f"With {name}: {_continued(worst.advice)}"
-    return Finding(f"{kind.several} {where}: {_continued(worst.what)}.", advice)
+    fits_all = all(symptom.advice == worst.advice for _, symptom in symptoms)
+    advice = worst.advice if fits_all else f"With {name}: {_lower_first(worst.advice)}"
+    return ReportFinding(f"{kind.headline} {where}: {_lower_first(worst.text)}.", advice)
 
 
-def _continued(sentence: str) -> str:
+def _lower_first(sentence: str) -> str:
     return sentence[0].lower() + sentence[1:]
 
 
@@ -92,9 +94,9 @@ def _curves(run: StoredRun, metric: str) -> dict[int, list[float]]:
     return curves
 
 
-def _diverged(run: StoredRun) -> _Symptom | None:
+def _detect_divergence(run: StoredRun) -> _RunSymptom | None:
     if "script" in run.summary:
-        return _script_diverged(run)
+        return _detect_script_divergence(run)
     curves = _curves(run, "train_loss")
     # Written as a negation, so that a loss of NaN counts as risen.
     risen = {model: losses for model, losses in curves.items() if len(losses) > 1 and not losses[-1] <= losses[0]}
@@ -103,52 +105,54 @@ def _diverged(run: StoredRun) -> _Symptom | None:
     model, losses = max(risen.items(), key=lambda item: item[1][-1])
     rise = f"rose from {losses[0]:.3g} to {losses[-1]:.3g}"
     if len(curves) > 1:
-        return _Symptom(losses[-1], f"The training loss of model {model} {rise}", "Try a lower learning rate for it.")
-    return _Symptom(losses[-1], f"The training loss {rise}", "Try a lower optimizer.learning_rate.")
+        return _RunSymptom(
+            losses[-1], f"The training loss of model {model} {rise}", "Try a lower learning rate for it."
+        )
+    return _RunSymptom(losses[-1], f"The training loss {rise}", "Try a lower optimizer.learning_rate.")
 
 
-def _script_diverged(run: StoredRun) -> _Symptom | None:
+def _detect_script_divergence(run: StoredRun) -> _RunSymptom | None:
     """Detect only a non-finite loss: a batch's loss may rise by chance, and a GAN's by design."""
     losses = _curves(run, "train_loss").get(0, [])
     if not any(map(math.isfinite, losses)) or math.isfinite(losses[-1]):
         return None
-    return _Symptom(math.inf, f"The training loss became {losses[-1]}", "Try a lower learning rate.")
+    return _RunSymptom(math.inf, f"The training loss became {losses[-1]}", "Try a lower learning rate.")
 
 
-def _rising(run: StoredRun) -> _Symptom | None:
+def _detect_rising_accuracy(run: StoredRun) -> _RunSymptom | None:
     best = max(_curves(run, "test_accuracy").values(), key=lambda accuracies: accuracies[-1], default=[])
     gain = best[-1] - max(best[:-1]) if len(best) > 1 else 0.0  # the recovery from a dip is no gain
     ended_by = run.summary.get("ended_by")
-    if not gain > RISING or ended_by in ("target_accuracy", "target", "patience"):
+    if not gain > RISING_THRESHOLD or ended_by in ("target_accuracy", "target", "patience"):
         return None
-    what = f"Test accuracy still rose by {100 * gain:.1f} points in the last evaluation"
-    return _Symptom(
-        gain, what, f"Train longer: raise {ended_by}." if ended_by not in (None, "script") else "Train longer."
+    text = f"Test accuracy still rose by {100 * gain:.1f} points in the last evaluation"
+    return _RunSymptom(
+        gain, text, f"Train longer: raise {ended_by}." if ended_by not in (None, "script") else "Train longer."
     )
 
 
-def _limited(several: str, goal: str) -> _Kind:
+def _bottleneck_kind(headline: str, goal: str) -> _FindingKind:
     """Return the kind of finding for runs to which `explain` gives advice with this goal."""
 
-    def of(run: StoredRun) -> _Symptom | None:
-        limit = limit_of(run)
+    def detect(run: StoredRun) -> _RunSymptom | None:
+        limit = main_bottleneck(run)
         if limit is None or not limit.advice.startswith(goal):
             return None
-        what = f"The run waits {100 * limit.part:.0f} % of its time for {limit.what}"
-        what += "".join(f", most of all in the {wait}" for wait in waits_of(run.summary)[:1])
-        return _Symptom(limit.part, what, limit.advice)
+        text = f"The run waits {100 * limit.part:.0f} % of its time for {limit.what}"
+        text += "".join(f", most of all in the {wait}" for wait in script_waits(run.summary)[:1])
+        return _RunSymptom(limit.part, text, limit.advice)
 
-    return _Kind(of, several)
+    return _FindingKind(detect, headline)
 
 
 _KINDS: Final = (
-    _Kind(_diverged, "Training diverged"),
-    _limited("Bandwidth limits the speed", SEND_LESS),
-    _limited("The relay limits the speed", RELIEVE_RELAY),
-    _limited("Latency limits the speed", SEND_LESS_OFTEN),
-    _limited("Slow ranks limit the speed", SKIP_STRAGGLERS),
-    _limited("Coding limits the speed", CODE_CHEAPLY),
-    _limited("Redundancy limits the speed", COMPUTE_LESS),
-    _limited("Lost workers limit the speed", RECOVER_SOONER),
-    _Kind(_rising, "Test accuracy was still rising at the end"),
+    _FindingKind(_detect_divergence, "Training diverged"),
+    _bottleneck_kind("Bandwidth limits the speed", SEND_LESS),
+    _bottleneck_kind("The relay limits the speed", RELIEVE_RELAY),
+    _bottleneck_kind("Latency limits the speed", SEND_LESS_OFTEN),
+    _bottleneck_kind("Slow ranks limit the speed", SKIP_STRAGGLERS),
+    _bottleneck_kind("Coding limits the speed", CODE_CHEAPLY),
+    _bottleneck_kind("Redundancy limits the speed", COMPUTE_LESS),
+    _bottleneck_kind("Lost workers limit the speed", RECOVER_SOONER),
+    _FindingKind(_detect_rising_accuracy, "Test accuracy was still rising at the end"),
 )

@@ -9,7 +9,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from psgdsim.report.explain.critical_path import Piece, nanoseconds
+from psgdsim.report.explain.critical_path import PathSegment, nanoseconds
 from psgdsim.topologies.base import Topology
 
 GRADIENTS: Final = "gradients"
@@ -18,8 +18,8 @@ CODING: Final = "coding"
 LINK: Final = "link"
 LATENCY: Final = "latency"
 MESSAGES: Final = "messages"
-COPIES: Final = "copies of the relay"
-NOTHING: Final = "nothing"
+RELAY_COPIES: Final = "copies of the relay"
+IDLE: Final = "nothing"
 RECOVERY: Final = "recovery"
 
 # The goals of advice; each is the beginning of its sentence.
@@ -33,7 +33,7 @@ SAVE_LESS_OFTEN: Final = "To pause less for checkpoints"
 CODE_CHEAPLY: Final = "To spend less time on coding"
 COMPUTE_LESS: Final = "To spend less time on redundant computation"
 
-_ALWAYS: Final = {
+_GENERIC_REMEDIES: Final = {
     SEND_LESS: "faster links",
     RELIEVE_RELAY: "a relay on a host with a faster link, or copies by the senders (topology.multicast=unicast)",
     SEND_LESS_OFTEN: "links with less latency",
@@ -46,13 +46,13 @@ _ALWAYS: Final = {
 }
 """For each goal, a remedy that fits every scenario."""
 
-_OF_GRADIENTS: Final = frozenset({"gradients", "first_rows", "more_rows", "forward"})
+_GRADIENT_KERNELS: Final = frozenset({"gradients", "first_rows", "more_rows", "forward"})
 
-ALIKE: Final = 0.99
+TIED_UTILISATION: Final = 0.99
 """Links with at least this fraction of a route's highest utilisation count as tied; the first one is named."""
 
 
-class Cause(NamedTuple):
+class BottleneckCause(NamedTuple):
     """The bottleneck of a run during some interval.
 
     Args:
@@ -64,39 +64,39 @@ class Cause(NamedTuple):
     owner: str = ""
 
 
-class Part(NamedTuple):
+class CauseInterval(NamedTuple):
     """A part of a critical path with one cause, from `start` to `end` [ns]."""
 
     start: int
     end: int
-    cause: Cause
+    cause: BottleneckCause
 
 
 def advice_text(goal: str, remedies: Sequence[str] = ()) -> str:
     """Return a sentence that recommends the remedies for a goal; by default a generic remedy."""
-    *others, last = remedies or [_ALWAYS[goal]]
+    *others, last = remedies or [_GENERIC_REMEDIES[goal]]
     return f"{goal}, try {', '.join(others)}, or {last}." if others else f"{goal}, try {last}."
 
 
-class Network:
+class NetworkAttribution:
     """Attributes the time of messages to the latency and links of a simulated network, by their utilisation."""
 
     def __init__(self, topology: Topology, utilisation: Mapping[str, float]) -> None:
         self._topology, self._utilisation = topology, utilisation
 
-    def parts(self, piece: Piece) -> Iterator[Part]:
+    def split_message(self, piece: PathSegment) -> Iterator[CauseInterval]:
         """Yield the latency of a message, then the busiest link of its route."""
         topology = self._topology
         if topology.relay_host is None or piece.event is None or (piece.dst >= 0 and not piece.copying):
-            yield from self._along(self._route(piece.rank, piece.dst), piece)
+            yield from self._split_along_route(self._route(piece.rank, piece.dst), piece)
             return
         at_relay = min(piece.end, max(piece.start, nanoseconds(piece.event.start))) if piece.copying else piece.end
         legs = [(piece.rank, True, piece._replace(end=at_relay)), (piece.dst, False, piece._replace(start=at_relay))]
         for rank, is_upload, leg in legs[: 2 if piece.copying else 1]:
             route = topology.relay_route(topology.host_of(rank), is_upload)
-            for part in self._along(route, leg):
+            for part in self._split_along_route(route, leg):
                 relay = self.relay_links.get(part.cause.owner)
-                yield part if relay is None else part._replace(cause=Cause(COPIES, relay))
+                yield part if relay is None else part._replace(cause=BottleneckCause(RELAY_COPIES, relay))
 
     @cached_property
     def relay_links(self) -> dict[str, str]:
@@ -106,13 +106,17 @@ class Network:
         host = self._topology.hosts[self._topology.relay_host]
         return {link.name: host for link in self._topology.links if host in (link.src, link.dst)}
 
-    def _along(self, route: tuple[int, ...], piece: Piece) -> Iterator[Part]:
+    def _split_along_route(self, route: tuple[int, ...], piece: PathSegment) -> Iterator[CauseInterval]:
         latency = nanoseconds(self._topology.latency(route))
         entry = min(piece.end, piece.start + latency)
         if entry > piece.start:
-            yield Part(piece.start, entry, Cause(LATENCY))
+            yield CauseInterval(piece.start, entry, BottleneckCause(LATENCY))
         if entry < piece.end:
-            yield Part(entry, piece.end, Cause(LINK, self._busiest(route)) if route else Cause(MESSAGES))
+            yield CauseInterval(
+                entry,
+                piece.end,
+                BottleneckCause(LINK, self._busiest_link(route)) if route else BottleneckCause(MESSAGES),
+            )
 
     def site_size(self, world_size: int) -> int | None:
         """Return the number of workers per site, if the links between sites are the busiest.
@@ -138,33 +142,35 @@ class Network:
         host = network.host_of(src)
         return network.route(host, 0 if host else 1)[:1] if len(network.hosts) > 1 else ()
 
-    def _busiest(self, route: tuple[int, ...]) -> str:
+    def _busiest_link(self, route: tuple[int, ...]) -> str:
         names = [self._topology.links[link].name for link in route]
         busy = [self._utilisation.get(name, 0.0) for name in names]
-        return next(name for name, part in zip(names, busy, strict=True) if part >= ALIKE * max(busy))
+        return next(name for name, part in zip(names, busy, strict=True) if part >= TIED_UTILISATION * max(busy))
 
 
-def parts(piece: Piece, network: Network | None, relay: str | None = None) -> Iterator[Part]:
+def split_by_cause(
+    piece: PathSegment, network: NetworkAttribution | None, relay: str | None = None
+) -> Iterator[CauseInterval]:
     """Split a piece of a critical path by cause; real mode has no known network, but may have a relay's machine."""
     start, end, rank, event, *_ = piece
     owner = f"rank {rank}"
     if event is None:
-        yield Part(start, end, Cause(NOTHING, owner))
+        yield CauseInterval(start, end, BottleneckCause(IDLE, owner))
     elif event.kind == "pause":
-        yield Part(start, end, Cause(event.name))
+        yield CauseInterval(start, end, BottleneckCause(event.name))
     elif not piece.is_message:
-        yield Part(start, end, Cause(kind_of(event.kind, event.name), owner))
+        yield CauseInterval(start, end, BottleneckCause(cause_kind(event.kind, event.name), owner))
     elif network is None:
         middle = end if relay is None else max(start, end - piece.copying)
         if start < middle:
-            yield Part(start, middle, Cause(MESSAGES, owner))
+            yield CauseInterval(start, middle, BottleneckCause(MESSAGES, owner))
         if relay is not None and middle < end:
-            yield Part(middle, end, Cause(COPIES, relay))
+            yield CauseInterval(middle, end, BottleneckCause(RELAY_COPIES, relay))
     else:
-        yield from network.parts(piece)
+        yield from network.split_message(piece)
 
 
-def with_redundancy(gradients: Part, usual: int, redundancy: float) -> Iterator[Part]:
+def split_redundancy(gradients: CauseInterval, usual: int, redundancy: float) -> Iterator[CauseInterval]:
     """Split an interval of gradient computation into a redundant share and the rest.
 
     The time beyond the `usual` one [ns] stays with the rank, because a straggler's delay need not shrink with its load.
@@ -173,24 +179,24 @@ def with_redundancy(gradients: Part, usual: int, redundancy: float) -> Iterator[
     middle = end - int(min(end - start, usual) * (1 - 1 / redundancy))
     yield gradients._replace(end=middle)
     if middle < end:
-        yield Part(middle, end, Cause(REDUNDANCY))
+        yield CauseInterval(middle, end, BottleneckCause(REDUNDANCY))
 
 
-def with_recoveries(part: Part, recoveries: Sequence[tuple[int, int]]) -> Iterator[Part]:
+def split_recoveries(part: CauseInterval, recoveries: Sequence[tuple[int, int]]) -> Iterator[CauseInterval]:
     """Split an interval and attribute its overlaps with `recoveries` (ascending [ns]) to recovery."""
     time = part.start
     for start, end in recoveries[bisect_right(recoveries, time, key=itemgetter(1)) :]:
         if start >= part.end:
             break
         if start > time:
-            yield Part(time, start, part.cause)
-        yield Part(max(start, time), time := min(end, part.end), Cause(RECOVERY))
+            yield CauseInterval(time, start, part.cause)
+        yield CauseInterval(max(start, time), time := min(end, part.end), BottleneckCause(RECOVERY))
     if time < part.end:
         yield part._replace(start=time)
 
 
-def kind_of(activity: str, kernel: str) -> str:
+def cause_kind(activity: str, kernel: str) -> str:
     """Return the kind of cause that a computation is."""
     if activity == "encode":
         return CODING
-    return GRADIENTS if kernel in _OF_GRADIENTS or kernel.startswith(("forward ", "back ", "script ")) else kernel
+    return GRADIENTS if kernel in _GRADIENT_KERNELS or kernel.startswith(("forward ", "back ", "script ")) else kernel

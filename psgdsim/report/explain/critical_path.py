@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from psgdsim.core.trace import HOPS, Event
+from psgdsim.core.trace import LATENCY_EVENT, TraceEvent
 
 TICK: Final = 1
 """Timeline times are rounded, so times this close count as equal [ns]."""
@@ -26,7 +26,7 @@ _MESSAGES: Final = frozenset({"send", "receive"})
 _WORK: Final = frozenset({"compute", "encode"})
 
 
-class Piece(NamedTuple):
+class PathSegment(NamedTuple):
     """A part of a critical path.
 
     Args:
@@ -41,7 +41,7 @@ class Piece(NamedTuple):
     start: int
     end: int
     rank: int
-    event: Event | None = None
+    event: TraceEvent | None = None
     dst: int = -1
     copying: int = 0
 
@@ -51,29 +51,29 @@ class Piece(NamedTuple):
         return self.event is not None and self.event.kind in _MESSAGES
 
 
-class _Slot(NamedTuple):
+class _TimedEvent(NamedTuple):
     """An event in whole nanoseconds."""
 
     start: int
     end: int
-    event: Event
+    event: TraceEvent
 
 
-class _Rank:
+class _RankTimeline:
     """The events of one rank, sorted by end time, without those of zero duration.
 
     Attributes:
         ends: the events' end times, ascending [ns].
-        first: when its first event began [ns]; infinite if it has none.
+        first_start: when its first event began [ns]; infinite if it has none.
     """
 
-    def __init__(self, events: Sequence[Event]) -> None:
-        timed = (_Slot(nanoseconds(event.start), nanoseconds(event.end), event) for event in events)
+    def __init__(self, events: Sequence[TraceEvent]) -> None:
+        timed = (_TimedEvent(nanoseconds(event.start), nanoseconds(event.end), event) for event in events)
         self._slots = sorted((slot for slot in timed if slot.end - slot.start > TICK), key=lambda slot: slot.end)
         self.ends = [slot.end for slot in self._slots]
-        self.first = nanoseconds(min(event.start for event in events)) if events else math.inf
+        self.first_start = nanoseconds(min(event.start for event in events)) if events else math.inf
 
-    def last(self, time: int) -> list[_Slot]:
+    def last_events(self, time: int) -> list[_TimedEvent]:
         """Return the last event that ended by `time`, or several if they ended together."""
         stop = bisect_right(self.ends, time + TICK)
         start = stop
@@ -81,13 +81,13 @@ class _Rank:
             start -= 1
         return self._slots[start:stop]
 
-    def receiving(self, start: int, end: int) -> int:
+    def receive_time(self, start: int, end: int) -> int:
         """Return the time [ns] spent in an interval receiving the messages that end within it."""
         slots = self._slots[bisect_right(self.ends, start) : bisect_right(self.ends, end)]
         total = sum(slot.end - max(slot.start, start) for slot in slots if slot.event.kind == "receive")
         return min(total, end - start)
 
-    def begin(self, work: _Slot) -> int:
+    def compute_start(self, work: _TimedEvent) -> int:
         """Return when the CPU started a computation that may have been queued behind others."""
         for other in reversed(self._slots[: bisect_right(self.ends, work.end - TICK - 1)]):
             if other.end <= work.start:
@@ -103,102 +103,104 @@ class CriticalPath:
     Ties between events that ended together are broken in turn, so that ranks with equal work share the blame.
     """
 
-    def __init__(self, events: Mapping[int, Sequence[Event]]) -> None:
-        self._ranks = defaultdict(lambda: _Rank(()), {rank: _Rank(each) for rank, each in events.items()})
-        self._sent: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
-        self._slowest: dict[tuple[str, int], list[Piece]] = {}  # the longest messages of each tag and start
-        for rank, each in events.items():
-            for event in each:
+    def __init__(self, events: Mapping[int, Sequence[TraceEvent]]) -> None:
+        self._ranks = defaultdict(
+            lambda: _RankTimeline(()), {rank: _RankTimeline(rank_events) for rank, rank_events in events.items()}
+        )
+        self._send_starts: defaultdict[tuple[int, int, str], list[int]] = defaultdict(list)
+        self._slowest: dict[tuple[str, int], list[PathSegment]] = {}  # the longest messages of each tag and start
+        for rank, rank_events in events.items():
+            for event in rank_events:
                 if event.kind == "send":
                     self._add_send(rank, event)
-        for starts in self._sent.values():
+        for starts in self._send_starts.values():
             starts.sort()
-        self._blamed: defaultdict[tuple[bool, int], int] = defaultdict(int)
+        self._blamed_time: defaultdict[tuple[bool, int], int] = defaultdict(int)
 
-    def _add_send(self, rank: int, event: Event) -> None:
-        piece = Piece(nanoseconds(event.start), nanoseconds(event.end), rank, event, event.peer)
-        self._sent[rank, event.peer, event.name].append(piece.start)
+    def _add_send(self, rank: int, event: TraceEvent) -> None:
+        piece = PathSegment(nanoseconds(event.start), nanoseconds(event.end), rank, event, event.peer)
+        self._send_starts[rank, event.peer, event.name].append(piece.start)
         slowest = self._slowest.setdefault((event.name, piece.start), [])
         if slowest and piece.end > slowest[0].end + TICK:
             slowest.clear()
         if not slowest or piece.end >= slowest[0].end - TICK:
             slowest.append(piece)
 
-    def until(self, rank: int, time: float) -> list[Piece]:
+    def ending_at(self, rank: int, time: float) -> list[PathSegment]:
         """Return the critical path that ends at `rank` at `time` [s], in chronological order and without gaps."""
-        return list(self._back(rank, nanoseconds(time)))[::-1]
+        return list(self._walk_back(rank, nanoseconds(time)))[::-1]
 
-    def _back(self, rank: int, time: int) -> Iterator[Piece]:
+    def _walk_back(self, rank: int, time: int) -> Iterator[PathSegment]:
         while time > 0:
-            found = self._ranks[rank].last(time)
-            if not found or found[-1].end < time - TICK:
-                together = [other for other in self._ended.get(time, ()) if other != rank]
+            latest = self._ranks[rank].last_events(time)
+            if not latest or latest[-1].end < time - TICK:
+                together = [other for other in self._ranks_by_end_time.get(time, ()) if other != rank]
                 if together:  # ranks that wait for each other, but exchange no messages
                     rank = together[0]
                     continue
-                before = found[-1].end if found else 0
-                yield Piece(before, time, rank)
+                before = latest[-1].end if latest else 0
+                yield PathSegment(before, time, rank)
                 time = before
                 continue
-            piece = self._least_blamed([self._piece(rank, slot) for slot in found])
+            piece = self._least_blamed([self._event_segment(rank, slot) for slot in latest])
             start = max(0, min(piece.start, time - 1))
-            self._blamed[piece.is_message, piece.rank] += time - start
+            self._blamed_time[piece.is_message, piece.rank] += time - start
             yield piece._replace(start=start, end=time)
             time = start
-            if self._ranks[piece.rank].first <= time + TICK:
+            if self._ranks[piece.rank].first_start <= time + TICK:
                 rank = piece.rank
-            elif (waited := self._unrecorded(rank, time)) is not None:
+            elif (waited := self._unrecorded_wait(rank, time)) is not None:
                 yield waited
                 time = waited.start
 
-    def _unrecorded(self, rank: int, time: int) -> Piece | None:
+    def _unrecorded_wait(self, rank: int, time: int) -> PathSegment | None:
         """Return a rank's wait for a message sent at `time` by a killed process, whose events are lost."""
-        found = self._ranks[rank].last(time)
-        before = found[-1].end if found else 0
+        latest = self._ranks[rank].last_events(time)
+        before = latest[-1].end if latest else 0
         if before >= time - TICK:
             return None
-        return Piece(before, time, rank, Event("pause", UNRECORDED, before / 1e9, time / 1e9, 0))
+        return PathSegment(before, time, rank, TraceEvent("pause", UNRECORDED, before / 1e9, time / 1e9, 0))
 
-    def _least_blamed(self, pieces: Sequence[Piece]) -> Piece:
-        return min(pieces, key=lambda piece: self._blamed[piece.is_message, piece.rank])
+    def _least_blamed(self, pieces: Sequence[PathSegment]) -> PathSegment:
+        return min(pieces, key=lambda piece: self._blamed_time[piece.is_message, piece.rank])
 
-    def _piece(self, rank: int, slot: _Slot) -> Piece:
+    def _event_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         start, end, event = slot
         if event.kind == "send":
-            return Piece(start, end, rank, event, event.peer)
+            return PathSegment(start, end, rank, event, event.peer)
         if event.kind == "receive" and event.peer < 0:
-            return self._of_collective(rank, slot)
+            return self._collective_segment(rank, slot)
         if event.kind == "receive":
-            return self._of_message(rank, slot)
-        return Piece(self._ranks[rank].begin(slot), end, rank, event)
+            return self._message_segment(rank, slot)
+        return PathSegment(self._ranks[rank].compute_start(slot), end, rank, event)
 
-    def _of_collective(self, rank: int, slot: _Slot) -> Piece:
+    def _collective_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return the segment that a collective's member waited for: the slowest send, then the hops."""
         sends = self._slowest.get((slot.event.name, slot.start))
-        slowest = self._least_blamed(sends) if sends else Piece(slot.start, slot.start, rank)
+        slowest = self._least_blamed(sends) if sends else PathSegment(slot.start, slot.start, rank)
         if slowest.end >= slot.end - TICK:
             return slowest
-        return Piece(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=HOPS))
+        return PathSegment(slowest.end, slot.end, slowest.rank, slot.event._replace(kind="pause", name=LATENCY_EVENT))
 
-    def _of_message(self, rank: int, slot: _Slot) -> Piece:
+    def _message_segment(self, rank: int, slot: _TimedEvent) -> PathSegment:
         """Return a message's segment from its send time; for a multicast, from the send to the relay."""
-        piece = Piece(slot.start, slot.end, slot.event.peer, slot.event, rank)
+        piece = PathSegment(slot.start, slot.end, slot.event.peer, slot.event, rank)
         for dst in (rank, -1):
-            starts = self._sent.get((slot.event.peer, dst, slot.event.name), [])
+            starts = self._send_starts.get((slot.event.peer, dst, slot.event.name), [])
             if place := bisect_right(starts, slot.start + TICK):
                 sent = starts[place - 1]
-                copying = self._ranks[rank].receiving(sent, slot.end) if dst < 0 else 0
+                copying = self._ranks[rank].receive_time(sent, slot.end) if dst < 0 else 0
                 return piece._replace(start=sent, copying=copying)
         return piece
 
     @cached_property
-    def _ended(self) -> Mapping[int, Sequence[int]]:
+    def _ranks_by_end_time(self) -> Mapping[int, Sequence[int]]:
         """The ranks that finished an event, by time."""
-        found: defaultdict[int, list[int]] = defaultdict(list)
+        by_time: defaultdict[int, list[int]] = defaultdict(list)
         for rank, events in self._ranks.items():
             for time in events.ends:
-                found[time].append(rank)
-        return found
+                by_time[time].append(rank)
+        return by_time
 
 
 def nanoseconds(time: float) -> int:

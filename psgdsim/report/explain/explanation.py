@@ -16,58 +16,58 @@ from statistics import fmean as mean
 from statistics import median
 from typing import Final, NamedTuple
 
-from psgdsim.base.display import Block, Displayed, Table
+from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import for_caller, setting_advice
-from psgdsim.core.trace import VOTE, WRITING, Event
+from psgdsim.base.wording import cli_or_python, setting_advice
+from psgdsim.core.trace import VOTE_EVENT, WRITE_EVENT, TraceEvent
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     CODING,
     COMPUTE_LESS,
-    COPIES,
     GRADIENTS,
+    IDLE,
     LATENCY,
     LINK,
     MESSAGES,
-    NOTHING,
     RECOVER_SOONER,
     RECOVERY,
     REDUNDANCY,
+    RELAY_COPIES,
     RELIEVE_RELAY,
     SAVE_LESS_OFTEN,
     SEND_LESS,
     SEND_LESS_OFTEN,
     SKIP_STRAGGLERS,
     VOTE_LESS_OFTEN,
-    Cause,
-    Network,
-    Part,
+    BottleneckCause,
+    CauseInterval,
+    NetworkAttribution,
     advice_text,
-    kind_of,
-    parts,
-    with_recoveries,
-    with_redundancy,
+    cause_kind,
+    split_by_cause,
+    split_recoveries,
+    split_redundancy,
 )
-from psgdsim.report.explain.critical_path import CriticalPath, Piece, nanoseconds
-from psgdsim.report.scripts import Wait, waits_table
+from psgdsim.report.explain.critical_path import CriticalPath, PathSegment, nanoseconds
+from psgdsim.report.scripts import ScriptWait, waits_table
 from psgdsim.report.units import number_text
 
-APART: Final = 0.25
+MIN_SEPARATE_SHARE: Final = 0.25
 """A rank or link is named separately if its share of a common cause exceeds this fraction."""
 
-SLOWER: Final = 1.1
+SLOW_RATIO: Final = 1.1
 """Gradients count as slow if they take at least this multiple of the mean time."""
 
-ALIKE_TIMES: Final = 1.02
+SKEWED_MEAN_RATIO: Final = 1.02
 """A slow rank is compared with the other ranks' median if the mean of all exceeds this multiple of it."""
 
-MUCH_LONGER: Final = 1.5
+MAX_LATER_STEP_RATIO: Final = 1.5
 """The first steps do not stand for a run whose later steps take more than this multiple of their mean time."""
 
 ROUNDING: Final = 1e-9
 """The end of an event in `trace.json` may be this much too early [s]."""
 
-FEW: Final = 3
+MAX_NAMED: Final = 3
 """At most this many ranks or links are named; more are only counted."""
 
 MAX_ROWS: Final = 5
@@ -80,26 +80,26 @@ _GOALS: Final = {
     REDUNDANCY: COMPUTE_LESS,
     LINK: SEND_LESS,
     MESSAGES: SEND_LESS,
-    COPIES: RELIEVE_RELAY,
+    RELAY_COPIES: RELIEVE_RELAY,
     LATENCY: SEND_LESS_OFTEN,
     CODING: CODE_CHEAPLY,
     RECOVERY: RECOVER_SOONER,
-    VOTE: VOTE_LESS_OFTEN,
-    WRITING: SAVE_LESS_OFTEN,
+    VOTE_EVENT: VOTE_LESS_OFTEN,
+    WRITE_EVENT: SAVE_LESS_OFTEN,
 }
 
 _NAMES: Final = {
     CODING: "coding",
     LATENCY: "latency of messages",
     LINK: "link",
-    NOTHING: "pauses",
+    IDLE: "pauses",
     RECOVERY: "recovery from lost workers, and joins",
-    VOTE: "votes at the coordinator",
-    WRITING: "writing checkpoints",
+    VOTE_EVENT: "votes at the coordinator",
+    WRITE_EVENT: "writing checkpoints",
 }
 
 
-class Step(NamedTuple):
+class StepEnd(NamedTuple):
     """The end of a step of a rank [s]."""
 
     rank: int
@@ -107,7 +107,7 @@ class Step(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Record:
+class RunTrace:
     """The recorded events and steps of a run.
 
     Args:
@@ -126,9 +126,9 @@ class Record:
         relay: the machine of the relay, in a real run between machines.
     """
 
-    events: Mapping[int, Sequence[Event]]
-    steps: Sequence[Step]
-    network: Network | None
+    events: Mapping[int, Sequence[TraceEvent]]
+    steps: Sequence[StepEnd]
+    network: NetworkAttribution | None
     is_cut: bool = False
     begin: float = 0.0
     end: float = math.inf
@@ -158,7 +158,7 @@ class Bound(NamedTuple):
 
 
 @dataclass(frozen=True, repr=False)
-class Explanation(Displayed):
+class Explanation(DisplayableResult):
     """The bottlenecks of a run: prints like `psgdsim explain`, and is accepted as the run's folder.
 
     Args:
@@ -185,7 +185,7 @@ class Explanation(Displayed):
     later_rounds: int = 0
     later_seconds: float = 0.0
     is_full: bool = field(default=False, compare=False)
-    waits: tuple[Wait, ...] = ()
+    waits: tuple[ScriptWait, ...] = ()
     other_traffic: str | None = None
 
     def __fspath__(self) -> str:
@@ -193,13 +193,13 @@ class Explanation(Displayed):
             raise PsgdsimError("expected the explanation of a run; got that of a what-if, which has no folder")
         return os.fspath(self.folder)
 
-    def _blocks(self) -> Iterator[Block]:
+    def _blocks(self) -> Iterator[DisplayBlock]:
         length = self.extent() if self.later_rounds else f"{self.rounds} steps in {self.seconds:.4g} s"
         yield f"{self.subject}: {length}" if self.subject else length
         yield from self.tables()
         if any(IN_TURN in bound.what for bound in self.bounds[:MAX_ROWS]):
             yield f'"{IN_TURN.capitalize()}" means that different steps wait for different ranks.'
-        if any(bound.what.startswith(_NAMES[NOTHING]) for bound in self.bounds[:MAX_ROWS]):
+        if any(bound.what.startswith(_NAMES[IDLE]) for bound in self.bounds[:MAX_ROWS]):
             yield "In pauses, a rank neither computes nor sends: it sleeps, handles messages, or waits for a core."
         yield from self.caveats()
         if self.limit is not None:
@@ -208,11 +208,11 @@ class Explanation(Displayed):
     @property
     def is_representative(self) -> bool:
         """Whether the bounds stand for the whole run: no later rounds take much longer than the explained ones."""
-        return self.later_seconds * self.rounds <= MUCH_LONGER * self.seconds * self.later_rounds
+        return self.later_seconds * self.rounds <= MAX_LATER_STEP_RATIO * self.seconds * self.later_rounds
 
     def extent(self) -> str:
         """Return which steps are explained, and their part of the run's time."""
-        seconds, whole = (number_text(each, 4) for each in (self.seconds, self.seconds + self.later_seconds))
+        seconds, whole = (number_text(time, 4) for time in (self.seconds, self.seconds + self.later_seconds))
         return f"the first {self.rounds} of {self.rounds + self.later_rounds} steps, {seconds} s of {whole} s"
 
     def caveats(self) -> Iterator[str]:
@@ -220,7 +220,7 @@ class Explanation(Displayed):
         if self.other_traffic:
             yield f"Besides, {self.other_traffic}. Try a longer checkpoint.every."
         if self.waits and not self.bounds:
-            what_if = for_caller("--what-if", "what_if")
+            what_if = cli_or_python("--what-if", "what_if")
             yield f"The run has no timeline. To find the cause, try {what_if} with less latency or more bandwidth."
         if not self.later_rounds:
             return
@@ -230,24 +230,24 @@ class Explanation(Displayed):
         if self.is_full:
             yield "The timeline has reached its largest size. To explain all steps, shorten the run."
         elif self.folder is None:
-            yield f"To explain all steps, add {for_caller('--what-if trace=full', 'trace=full to the changes')}."
+            yield f"To explain all steps, add {cli_or_python('--what-if trace=full', 'trace=full to the changes')}."
         else:
             yield f"To explain all steps, run it again with {setting_advice('trace', 'full')}."
 
-    def tables(self) -> Iterator[Table]:
+    def tables(self) -> Iterator[TextTable]:
         """Yield the bounds, and for a script its lines."""
         if self.bounds:
             yield self.table()
         if self.waits:
             yield waits_table(self.waits)
 
-    def table(self) -> Table:
+    def table(self) -> TextTable:
         """Return the largest bounds as cells of text, and the sum of the others."""
         bounds, rest = list(self.bounds[:MAX_ROWS]), self.bounds[MAX_ROWS:]
         if rest:
-            bounds.append(Bound("others", sum(each.part for each in rest), sum(each.rounds for each in rest)))
-        rows = [(f"{100 * each.part:.0f} %", str(each.rounds), each.what) for each in bounds]
-        return Table(("share", "steps dominated", "cause"), rows, right=(0, 1))
+            bounds.append(Bound("others", sum(bound.part for bound in rest), sum(bound.rounds for bound in rest)))
+        rows = [(f"{100 * bound.part:.0f} %", str(bound.rounds), bound.what) for bound in bounds]
+        return TextTable(("share", "steps dominated", "cause"), rows, right=(0, 1))
 
     @property
     def limit(self) -> Bound | None:
@@ -257,61 +257,63 @@ class Explanation(Displayed):
         """
         if not self.is_representative:
             return None
-        alike = defaultdict[str, list[Bound]](list)
+        by_advice = defaultdict[str, list[Bound]](list)
         for bound in self.bounds:
-            alike[bound.advice].append(bound)
-        found = max(alike.values(), key=lambda bounds: sum(bound.part for bound in bounds), default=None)
-        if found is None or not found[0].advice:
+            by_advice[bound.advice].append(bound)
+        largest = max(by_advice.values(), key=lambda bounds: sum(bound.part for bound in bounds), default=None)
+        if largest is None or not largest[0].advice:
             return None
-        what = "; ".join(bound.what for bound in found[:FEW])
-        if len(found) > FEW:
-            what += "; others"
-        return Bound(what, sum(each.part for each in found), sum(each.rounds for each in found), found[0].advice)
+        text = "; ".join(bound.what for bound in largest[:MAX_NAMED])
+        if len(largest) > MAX_NAMED:
+            text += "; others"
+        return Bound(
+            text, sum(bound.part for bound in largest), sum(bound.rounds for bound in largest), largest[0].advice
+        )
 
 
-def explain(record: Record) -> Explanation:
+def explain(record: RunTrace) -> Explanation:
     """Find the bottlenecks of a run."""
     last = _last_step(record)
     ends = _round_ends(record, last)
     begin = nanoseconds(record.begin)
-    path = [piece for piece in CriticalPath(record.events).until(*last) if piece.end > begin]
+    path = [piece for piece in CriticalPath(record.events).ending_at(*last) if piece.end > begin]
     path[:1] = [first._replace(start=max(begin, first.start)) for first in path[:1]]
-    found = list(_parts_of(record, path))
+    intervals = list(_split_path(record, path))
     if recoveries := [(nanoseconds(start), nanoseconds(end)) for start, end in record.recoveries]:
-        found = [each for part in found for each in with_recoveries(part, recoveries)]
-    names = _names(found, _slow_ranks(record, path))
+        intervals = [interval for part in intervals for interval in split_recoveries(part, recoveries)]
+    names = _name_causes(intervals, _slow_ranks(record, path))
     advice = {name: _advice(record, cause, name) for cause, name in names.items()}
     total, rounds = Counter[str](), defaultdict[int, Counter[str]](Counter)
-    for start, end, cause in found:
+    for start, end, cause in intervals:
         total[names[cause]] += end - start
-        for i, length in _by_round(ends, start, end):
+        for i, length in _round_overlaps(ends, start, end):
             rounds[i][names[cause]] += length
     won = Counter(times.most_common(1)[0][0] for times in rounds.values())
-    later_rounds, later_seconds = _unexplained(record, last, len(ends))
+    later_rounds, later_seconds = _unexplained_rounds(record, last, len(ends))
     return Explanation(
         seconds=last.time - record.begin,
         rounds=len(ends),
         bounds=tuple(Bound(name, time / total.total(), won[name], advice[name]) for name, time in total.most_common()),
-        marks=tuple(_joined((start, end, names[cause]) for start, end, cause in found)),
+        marks=tuple(_merge_marks((start, end, names[cause]) for start, end, cause in intervals)),
         later_rounds=later_rounds,
         later_seconds=later_seconds,
         is_full=record.is_full,
     )
 
 
-def _parts_of(record: Record, path: Iterable[Piece]) -> Iterator[Part]:
+def _split_path(record: RunTrace, path: Iterable[PathSegment]) -> Iterator[CauseInterval]:
     """Split a critical path by cause."""
     times = _gradient_times(record) if record.redundancy > 1 else {}
     usual = {kernel: nanoseconds(median(chain(*of_ranks.values()))) for kernel, of_ranks in times.items()}
     for piece in path:
-        for part in parts(piece, record.network, record.relay):
+        for part in split_by_cause(piece, record.network, record.relay):
             if part.cause.kind == GRADIENTS and piece.event is not None and piece.event.name in usual:
-                yield from with_redundancy(part, usual[piece.event.name], record.redundancy)
+                yield from split_redundancy(part, usual[piece.event.name], record.redundancy)
             else:
                 yield part
 
 
-def _unexplained(record: Record, last: Step, num_rounds: int) -> tuple[int, float]:
+def _unexplained_rounds(record: RunTrace, last: StepEnd, num_rounds: int) -> tuple[int, float]:
     """Return the number and the duration [s] of the rounds after the last explained step."""
     final = max((step for step in record.steps if step.time <= record.end), key=lambda step: step.time)
     if final.time <= last.time:
@@ -320,12 +322,12 @@ def _unexplained(record: Record, last: Step, num_rounds: int) -> tuple[int, floa
     return (num_later, final.time - last.time) if num_later > 0 else (0, 0.0)
 
 
-def _advice(record: Record, cause: Cause, name: str) -> str:
+def _advice(record: RunTrace, cause: BottleneckCause, name: str) -> str:
     is_usual_computation = name == GRADIENTS
     return "" if is_usual_computation or cause.kind not in _GOALS else record.advice(_GOALS[cause.kind])
 
 
-def _last_step(record: Record) -> Step:
+def _last_step(record: RunTrace) -> StepEnd:
     """Return the last step end that the events cover.
 
     Raises:
@@ -338,7 +340,7 @@ def _last_step(record: Record) -> Step:
     return max(steps, key=lambda step: step.time)
 
 
-def _round_ends(record: Record, last: Step) -> list[int]:
+def _round_ends(record: RunTrace, last: StepEnd) -> list[int]:
     """Return when the rounds ended [ns]; a worker's own steps are no measure if it takes part in only some rounds."""
     ends = defaultdict[int, list[int]](list)
     for step in record.steps:
@@ -347,7 +349,7 @@ def _round_ends(record: Record, last: Step) -> list[int]:
     return ends[max(ends, key=lambda rank: (rank in record.servers, len(ends[rank]), rank == last.rank))]
 
 
-def _by_round(ends: Sequence[int], start: int, end: int) -> Iterator[tuple[int, int]]:
+def _round_overlaps(ends: Sequence[int], start: int, end: int) -> Iterator[tuple[int, int]]:
     """Yield the rounds that an interval overlaps, each with the length of the overlap [ns]."""
     for i in range(bisect_right(ends, start), len(ends)):
         stop = min(end, ends[i])
@@ -358,14 +360,14 @@ def _by_round(ends: Sequence[int], start: int, end: int) -> Iterator[tuple[int, 
         start = stop
 
 
-def _joined(marks: Iterable[tuple[int, int, str]]) -> Iterator[tuple[int, int, str]]:
+def _merge_marks(marks: Iterable[tuple[int, int, str]]) -> Iterator[tuple[int, int, str]]:
     """Merge consecutive marks that have the same name."""
     for name, group in groupby(marks, key=itemgetter(2)):
         same = list(group)
         yield same[0][0], same[-1][1], name
 
 
-class _Slow(NamedTuple):
+class _GradientTimes(NamedTuple):
     """Gradient time on the critical path [s]: actual, at all ranks' mean, and at the others' median."""
 
     took: float
@@ -373,80 +375,82 @@ class _Slow(NamedTuple):
     at_median: float
 
     @staticmethod
-    def total(times: Iterable[_Slow]) -> _Slow:
-        return _Slow(*map(sum, zip(*times, strict=True)))
+    def total(times: Iterable[_GradientTimes]) -> _GradientTimes:
+        return _GradientTimes(*map(sum, zip(*times, strict=True)))
 
     def __str__(self) -> str:
-        if self.at_mean > ALIKE_TIMES * self.at_median > 0:  # a straggler raises the mean itself
+        if self.at_mean > SKEWED_MEAN_RATIO * self.at_median > 0:  # a straggler raises the mean itself
             return f"{self.took / self.at_median:.1f} times the others' median"
         return f"{self.took / self.at_mean:.1f} times the mean"
 
 
-def _gradient_times(record: Record) -> dict[str, dict[int, list[float]]]:
+def _gradient_times(record: RunTrace) -> dict[str, dict[int, list[float]]]:
     """Return the durations of all computations of gradients, by kernel and rank [s]."""
     times = defaultdict[str, dict[int, list[float]]](dict)
     for rank, events in record.events.items():
         for event in events:
-            if event.kind == "compute" and kind_of(event.kind, event.name) == GRADIENTS:
+            if event.kind == "compute" and cause_kind(event.kind, event.name) == GRADIENTS:
                 times[event.name].setdefault(rank, []).append(event.end - event.start)
     return times
 
 
-def _slow_ranks(record: Record, path: Iterable[Piece]) -> dict[str, _Slow]:
+def _slow_ranks(record: RunTrace, path: Iterable[PathSegment]) -> dict[str, _GradientTimes]:
     """Return the ranks whose gradients on the path took longer than the mean of all."""
     times = _gradient_times(record)
     usual = {name: mean(chain(*of_ranks.values())) for name, of_ranks in times.items()}
-    means = {name: {rank: mean(each) for rank, each in of_ranks.items()} for name, of_ranks in times.items()}
+    means = {name: {rank: mean(durations) for rank, durations in of_ranks.items()} for name, of_ranks in times.items()}
 
     @cache
-    def of_others(name: str, rank: int) -> float:
+    def median_of_others(name: str, rank: int) -> float:
         return median([time for other, time in means[name].items() if other != rank] or [usual[name]])
 
-    found = defaultdict[str, list[_Slow]](list)
+    by_rank = defaultdict[str, list[_GradientTimes]](list)
     for start, end, rank, waited_for, *_ in path:
         if waited_for is not None and waited_for.kind == "compute" and (name := waited_for.name) in usual:
-            found[f"rank {rank}"].append(_Slow((end - start) / 1e9, usual[name], of_others(name, rank)))
-    totals = {owner: _Slow.total(each) for owner, each in found.items()}
-    return {owner: each for owner, each in totals.items() if each.took >= SLOWER * each.at_mean}
+            by_rank[f"rank {rank}"].append(
+                _GradientTimes((end - start) / 1e9, usual[name], median_of_others(name, rank))
+            )
+    totals = {owner: _GradientTimes.total(timings) for owner, timings in by_rank.items()}
+    return {owner: total for owner, total in totals.items() if total.took >= SLOW_RATIO * total.at_mean}
 
 
-def _names(found: Iterable[Part], slow: Mapping[str, _Slow]) -> dict[Cause, str]:
+def _name_causes(intervals: Iterable[CauseInterval], slow: Mapping[str, _GradientTimes]) -> dict[BottleneckCause, str]:
     """Name each cause; ranks or links with similar shares of the same cause get one common name."""
-    kinds = defaultdict[str, Counter[Cause]](Counter)
-    names: dict[Cause, str] = {}
-    for start, end, cause in found:
+    kinds = defaultdict[str, Counter[BottleneckCause]](Counter)
+    names: dict[BottleneckCause, str] = {}
+    for start, end, cause in intervals:
         if cause.kind == GRADIENTS and cause.owner not in slow:  # any other rank would have taken as long
             names[cause] = GRADIENTS
         else:
             kinds[cause.kind][cause] += end - start
     for kind, times in kinds.items():
-        least = max(APART, 1.5 / len(times)) * times.total()
+        least = max(MIN_SEPARATE_SHARE, 1.5 / len(times)) * times.total()
         alone = [cause for cause, time in times.items() if time >= least or len(times) == 1]
         others = [cause for cause, _ in times.most_common() if cause not in alone]
         for group in filter(None, (*([cause] for cause in alone), others)):
-            name = _name(kind, [cause.owner for cause in group])
+            name = _format_cause(kind, [cause.owner for cause in group])
             if kind == GRADIENTS:
-                name += f", {_Slow.total(slow[cause.owner] for cause in group)}"
+                name += f", {_GradientTimes.total(slow[cause.owner] for cause in group)}"
             names |= dict.fromkeys(group, name)
     return names
 
 
-def _name(kind: str, owners: Sequence[str]) -> str:
-    what = _NAMES.get(kind, kind)
+def _format_cause(kind: str, owners: Sequence[str]) -> str:
+    label = _NAMES.get(kind, kind)
     if not any(owners):
-        return what
-    if kind == COPIES:
-        return f"{what} on {owners[0]}"
+        return label
+    if kind == RELAY_COPIES:
+        return f"{label} on {owners[0]}"
     if kind == LINK:
         names = sorted(owners, key=lambda name: (len(name), name))  # host2 before host10
-        return f"{what}{'s' if len(names) > 1 else ''} {_listed(names)}"
+        return f"{label}{'s' if len(names) > 1 else ''} {_format_names(names)}"
     ranks = sorted((owner.removeprefix("rank ") for owner in owners), key=int)
     noun = "ranks" if len(ranks) > 1 else "rank"
-    who = f"{noun} {_listed(ranks)}" if len(ranks) <= FEW else f"{len(ranks)} ranks {IN_TURN}"
-    return f"{what} {'from' if kind == MESSAGES else 'of'} {who}"
+    who = f"{noun} {_format_names(ranks)}" if len(ranks) <= MAX_NAMED else f"{len(ranks)} ranks {IN_TURN}"
+    return f"{label} {'from' if kind == MESSAGES else 'of'} {who}"
 
 
-def _listed(names: Sequence[str]) -> str:
-    if len(names) > FEW:
-        return f"{', '.join(names[: FEW - 1])} and {len(names) - FEW + 1} more, alike"
+def _format_names(names: Sequence[str]) -> str:
+    if len(names) > MAX_NAMED:
+        return f"{', '.join(names[: MAX_NAMED - 1])} and {len(names) - MAX_NAMED + 1} more, alike"
     return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))

@@ -10,8 +10,8 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.explain.causes import (
     CODE_CHEAPLY,
     COMPUTE_LESS,
-    COPIES,
     REDUNDANCY,
+    RELAY_COPIES,
     RELIEVE_RELAY,
     SEND_LESS,
     SEND_LESS_OFTEN,
@@ -19,13 +19,13 @@ from psgdsim.report.explain.causes import (
     advice_text,
 )
 from psgdsim.report.explain.explanation import Bound, explain
-from psgdsim.report.explain.records import advisor_of, record_of, stored_network
-from psgdsim.report.explain.timeline import FILE
+from psgdsim.report.explain.records import advisor_of, read_run_trace, stored_network
+from psgdsim.report.explain.timeline import TRACE_FILE
 from psgdsim.report.metrics import worker_seconds
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.summary import redundancy_of
 
-MOSTLY: Final = 0.5
+MIN_DOMINANT_SHARE: Final = 0.5
 """An estimate without a timeline names a bottleneck only above this fraction of the time."""
 
 MAX_CACHED: Final = 1024
@@ -33,12 +33,12 @@ MAX_CACHED: Final = 1024
 _limits: dict[tuple[Path, int, int], Bound | None] = {}
 
 
-def limit_of(run: StoredRun) -> Bound | None:
+def main_bottleneck(run: StoredRun) -> Bound | None:
     """Return a run's main bottleneck, from its critical path or, without a timeline, from its summary's totals."""
     with suppress(PsgdsimError, OSError):
-        return _on_critical_path(run)
-    found = max(_estimates(run), key=lambda bound: bound.part)
-    return found._replace(advice=_advice(run, found.advice)) if found.part > MOSTLY else None
+        return _traced_bottleneck(run)
+    largest = max(_estimate_bottlenecks(run), key=lambda bound: bound.part)
+    return largest._replace(advice=_advice(run, largest.advice)) if largest.part > MIN_DOMINANT_SHARE else None
 
 
 def _advice(run: StoredRun, goal: str) -> str:
@@ -47,24 +47,24 @@ def _advice(run: StoredRun, goal: str) -> str:
     return advice_text(goal)
 
 
-def _on_critical_path(run: StoredRun) -> Bound | None:
+def _traced_bottleneck(run: StoredRun) -> Bound | None:
     """Return the critical path's bottleneck, cached. Reuses the tables of `run`, which are slow to read."""
-    key = run.folder.absolute(), (run.folder / FILE).stat().st_mtime_ns, run.summary["steps"]
+    key = run.folder.absolute(), (run.folder / TRACE_FILE).stat().st_mtime_ns, run.summary["steps"]
     with suppress(KeyError):
         return _limits[key]
     if len(_limits) >= MAX_CACHED:
         _limits.clear()
-    return _limits.setdefault(key, explain(record_of(run)).limit)
+    return _limits.setdefault(key, explain(read_run_trace(run)).limit)
 
 
-def _of_link(run: StoredRun, name: str, part: float) -> Bound:
+def _link_bottleneck(run: StoredRun, name: str, part: float) -> Bound:
     network = stored_network(run, {}) if "link_total" in run.summary.get("bytes", ()) else None
     if network is not None and name in network.relay_links:
-        return Bound(f"{COPIES} on {network.relay_links[name]}", part, 0, RELIEVE_RELAY)
+        return Bound(f"{RELAY_COPIES} on {network.relay_links[name]}", part, 0, RELIEVE_RELAY)
     return Bound(f"link {name}", part, 0, SEND_LESS)
 
 
-def _estimates(run: StoredRun) -> list[Bound]:
+def _estimate_bottlenecks(run: StoredRun) -> list[Bound]:
     """Divide the time in which workers compute nothing new: the busiest link takes its share first.
 
     The `advice` of each bound is only its goal.
@@ -73,15 +73,15 @@ def _estimates(run: StoredRun) -> list[Bound]:
     total = sum(seconds.values()) or 1.0
     transfer, wait, encode = (seconds[name] / total for name in ("transfer", "wait", "encode"))
     redundant = seconds["compute"] / total * (1 - 1 / redundancy_of(summary))
-    found = [Bound("coding", encode, 0, CODE_CHEAPLY), Bound(REDUNDANCY, redundant, 0, COMPUTE_LESS)]
+    bounds = [Bound("coding", encode, 0, CODE_CHEAPLY), Bound(REDUNDANCY, redundant, 0, COMPUTE_LESS)]
     if not summary["links"]:  # real mode measures none
-        return [*found, Bound("messages", transfer, 0, SEND_LESS), Bound("slower ranks", wait, 0, SKIP_STRAGGLERS)]
+        return [*bounds, Bound("messages", transfer, 0, SEND_LESS), Bound("slower ranks", wait, 0, SKIP_STRAGGLERS)]
     name, link = max(summary["links"].items(), key=lambda item: item[1]["utilisation"])
     in_turn = 2 if "num_servers" in summary and "histogram" not in summary["staleness"] else 1  # up, then down
     sending = min(in_turn * link["utilisation"], transfer + wait)
     return [
-        *found,
-        _of_link(run, name, sending),
+        *bounds,
+        _link_bottleneck(run, name, sending),
         Bound("latency of messages", transfer - sending, 0, SEND_LESS_OFTEN),
         Bound("slower ranks", min(wait, transfer + wait - sending), 0, SKIP_STRAGGLERS),
     ]

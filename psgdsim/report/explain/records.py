@@ -10,31 +10,31 @@ from typing import Any, NamedTuple
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import warn
-from psgdsim.base.wording import for_caller, setting_advice
+from psgdsim.base.wording import cli_or_python, setting_advice
 from psgdsim.compat.summaries import engine_of
-from psgdsim.report.explain.causes import Network
-from psgdsim.report.explain.explanation import Record, Step
-from psgdsim.report.explain.remedies import Advisor
+from psgdsim.report.explain.causes import NetworkAttribution
+from psgdsim.report.explain.explanation import RunTrace, StepEnd
+from psgdsim.report.explain.remedies import RemedyAdvisor
 from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.runs.preflight import workload_of
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import AS_WRITTEN, read_identity, settings_of
 from psgdsim.runs.results.progress import is_emulated
 from psgdsim.runs.results.summary import redundancy_of
-from psgdsim.scenario.experiment import MAX_FULL, network
+from psgdsim.scenario.experiment import MAX_FULL_TRACE_RANKS, placed_topology
 from psgdsim.scenario.load import read_text
 from psgdsim.scenario.parts.families import FAMILIES
-from psgdsim.scenario.reading.objects import Objects, WithObjects
+from psgdsim.scenario.reading.objects import SourceWithObjects, UserObjects
 from psgdsim.scenario.reading.overrides import section_of
 from psgdsim.scenario.schema import BATCH_TIME_KEYS, NULL_IN_REAL_MODE
 from psgdsim.scenario.spec import read_spec
-from psgdsim.scenario.stored import old_overrides, scenario_data
-from psgdsim.scenario.warnings.rules import paused_past_the_end
+from psgdsim.scenario.stored import legacy_overrides, scenario_data
+from psgdsim.scenario.warnings.rules import long_pause_warning
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.topologies.placement import Hosts
 
 
-class Clock(NamedTuple):
+class SimulatedTiming(NamedTuple):
     """The result of a time-only simulation.
 
     Args:
@@ -47,7 +47,7 @@ class Clock(NamedTuple):
 
     seconds: float
     steps: int
-    record: Record | None
+    record: RunTrace | None
     world_size: int
     membership: Mapping[str, Any] | None
 
@@ -57,31 +57,37 @@ class Clock(NamedTuple):
         return (self.membership or {}).get("mean_workers") or self.world_size
 
 
-def record_of(run: StoredRun) -> Record:
+def read_run_trace(run: StoredRun) -> RunTrace:
     """Read the record of a run from its folder.
 
     Raises:
         PsgdsimError: a real run has no timeline, or no step has ended.
     """
-    steps = [Step(*each) for each in zip(run.steps["rank"].tolist(), run.steps["time"].tolist(), strict=True)]
+    steps = [StepEnd(*row) for row in zip(run.steps["rank"].tolist(), run.steps["time"].tolist(), strict=True)]
     if not steps:
         raise PsgdsimError(f"{run.folder}: no step has ended; there is nothing to explain")
     events, is_cut = read_timeline(run.folder)
     if not events:
         advice = f"run it again with {setting_advice('trace', 'full')}"
-        if run.summary["world_size"] > MAX_FULL:
-            what_if = for_caller("--what-if", "what_if")
-            advice += f", which is slow, or with at most {MAX_FULL} ranks; {what_if} works without a timeline"
+        if run.summary["world_size"] > MAX_FULL_TRACE_RANKS:
+            what_if = cli_or_python("--what-if", "what_if")
+            advice += (
+                f", which is slow, or with at most {MAX_FULL_TRACE_RANKS} ranks; {what_if} works without a timeline"
+            )
         raise PsgdsimError(f"{run.folder}: the run has no timeline; {advice}")
     end, first_server = run.summary["time_s"], run.summary["world_size"]
     servers = range(first_server, first_server + run.summary.get("num_servers", 0))
     recoveries = _recoveries(run.summary.get("membership"), run.summary.get("restarts", ()))
     redundancy = redundancy_of(run.summary)
     if run.summary["mode"] == "real":
-        begin = min(event.start for each in events.values() for event in each) if "resumed" in run.summary else 0.0
+        begin = (
+            min(event.start for rank_events in events.values() for event in rank_events)
+            if "resumed" in run.summary
+            else 0.0
+        )
         steps = [step for step in steps if step.time >= begin]
         advisor = advisor_of(run)
-        return Record(
+        return RunTrace(
             events,
             steps,
             None,
@@ -98,19 +104,19 @@ def record_of(run: StoredRun) -> Record:
     links = dict(zip(run.links["name"].tolist(), run.links["utilisation"].tolist(), strict=True))
     stored = stored_network(run, links)
     advisor = _advisor(run, stored)
-    num_steps, is_full = run.summary["steps"], _is_full(run)
-    return Record(
+    num_steps, is_full = run.summary["steps"], _has_full_trace(run)
+    return RunTrace(
         events, steps, stored, is_cut, 0.0, end, servers, recoveries, advisor.advice, num_steps, is_full, redundancy
     )
 
 
-def _is_full(run: StoredRun) -> bool:
+def _has_full_trace(run: StoredRun) -> bool:
     """Whether a simulated run has recorded all steps, up to the limit on the number of events."""
     has_values = engine_of(run.summary) != "time only" or run.summary.get("script", {}).get("has_values")
     return has_values or scenario_data(run.folder).get("trace") == "full"
 
 
-def advisor_of(run: StoredRun) -> Advisor:
+def advisor_of(run: StoredRun) -> RemedyAdvisor:
     """Return the advisor for the scenario in a run folder."""
     if run.summary["mode"] == "real" and not is_emulated(run):  # its messages did not take the scenario's network
         views = run.summary.get("membership", {}).get("views", ())
@@ -119,9 +125,9 @@ def advisor_of(run: StoredRun) -> Advisor:
     return _advisor(run, stored_network(run, utilisation))
 
 
-def _advisor(run: StoredRun, links: Network | None, detect_seconds: float = 0.0) -> Advisor:
+def _advisor(run: StoredRun, links: NetworkAttribution | None, detect_seconds: float = 0.0) -> RemedyAdvisor:
     step_seconds = (run.summary["time_s"] or 0.0) / max(1, run.summary["steps"])
-    return Advisor(scenario_data(run.folder), links, step_seconds, detect_seconds, redundancy_of(run.summary))
+    return RemedyAdvisor(scenario_data(run.folder), links, step_seconds, detect_seconds, redundancy_of(run.summary))
 
 
 def _recoveries(
@@ -129,37 +135,41 @@ def _recoveries(
 ) -> list[tuple[float, float]]:
     """Return the start and end [s] of the time lost before each view, or without views in each restart."""
     if membership is None:
-        return [(each["time"], each["time"] + each["wait_s"]) for each in restarts]
+        return [(restart["time"], restart["time"] + restart["wait_s"]) for restart in restarts]
     views = membership["views"]
     return [(view["time"] - lost, view["time"]) for view in views if (lost := view["detect_s"] + view["recover_s"]) > 0]
 
 
-def simulate(run: StoredRun, objects: Objects, changes: Sequence[str] = ()) -> Clock:
+def simulate_timing(run: StoredRun, objects: UserObjects, changes: Sequence[str] = ()) -> SimulatedTiming:
     """Simulate the time of a simulated or real run, with changes such as `"topology.bandwidth=1 Gbit/s"`.
 
     Raises:
         ScenarioError: a change is not valid.
         PsgdsimError: the simulation failed.
     """
-    source = WithObjects(_as_written(run, changes), objects)
-    changed = scenario.read(source, [*old_overrides(run.folder), *changes])
+    source = SourceWithObjects(_scenario_as_written(run, changes), objects)
+    changed = scenario.read(source, [*legacy_overrides(run.folder), *changes])
     experiment, outcome = workload_of(changed, "sim").retime(run.folder)
     if outcome.error is not None:
         raise outcome.error
-    if changes and (warning := paused_past_the_end(experiment, outcome)):
+    if changes and (warning := long_pause_warning(experiment, outcome)):
         warn("out-of-time", warning)
     events = {report.rank: report.events for report in outcome.reports if report.events}
-    steps = [Step(row["rank"], row["time"]) for row in outcome.rows]
-    links = Network(network(changed).build(changed.num_ranks), {link.name: link.utilisation for link in outcome.links})
+    steps = [StepEnd(row["rank"], row["time"]) for row in outcome.rows]
+    links = NetworkAttribution(
+        placed_topology(changed).build(changed.num_ranks), {link.name: link.utilisation for link in outcome.links}
+    )
     is_cut = any(report.dropped_events for report in outcome.reports)
     servers = range(experiment.world_size, experiment.num_ranks)
     membership = None if outcome.membership is None else outcome.membership.summary()
-    recoveries = _recoveries(membership, [each._asdict() for each in outcome.restarts or ()])
+    recoveries = _recoveries(membership, [restart._asdict() for restart in outcome.restarts or ()])
     num_steps = experiment.num_steps(outcome.rows)
     redundancy = experiment.redundancy
-    advisor = Advisor(changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps), redundancy=redundancy)
+    advisor = RemedyAdvisor(
+        changed.model_dump(mode="json"), links, outcome.time / max(1, num_steps), redundancy=redundancy
+    )
     is_full = experiment.timeline_steps == math.inf
-    record = Record(
+    record = RunTrace(
         events,
         steps,
         links,
@@ -173,10 +183,10 @@ def simulate(run: StoredRun, objects: Objects, changes: Sequence[str] = ()) -> C
         is_full,
         redundancy,
     )
-    return Clock(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
+    return SimulatedTiming(outcome.time, num_steps, record if events else None, experiment.world_size, membership)
 
 
-def _as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, Any]:
+def _scenario_as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, Any]:
     """Return the scenario that changes apply to: without defaults, which may depend on the keys that change."""
     identity, file = read_identity(run.folder), run.folder / AS_WRITTEN
     if identity is None or not file.exists():
@@ -191,7 +201,7 @@ def _as_written(run: StoredRun, changes: Sequence[str]) -> dict[str, Any]:
     return data
 
 
-def stored_network(run: StoredRun, utilisation: Mapping[str, float]) -> Network | None:
+def stored_network(run: StoredRun, utilisation: Mapping[str, float]) -> NetworkAttribution | None:
     """Build the network of a run and no other part of it; None if that needs a plugin or a file that is missing."""
     data, num_servers = scenario_data(run.folder), run.summary.get("num_servers", 0)
     with suppress(PsgdsimError, ValueError):
@@ -199,5 +209,5 @@ def stored_network(run: StoredRun, utilisation: Mapping[str, float]) -> Network 
             identity.import_plugins()
         part = read_spec(FAMILIES["topologies"], data["topology"]).build()
         placed = Hosts.model_validate(data.get("hosts", {})).place(part, num_servers)
-        return Network(placed.build(run.summary["world_size"] + num_servers), utilisation)
+        return NetworkAttribution(placed.build(run.summary["world_size"] + num_servers), utilisation)
     return None

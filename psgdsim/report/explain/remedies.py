@@ -20,23 +20,28 @@ from psgdsim.report.explain.causes import (
     SEND_LESS_OFTEN,
     SKIP_STRAGGLERS,
     VOTE_LESS_OFTEN,
-    Network,
+    NetworkAttribution,
     advice_text,
 )
 from psgdsim.scenario import Scenario, from_dict
-from psgdsim.scenario.disturbances.faults import Disconnect, Suspend
+from psgdsim.scenario.disturbances.faults import DisconnectEffect, SuspendEffect
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.spec import read_spec
-from psgdsim.scenario.warnings.rules import lacking_matrices
+from psgdsim.scenario.warnings.rules import kind_needing_matrices
 from psgdsim.strategies.base import Strategy
 
-_KEPT: Final = (
+_RELEVANT_KEYS: Final = (
     "world_size", "batch_size", "global_batch_size", "strategy", "codec", "optimizer", "topology", "hosts", "network",
     "timed_as", "checkpoint", "real",
 )  # fmt: skip
 """The keys that decide whether a remedy is accepted."""
 
-_REST: Final = {"name": "advice", "model": {"kind": "softmax_regression"}, "data": {"kind": "digits"}, "max_steps": 1}
+_PLACEHOLDERS: Final = {
+    "name": "advice",
+    "model": {"kind": "softmax_regression"},
+    "data": {"kind": "digits"},
+    "max_steps": 1,
+}
 """Stand-ins for the other required keys, whose own values may need plugins, libraries or files."""
 
 _STAND_INS: Final = {
@@ -46,33 +51,33 @@ _STAND_INS: Final = {
 }
 """The family of each key whose part may be missing here, and the part that replaces it then."""
 
-_FOR_MODELS: Final = ("{kind: cast}",)
-_FOR_UPDATES: Final = ("{kind: qsgd}", "{kind: error_feedback, codec: {kind: power_sgd}}", *_FOR_MODELS)
+_MODEL_CODECS: Final = ("{kind: cast}",)
+_UPDATE_CODECS: Final = ("{kind: qsgd}", "{kind: error_feedback, codec: {kind: power_sgd}}", *_MODEL_CODECS)
 """The codecs to recommend, of which the first that fits is named; parameters tolerate only small errors."""
 
 _ACCUMULATION: Final = "more local steps or accumulation (no_sync in DDP)"
-_IN_A_SCRIPT: Final = {
+_SCRIPT_REMEDIES: Final = {
     SEND_LESS: ("16-bit or compressed gradients (register_comm_hook in DDP)", _ACCUMULATION, "faster links"),
     SEND_LESS_OFTEN: ("fewer and larger collectives (bucket_cap_mb in DDP)", _ACCUMULATION, "links with less latency"),
 }
 """The remedies that a script's author has; its scenario cannot change the method."""
 
 
-class Remedy(NamedTuple):
+class ScenarioRemedy(NamedTuple):
     """A suggestion in words, and the overrides that apply it, such as `strategy.period=16`."""
 
-    what: str
+    text: str
     changes: tuple[str, ...]
 
     def __str__(self) -> str:
-        return f"{self.what} ({', '.join(self.changes)})"
+        return f"{self.text} ({', '.join(self.changes)})"
 
 
-def _remedy(what: str, *changes: str) -> Remedy:
-    return Remedy(what, changes)
+def _remedy(text: str, *changes: str) -> ScenarioRemedy:
+    return ScenarioRemedy(text, changes)
 
 
-class Advisor:
+class RemedyAdvisor:
     """Gives the advice for one scenario; it is general if the strategy is a plugin that has not been imported.
 
     Args:
@@ -86,7 +91,7 @@ class Advisor:
     def __init__(
         self,
         data: Mapping[str, Any],
-        network: Network | None,
+        network: NetworkAttribution | None,
         step_seconds: float,
         detect_seconds: float = 0.0,
         redundancy: float = 1.0,
@@ -96,39 +101,39 @@ class Advisor:
         self._step_seconds = step_seconds
         self._detect_seconds = detect_seconds
         self._redundancy = redundancy
-        self._known: dict[str, str] = {}
+        self._advice_by_goal: dict[str, str] = {}
 
     def advice(self, goal: str) -> str:
         """Return a sentence on how to reach one of the goals in `causes`."""
         if self._data.get("script"):
-            return advice_text(goal, _IN_A_SCRIPT.get(goal, ()))
-        if goal not in self._known:
+            return advice_text(goal, _SCRIPT_REMEDIES.get(goal, ()))
+        if goal not in self._advice_by_goal:
             remedies = _REMEDIES[goal](self._setup) if goal in _REMEDIES and self._setup is not None else ()
-            self._known[goal] = advice_text(goal, list(map(str, remedies)))
-        return self._known[goal]
+            self._advice_by_goal[goal] = advice_text(goal, list(map(str, remedies)))
+        return self._advice_by_goal[goal]
 
     @cached_property
-    def _setup(self) -> _Setup | None:
+    def _setup(self) -> _AdviceContext | None:
         with suppress(PsgdsimError):
-            return _Setup(self._data, self._network, self._step_seconds, self._detect_seconds, self._redundancy)
+            return _AdviceContext(self._data, self._network, self._step_seconds, self._detect_seconds, self._redundancy)
         return None
 
 
-class _Setup:
+class _AdviceContext:
     """The part of a scenario that advice depends on; raises `ScenarioError` if its strategy is unknown."""
 
     def __init__(
         self,
         data: Mapping[str, Any],
-        network: Network | None,
+        network: NetworkAttribution | None,
         step_seconds: float,
         detect_seconds: float,
         redundancy: float,
     ) -> None:
-        missing = [key for key, (family, _) in _STAND_INS.items() if key in data and not _exists(family, data[key])]
-        self._data = {**_REST, **{key: data[key] for key in _KEPT if key in data}}
+        missing = [key for key, (family, _) in _STAND_INS.items() if key in data and not _can_build(family, data[key])]
+        self._data = {**_PLACEHOLDERS, **{key: data[key] for key in _RELEVANT_KEYS if key in data}}
         self._data |= {key: _STAND_INS[key][1] for key in missing}
-        self._data["faults"] = [fault for fault in data.get("faults", ()) if _exists("faults", fault)]
+        self._data["faults"] = [fault for fault in data.get("faults", ()) if _can_build("faults", fault)]
         if data.get("data", {}).get("kind") == "none":  # a model without values rules out some codecs
             self._data |= {"model": data["model"], "data": data["data"]}
         self.has_known_codec = "codec" not in missing
@@ -145,7 +150,7 @@ class _Setup:
         """Whether a shorter `real.heartbeat_timeout` shows some loss sooner; a crash shows at once."""
         faults = [spec.build() for spec in self.scenario.faults]
         has_waited = self._detect_seconds > self.scenario.real.heartbeat_timeout / 2
-        return has_waited or any(fault.effect(Suspend) or fault.effect(Disconnect) for fault in faults)
+        return has_waited or any(fault.effect(SuspendEffect) or fault.effect(DisconnectEffect) for fault in faults)
 
     @property
     def is_federated(self) -> bool:
@@ -161,19 +166,19 @@ class _Setup:
         is_guarded = self.parameters.get("aggregation") is not None or strategy.recovery.tolerates_loss
         return is_plain and has_one_model and self.has_known_codec and not is_guarded and strategy.models.shard is None
 
-    def first_accepted(self, remedies: Iterable[Remedy]) -> Iterator[Remedy]:
+    def first_valid(self, remedies: Iterable[ScenarioRemedy]) -> Iterator[ScenarioRemedy]:
         """Yield the first remedy with which the scenario is valid, if any."""
         return islice(filter(self._accepts, remedies), 1)
 
-    def accepted(self, what: str, *changes: str) -> Iterator[Remedy]:
+    def remedy_if_valid(self, text: str, *changes: str) -> Iterator[ScenarioRemedy]:
         """Yield a remedy if the scenario is valid with it."""
-        return self.first_accepted([Remedy(what, changes)])
+        return self.first_valid([ScenarioRemedy(text, changes)])
 
-    def _accepts(self, remedy: Remedy) -> bool:
+    def _accepts(self, remedy: ScenarioRemedy) -> bool:
         with suppress(PsgdsimError):
             changed = from_dict(self._data, remedy.changes)
             is_same_job = _num_models(changed) == _num_models(self.scenario)
-            return is_same_job and lacking_matrices(changed) == lacking_matrices(self.scenario)
+            return is_same_job and kind_needing_matrices(changed) == kind_needing_matrices(self.scenario)
         return False
 
 
@@ -181,7 +186,7 @@ def _num_models(scenario: Scenario) -> int:
     return len(scenario.strategy.build().models.seed_offsets(scenario.world_size))
 
 
-def _exists(family: str, spec: Any) -> bool:
+def _can_build(family: str, spec: Any) -> bool:
     """Whether a part can be built without importing a plugin."""
     with suppress(PsgdsimError, ValueError, OSError):
         read_spec(FAMILIES[family], spec).build()
@@ -189,137 +194,147 @@ def _exists(family: str, spec: Any) -> bool:
     return False
 
 
-def _send_less(setup: _Setup) -> Iterator[Remedy]:
-    yield from _hierarchy(setup)
+def _send_less(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
+    yield from _suggest_hierarchy(setup)
     # A federated server sends whole models, whatever the codec.
-    ways = (_local_work, _fewer_clients, _codec) if setup.is_federated else (_codec, _local_work, _fewer_clients)
+    ways = (
+        (_suggest_local_work, _suggest_fewer_clients, _suggest_codec)
+        if setup.is_federated
+        else (_suggest_codec, _suggest_local_work, _suggest_fewer_clients)
+    )
     for way in ways:
         yield from way(setup)
     is_coded_multicast = "code" in setup.parameters and not setup.strategy.num_servers
     if is_coded_multicast and setup.scenario.topology.build().multicast == "unicast":
-        yield from setup.accepted("a relay with a much faster link than the workers'", "topology.multicast=relay")
+        yield from setup.remedy_if_valid(
+            "a relay with a much faster link than the workers'", "topology.multicast=relay"
+        )
     has_hot_spot = setup.strategy.num_servers > 0 or setup.parameters.get("algorithm") == "broadcast"
     if has_hot_spot and setup.scenario.world_size > 2 and setup.site_size is None:
-        yield from _variant(setup, "a ring", "all_reduce", algorithm="ring")
+        yield from _suggest_variant(setup, "a ring", "all_reduce", algorithm="ring")
     servers = setup.parameters.get("servers")
     if isinstance(servers, int) and servers < setup.scenario.world_size and setup.site_size is None:
-        yield from setup.accepted("more servers", f"strategy.servers={2 * servers}")
+        yield from setup.remedy_if_valid("more servers", f"strategy.servers={2 * servers}")
 
 
-def _send_less_often(setup: _Setup) -> Iterator[Remedy]:
-    yield from _hierarchy(setup)
-    yield from _local_work(setup)
+def _send_less_often(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
+    yield from _suggest_hierarchy(setup)
+    yield from _suggest_local_work(setup)
     if not setup.is_federated:  # a client's larger batches leave its messages as they are
         key = "batch_size" if setup.scenario.batch_size else "global_batch_size"
-        yield from setup.accepted("larger batches", f"{key}={2 * getattr(setup.scenario, key)}")
+        yield from setup.remedy_if_valid("larger batches", f"{key}={2 * getattr(setup.scenario, key)}")
     if setup.parameters.get("algorithm") == "ring" and setup.scenario.world_size > 2 and setup.site_size is None:
-        yield from _variant(setup, "an all-reduce with fewer rounds", "all_reduce", algorithm="recursive_doubling")
+        yield from _suggest_variant(
+            setup, "an all-reduce with fewer rounds", "all_reduce", algorithm="recursive_doubling"
+        )
 
 
-def _skip_stragglers(setup: _Setup) -> Iterator[Remedy]:
+def _skip_stragglers(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     parameters = setup.parameters
     if "timeout" in parameters and parameters["timeout"] is None and setup.step_seconds:
         timeout = f"strategy.timeout={time_text(setup.step_seconds / 2)}"
         with_quorum = _remedy("rounds with a deadline", timeout, "strategy.quorum=0.5")
         alone = _remedy("rounds with a deadline", timeout)
-        yield from setup.first_accepted([alone, with_quorum])
+        yield from setup.first_valid([alone, with_quorum])
     if setup.strategy.is_lock_step:
-        yield from _variant(setup, "a backup worker", "parameter_server", sync="backup", backup=1)
-        yield from _variant(setup, "an asynchronous server", "parameter_server", sync="async")
+        yield from _suggest_variant(setup, "a backup worker", "parameter_server", sync="backup", backup=1)
+        yield from _suggest_variant(setup, "an asynchronous server", "parameter_server", sync="async")
     if parameters.get("sync") == "ssp":  # any bound ties the others to a rank that is always slow
         unset = ["strategy.staleness_bound=null"]
         if parameters.get("cached_reads"):
             unset.append("strategy.cached_reads=false")
-        yield from setup.accepted("an asynchronous server", "strategy.sync=async", *unset)
+        yield from setup.remedy_if_valid("an asynchronous server", "strategy.sync=async", *unset)
     if setup.is_replaceable:
-        yield from setup.accepted("asynchronous gossip", "strategy={kind: ad_psgd}")
+        yield from setup.remedy_if_valid("asynchronous gossip", "strategy={kind: ad_psgd}")
 
 
-def _compute_less(setup: _Setup) -> Iterator[Remedy]:
+def _compute_less(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     parameters = setup.parameters
     if "redundancy" in parameters and "algorithm" in parameters:  # an all-reduce gains nothing from its copies
-        yield from setup.accepted("no redundancy", "strategy.redundancy=1")
+        yield from setup.remedy_if_valid("no redundancy", "strategy.redundancy=1")
         return
     if "redundancy" in parameters:
-        lower = list(_lowered("less redundancy, which may send more", "redundancy", round(setup.redundancy)))
+        lower = list(_lower_parameter("less redundancy, which may send more", "redundancy", round(setup.redundancy)))
         # The linear code keeps one model at any redundancy.
-        linear = [_remedy(remedy.what, "strategy.code=linear", *remedy.changes) for remedy in lower]
-        yield from setup.first_accepted(lower + linear)
+        linear = [_remedy(remedy.text, "strategy.code=linear", *remedy.changes) for remedy in lower]
+        yield from setup.first_valid(lower + linear)
     if parameters.get("copies"):
-        yield from setup.first_accepted(_lowered("fewer copies, which is less exact", "copies", parameters["copies"]))
+        yield from setup.first_valid(
+            _lower_parameter("fewer copies, which is less exact", "copies", parameters["copies"])
+        )
     else:
-        what = "tolerating fewer stragglers, which may wait longer"
-        yield from setup.first_accepted(_lowered(what, "stragglers", parameters.get("stragglers"), lowest=0))
-    yield from setup.first_accepted(_lowered("fewer pieces, which sends more", "pieces", parameters.get("pieces")))
+        text = "tolerating fewer stragglers, which may wait longer"
+        yield from setup.first_valid(_lower_parameter(text, "stragglers", parameters.get("stragglers"), lowest=0))
+    yield from setup.first_valid(_lower_parameter("fewer pieces, which sends more", "pieces", parameters.get("pieces")))
     if setup.is_replaceable:
-        yield from setup.accepted("an uncoded ring", "strategy={kind: all_reduce, algorithm: ring}")
+        yield from setup.remedy_if_valid("an uncoded ring", "strategy={kind: all_reduce, algorithm: ring}")
 
 
-def _lowered(what: str, key: str, value: object, lowest: int = 1) -> Iterator[Remedy]:
+def _lower_parameter(text: str, key: str, value: object, lowest: int = 1) -> Iterator[ScenarioRemedy]:
     """Yield a strategy's parameter at half its value, and then at its lowest, because codes refuse some values."""
     if isinstance(value, int) and value > lowest:
-        yield from (_remedy(what, f"strategy.{key}={lower}") for lower in (value // 2, lowest))
+        yield from (_remedy(text, f"strategy.{key}={lower}") for lower in (value // 2, lowest))
 
 
-def _recover_sooner(setup: _Setup) -> Iterator[Remedy]:
+def _recover_sooner(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     if setup.has_silent_losses:
         timeout = time_text(setup.scenario.real.heartbeat_timeout / 2)
-        yield from setup.accepted("detecting losses sooner", f"real.heartbeat_timeout={timeout}")
+        yield from setup.remedy_if_valid("detecting losses sooner", f"real.heartbeat_timeout={timeout}")
     on_peer_loss = setup.parameters.get("on_peer_loss")
     if on_peer_loss not in (None, "drop"):
-        yield from setup.accepted("continuing without lost workers", "strategy.on_peer_loss=drop")
+        yield from setup.remedy_if_valid("continuing without lost workers", "strategy.on_peer_loss=drop")
     if on_peer_loss == "drop" and setup.parameters.get("min_workers", 1) > 1:
-        yield from setup.accepted("continuing with fewer workers", "strategy.min_workers=1")
+        yield from setup.remedy_if_valid("continuing with fewer workers", "strategy.min_workers=1")
 
 
-def _hierarchy(setup: _Setup) -> Iterator[Remedy]:
+def _suggest_hierarchy(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     shard = setup.strategy.models.shard  # an algorithm's members are whole groups of shards
     size = (setup.site_size or 0) // (1 if shard is None else shard.group_size(setup.scenario.world_size))
     if size > 1 and setup.parameters.get("group_size") != size:
-        yield from _variant(
+        yield from _suggest_variant(
             setup, "sums within each site first", "all_reduce", algorithm="hierarchical", group_size=size
         )
 
 
-def _variant(setup: _Setup, what: str, kind: str, **parameters: object) -> Iterator[Remedy]:
+def _suggest_variant(setup: _AdviceContext, text: str, kind: str, **parameters: object) -> Iterator[ScenarioRemedy]:
     """Yield a remedy that sets `parameters`, switching to the strategy `kind` if the current one lacks them."""
     if parameters.keys() <= setup.parameters.keys() and setup.has_known_codec:
-        yield from setup.accepted(what, *(f"strategy.{name}={value}" for name, value in parameters.items()))
+        yield from setup.remedy_if_valid(text, *(f"strategy.{name}={value}" for name, value in parameters.items()))
     elif setup.is_replaceable:
         listed = ", ".join(f"{name}: {value}" for name, value in parameters.items())
-        yield from setup.accepted(what, f"strategy={{kind: {kind}, {listed}}}")
+        yield from setup.remedy_if_valid(text, f"strategy={{kind: {kind}, {listed}}}")
 
 
-def _codec(setup: _Setup) -> Iterator[Remedy]:
+def _suggest_codec(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     updates = setup.strategy.updates
     if not (setup.has_known_codec and setup.scenario.codec.build().is_identity and updates.is_encoded):
         return
-    codecs = _FOR_MODELS if updates.sends_models else _FOR_UPDATES
-    what = "a codec for the clients' uploads" if setup.is_federated else "a codec"
-    yield from setup.first_accepted(_remedy(what, f"codec={codec}") for codec in codecs)
+    codecs = _MODEL_CODECS if updates.sends_models else _UPDATE_CODECS
+    text = "a codec for the clients' uploads" if setup.is_federated else "a codec"
+    yield from setup.first_valid(_remedy(text, f"codec={codec}") for codec in codecs)
 
 
-def _local_work(setup: _Setup) -> Iterator[Remedy]:
+def _suggest_local_work(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     """Yield a remedy that adds local computation between two exchanges."""
     for key in ("period", "local_steps", "local_epochs"):
         if isinstance(value := setup.parameters.get(key), int):
-            yield from setup.accepted("more local work between exchanges", f"strategy.{key}={2 * value}")
+            yield from setup.remedy_if_valid("more local work between exchanges", f"strategy.{key}={2 * value}")
             return
     if setup.is_replaceable:
-        yield from setup.accepted("local steps", "strategy={kind: local_sgd}")
+        yield from setup.remedy_if_valid("local steps", "strategy={kind: local_sgd}")
 
 
-def _fewer_clients(setup: _Setup) -> Iterator[Remedy]:
+def _suggest_fewer_clients(setup: _AdviceContext) -> Iterator[ScenarioRemedy]:
     fraction = setup.parameters.get("client_fraction", 0.0)
     if fraction * setup.scenario.world_size >= 2:
-        yield from setup.accepted("fewer clients at a time", f"strategy.client_fraction={fraction / 2:g}")
+        yield from setup.remedy_if_valid("fewer clients at a time", f"strategy.client_fraction={fraction / 2:g}")
 
 
-_REMEDIES: Final[dict[str, Callable[[_Setup], Iterator[Remedy]]]] = {
+_REMEDIES: Final[dict[str, Callable[[_AdviceContext], Iterator[ScenarioRemedy]]]] = {
     SEND_LESS: _send_less,
     SEND_LESS_OFTEN: _send_less_often,
     SKIP_STRAGGLERS: _skip_stragglers,
     COMPUTE_LESS: _compute_less,
     RECOVER_SOONER: _recover_sooner,
-    VOTE_LESS_OFTEN: _local_work,
+    VOTE_LESS_OFTEN: _suggest_local_work,
 }

@@ -12,30 +12,30 @@ from typing import Any, Final
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress
 from psgdsim.base.units import BANDWIDTH, SIZE, TIME, Dimension
-from psgdsim.core.network_model import ETHERNET
+from psgdsim.core.network_model import ETHERNET_MTU
 from psgdsim.report.fidelity.link_probe import MAX_BURST, HostLink, measure_links, measure_loopback
 from psgdsim.report.fidelity.probing import with_workers
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Host, Hosts
-from psgdsim.scenario.cluster.placement import place
+from psgdsim.scenario.cluster.hosts import Host, HostsFile
+from psgdsim.scenario.cluster.placement import place_ranks
 from psgdsim.scenario.yaml.writer import write_flow
 from psgdsim.topologies.roles import RELAY, WORKER
 
-ALIKE: Final = 0.04
+RATE_TOLERANCE: Final = 0.04
 """A link within this share of the usual one gets no key of its own, so that `topology.bandwidth` still changes it."""
 
-FULL: Final = 0.9
+SATURATED_SHARE: Final = 0.9
 """A stream with this share of all other machines' rates together was limited by them."""
 
 MAX_RECEIVERS: Final = 3
 
-GUESS: Final = "# Guess: "
+GUESS_PREFIX: Final = "# Guess: "
 """The prefix of a YAML comment about a value that could not be measured."""
 
 _OPPOSITE: Final = {"uplink": "downlink", "downlink": "uplink"}
 
 
-def rounded(dimension: Dimension, value: float) -> str:
+def format_quantity(dimension: Dimension, value: float) -> str:
     """Format a quantity for a scenario file, with three significant digits."""
     return dimension.format(float(f"{value:.3g}"))
 
@@ -53,7 +53,7 @@ class MeasuredCluster:
         sample_time: the gradient time per additional sample, at speed 1 [s]; None if that is unknown.
     """
 
-    hosts: Hosts
+    hosts: HostsFile
     links: Mapping[str, HostLink]
     loopback: HostLink | None = None
     speeds: Mapping[str, float] = field(default_factory=dict)
@@ -66,11 +66,11 @@ class MeasuredCluster:
         return median(link.round_trip for link in self.links.values())
 
     @property
-    def slowest(self) -> float:
+    def slowest_rate(self) -> float:
         """The lowest rate of any link [bit/s]."""
         return min(min(link.uplink, link.downlink) for link in self.links.values())
 
-    def usual(self, direction: str) -> float:
+    def median_rate(self, direction: str) -> float:
         """Return the median `uplink` or `downlink` of the workers' machines [bit/s]."""
         return median_high(self.rate(host.name, direction) for host in self.hosts.with_role(WORKER))
 
@@ -82,67 +82,72 @@ class MeasuredCluster:
 
     def _is_lower_bound(self, name: str, direction: str) -> bool:
         others = sum(getattr(link, _OPPOSITE[direction]) for other, link in self.links.items() if other != name)
-        return bool(getattr(self.links[name], direction) >= FULL * others)
+        return bool(getattr(self.links[name], direction) >= SATURATED_SHARE * others)
 
     def fan_out(self, names: Iterable[str]) -> list[str]:
         """Return the machine with the slowest uplink, followed by receivers whose downlinks can keep up."""
         sender, *others = sorted(dict.fromkeys(names), key=lambda name: self.links[name].uplink)
-        receivers = [name for name in others if self.links[name].downlink >= FULL * self.links[sender].uplink]
+        receivers = [
+            name for name in others if self.links[name].downlink >= SATURATED_SHARE * self.links[sender].uplink
+        ]
         return [sender, *receivers[:MAX_RECEIVERS]]
 
     def socket_keys(self) -> dict[str, str]:
         """Return the keys of the section `network` that describe the hosts' sockets, as far as they were measured."""
         sizes = {
             "burst": min(self.burst, MAX_BURST),
-            "send_buffer": max(each.send_buffer for each in self.links.values()),
+            "send_buffer": max(link.send_buffer for link in self.links.values()),
         }
-        return {key: rounded(SIZE, nbytes) for key, nbytes in sizes.items() if nbytes >= ETHERNET}
+        return {key: format_quantity(SIZE, nbytes) for key, nbytes in sizes.items() if nbytes >= ETHERNET_MTU}
 
     def host_lines(self) -> Iterator[str]:
         """Yield the section `hosts` as YAML, with the measurements as comments."""
-        yield from self._guesses()
+        yield from self._guess_comments()
         yield "hosts:"
         if self.loopback is not None:
-            yield f"  loopback: {{bandwidth: {rounded(BANDWIDTH, self.loopback.uplink)}, per_rank: true}}"
+            yield f"  loopback: {{bandwidth: {format_quantity(BANDWIDTH, self.loopback.uplink)}, per_rank: true}}"
         yield "  kinds:"
         for host in self.hosts.hosts:
             link = self.links[host.name]
-            measured = f"{rounded(BANDWIDTH, link.uplink)} up, {rounded(BANDWIDTH, link.downlink)} down"
-            yield f"    # {host.name}: {measured}, round trip {rounded(TIME, link.round_trip)}"
-            yield f"    - {write_flow(self._kind(host))}"
-        room = median_high(host.room for host in self.hosts.with_role(WORKER))
-        further = {"count": None, **self._own_keys(room, {each: self.usual(each) for each in _OPPOSITE})}
+            measured = f"{format_quantity(BANDWIDTH, link.uplink)} up, {format_quantity(BANDWIDTH, link.downlink)} down"
+            yield f"    # {host.name}: {measured}, round trip {format_quantity(TIME, link.round_trip)}"
+            yield f"    - {write_flow(self._host_kind(host))}"
+        room = median_high(host.num_slots for host in self.hosts.with_role(WORKER))
+        further = {
+            "count": None,
+            **self._non_default_keys(room, {direction: self.median_rate(direction) for direction in _OPPOSITE}),
+        }
         yield "    # Further hosts are like the median of the workers' hosts; of two in the middle, the faster."
         yield f"    - {write_flow(further)}"
 
-    def _guesses(self) -> Iterator[str]:
+    def _guess_comments(self) -> Iterator[str]:
         if names := [name for name, link in self.links.items() if link.has_stalled]:
             yield (
-                f"{GUESS}the streams of {', '.join(names)} kept stalling, so the links may be faster than written. "
+                f"{GUESS_PREFIX}the streams of {', '.join(names)} kept stalling, so the links may be faster than written. "
                 "Calibrate again when the machines are idle."
             )
         for direction in _OPPOSITE:
             if names := [name for name in self.links if self._is_lower_bound(name, direction)]:
                 yield (
-                    f"{GUESS}the other hosts together did not fill the {direction} of {', '.join(names)}. "
+                    f"{GUESS_PREFIX}the other hosts together did not fill the {direction} of {', '.join(names)}. "
                     "It may be faster than written, which matters with more hosts."
                 )
 
-    def _kind(self, host: Host) -> dict[str, Any]:
-        share = host.room / sum(other.room for other in self.hosts.hosts if other.name == host.name)
+    def _host_kind(self, host: Host) -> dict[str, Any]:
+        share = host.num_slots / sum(other.num_slots for other in self.hosts.hosts if other.name == host.name)
         rates = {direction: share * self.rate(host.name, direction) for direction in _OPPOSITE}
         speed = {"speed": float(f"{self.speeds[host.name]:.3g}")} if host.name in self.speeds else {}
         role = {} if host.role == (WORKER,) else {"role": list(host.role)}
-        return {"count": 1, **role, **speed, **self._own_keys(host.room, rates)}
+        return {"count": 1, **role, **speed, **self._non_default_keys(host.num_slots, rates)}
 
-    def _own_keys(self, room: int, rates: Mapping[str, float]) -> dict[str, Any]:
-        usual = self.usual("downlink")
-        unusual = {name: rate for name, rate in rates.items() if not math.isclose(rate, usual, rel_tol=ALIKE)}
+    def _non_default_keys(self, room: int, rates: Mapping[str, float]) -> dict[str, Any]:
+        usual = self.median_rate("downlink")
+        unusual = {name: rate for name, rate in rates.items() if not math.isclose(rate, usual, rel_tol=RATE_TOLERANCE)}
         ranks = {"ranks": room} if room > 1 else {}
-        return {**ranks, **{name: rounded(BANDWIDTH, rate) for name, rate in unusual.items()}}
+        return {**ranks, **{name: format_quantity(BANDWIDTH, rate) for name, rate in unusual.items()}}
 
 
-def measure_cluster(resolved: Scenario, hosts: Hosts) -> MeasuredCluster | None:
+def measure_cluster(resolved: Scenario, hosts: HostsFile) -> MeasuredCluster | None:
     """Measure the links of a hosts file; None if no message would cross one, or if the scenario emulates its own."""
     if resolved.real.relay is not None:
         raise ScenarioError(
@@ -158,16 +163,16 @@ def measure_cluster(resolved: Scenario, hosts: Hosts) -> MeasuredCluster | None:
     return MeasuredCluster(ordered, links, measure_loopback(resolved, ordered))
 
 
-def _in_order_of_ranks(resolved: Scenario, hosts: Hosts) -> Hosts:
+def _in_order_of_ranks(resolved: Scenario, hosts: HostsFile) -> HostsFile:
     """Return machines that take ranks in order, as `hosts.kinds` does, for a file that names the ranks of each."""
     if not hosts.is_pinned:
         return hosts
-    spans = [(host, len(list(ranks))) for host, ranks in groupby(place(resolved, hosts))]
-    found = [with_workers(host, num) for host, num in spans]
+    spans = [(host, len(list(ranks))) for host, ranks in groupby(place_ranks(resolved, hosts))]
+    ordered = [with_workers(host, num) for host, num in spans]
     if (relay := hosts.relay) is not None:
-        index = next((i for i, host in enumerate(found) if host.name == relay.name), None)
+        index = next((i for i, host in enumerate(ordered) if host.name == relay.name), None)
         if index is None:
-            found.append(with_workers(relay, 1).model_copy(update={"role": (RELAY,)}))
+            ordered.append(with_workers(relay, 1).model_copy(update={"role": (RELAY,)}))
         else:
-            found[index] = found[index].model_copy(update={"role": (WORKER, RELAY)})
-    return replace(hosts, hosts=tuple(found))
+            ordered[index] = ordered[index].model_copy(update={"role": (WORKER, RELAY)})
+    return replace(hosts, hosts=tuple(ordered))

@@ -14,31 +14,31 @@ from statistics import fmean, median
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.display import Block, Displayed, Table
-from psgdsim.base.text_tables import Verbatim
+from psgdsim.base.display import DisplayableResult, DisplayBlock, TextTable
+from psgdsim.base.text_tables import VerbatimText
 from psgdsim.base.units import time_text
-from psgdsim.report.compare.groups import SIZE, Group
-from psgdsim.report.compare.speedup import ADDED
-from psgdsim.report.compare.statistics import rate
+from psgdsim.report.compare.groups import WORLD_SIZE, SeedGroup
+from psgdsim.report.compare.speedup import ADDED_BASELINE_NAME
+from psgdsim.report.compare.statistics import model_throughput
 from psgdsim.report.plots.files import save_plot
 from psgdsim.report.plots.prediction import plot_prediction
 from psgdsim.report.results import SweepResult
 from psgdsim.report.units import number_text
 from psgdsim.runs.results import StoredRun, write_text
-from psgdsim.runs.results.summary import finite
+from psgdsim.runs.results.summary import replace_nonfinite
 from psgdsim.runs.sweeps import outcome
 from psgdsim.runs.sweeps.table import added_baselines
-from psgdsim.scenario.sweep import telling_keys
+from psgdsim.scenario.sweep import distinguishing_keys
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-APART: Final = 1.2
+MIN_ORDER_RATIO: Final = 1.2
 """Two methods have an order if one is this many times as fast, in either mode."""
 
-TABLE: Final = "errors.csv"
-PICTURE: Final = "speedup.png"
+ERRORS_FILE: Final = "errors.csv"
+PLOT_FILE: Final = "speedup.png"
 
 _Runs = Mapping[tuple[str, int], Sequence[StoredRun]]
 """The runs of each method and size, one for each seed."""
@@ -67,7 +67,7 @@ class CurvePoint(NamedTuple):
 
 
 @dataclass(frozen=True, repr=False)
-class CurveComparison(Displayed):
+class CurveComparison(DisplayableResult):
     """A simulated sweep beside a measured one. It prints as a table of errors.
 
     Attributes:
@@ -94,27 +94,31 @@ class CurveComparison(Displayed):
         """Each method at each size."""
         simulated, real = self._by_method(self.simulated), self._by_method(self.real)
         methods = list(dict.fromkeys(method for method, _ in simulated))
-        units = {method: _alone(method, real) or _alone(method, simulated) for method in methods}
+        units = {method: _baseline_runs(method, real) or _baseline_runs(method, simulated) for method in methods}
         places = sorted(simulated, key=lambda place: (methods.index(place[0]), place[1]))
-        return [_point(*place, simulated[place], real.get(place, ()), units[place[0]]) for place in places]
+        return [_build_point(*place, simulated[place], real.get(place, ()), units[place[0]]) for place in places]
 
     @cached_property
     def baseline(self) -> CurvePoint:
         """Plain SGD on one worker, with the model and the batch of the first measured run."""
         first = list(self._by_method(self.real).items())[:1]
-        real = [each for _, runs in first for each in added_baselines(runs)]
+        real = [run for _, runs in first for run in added_baselines(runs)]
         runs = self._by_method(self.simulated)
-        simulated = [each for place, _ in first for each in added_baselines(runs.get(place, ()))]
-        return _point(ADDED, 1, simulated, real, real)
+        simulated = [run for place, _ in first for run in added_baselines(runs.get(place, ()))]
+        return _build_point(ADDED_BASELINE_NAME, 1, simulated, real, real)
 
     def _by_method(self, sweep: SweepResult) -> _Runs:
-        keys = [key for key in telling_keys(list(self.simulated.settings.values())) if key not in (SIZE, "seed")]
-        found: dict[tuple[str, int], list[StoredRun]] = {}
+        keys = [
+            key
+            for key in distinguishing_keys(list(self.simulated.settings.values()))
+            if key not in (WORLD_SIZE, "seed")
+        ]
+        runs: dict[tuple[str, int], list[StoredRun]] = {}
         for run in sweep.runs:
             settings = {key: value for key, value in sweep.settings[run.folder.name].items() if key in keys}
-            method = Group(settings, ()).name if settings else run.summary["scenario"]
-            found.setdefault((method, run.summary[SIZE]), []).append(run)
-        return found
+            method = SeedGroup(settings, ()).name if settings else run.summary["scenario"]
+            runs.setdefault((method, run.summary[WORLD_SIZE]), []).append(run)
+        return runs
 
     @property
     def measured(self) -> list[CurvePoint]:
@@ -140,14 +144,14 @@ class CurveComparison(Displayed):
     @property
     def failures(self) -> list[str]:
         """A line for each cause that has made runs fail."""
-        return [*outcome.failures(self.simulated), *outcome.failures(self.real)]
+        return [*outcome.failure_lines(self.simulated), *outcome.failure_lines(self.real)]
 
     def document(self) -> dict[str, Any]:
         """Return the comparison as plain data."""
         return {
-            "points": [finite(point._asdict()) for point in self.points],
-            "baseline": finite(self.baseline._asdict()),
-            "median_error": finite(self.median_error),
+            "points": [replace_nonfinite(point._asdict()) for point in self.points],
+            "baseline": replace_nonfinite(self.baseline._asdict()),
+            "median_error": replace_nonfinite(self.median_error),
             "num_ordered_pairs": len(self.ordered_pairs),
             "num_wrong_pairs": len(self.wrong_pairs),
             "calibrations": list(map(str, self.calibrations)),
@@ -165,11 +169,11 @@ class CurveComparison(Displayed):
         return plot_prediction(figure, simulated, measured, errors, title)
 
     def _curves(self, field: str) -> dict[str, dict[int, float]]:
-        found: dict[str, dict[int, float]] = {}
+        curves: dict[str, dict[int, float]] = {}
         for point in self.points:
             if math.isfinite(value := getattr(point, field)):
-                found.setdefault(point.method, {})[point.world_size] = value
-        return found
+                curves.setdefault(point.method, {})[point.world_size] = value
+        return curves
 
     def save(self) -> None:
         """Write the error table and the plot into the folder."""
@@ -177,27 +181,31 @@ class CurveComparison(Displayed):
         from matplotlib.figure import Figure
 
         text = io.StringIO()
-        csv.writer(text, lineterminator="\n").writerows([CurvePoint._fields, *finite([self.baseline, *self.points])])
-        write_text(self.folder / TABLE, text.getvalue())
+        csv.writer(text, lineterminator="\n").writerows(
+            [CurvePoint._fields, *replace_nonfinite([self.baseline, *self.points])]
+        )
+        write_text(self.folder / ERRORS_FILE, text.getvalue())
         if self._curves("simulated_speedup"):
             canvas = FigureCanvasAgg(Figure(layout="constrained"))  # pyplot would show it in a notebook
-            save_plot(self._draw(canvas.figure), self.folder / PICTURE)
+            save_plot(self._draw(canvas.figure), self.folder / PLOT_FILE)
 
-    def _blocks(self) -> Iterator[Block]:
+    def _blocks(self) -> Iterator[DisplayBlock]:
         head = ("method", "workers", "simulated step", "measured step", "error", "measured speed-up")
-        yield Table(head, list(map(_row, [self.baseline, *self.points])), right=range(1, len(head)), num_keys=2)
+        yield TextTable(
+            head, list(map(_format_row, [self.baseline, *self.points])), right=range(1, len(head)), num_keys=2
+        )
         if self.measured:
             yield from self._verdict()
         yield from (f"note: {guess}" for guess in self.guesses)
         yield from self.failures
-        files = [("picture", self.folder / PICTURE), ("table", self.folder / TABLE)]
+        files = [("picture", self.folder / PLOT_FILE), ("table", self.folder / ERRORS_FILE)]
         files += [("calibration", file) for file in self.calibrations]
-        yield Table((), [(name, Verbatim(str(file))) for name, file in files if file.exists()])
+        yield TextTable((), [(name, VerbatimText(str(file))) for name, file in files if file.exists()])
 
     def _verdict(self) -> Iterator[str]:
         worst = max(self.measured, key=lambda point: abs(point.error))
-        largest = f"largest {worst.error:+.1%} ({worst.method}, {_number(worst.world_size, 'worker')})"
-        yield f"{_number(len(self.measured), 'point')} measured: median error {self.median_error:.1%}, {largest}"
+        largest = f"largest {worst.error:+.1%} ({worst.method}, {_format_count(worst.world_size, 'worker')})"
+        yield f"{_format_count(len(self.measured), 'point')} measured: median error {self.median_error:.1%}, {largest}"
         if abs(self.baseline.error) > abs(worst.error):
             yield f"the single worker is {self.baseline.error:+.1%} off; both modes' speed-ups use its measured time"
         if num := len(self.ordered_pairs):
@@ -209,16 +217,16 @@ class CurveComparison(Displayed):
             )
 
 
-def _number(num: int, thing: str) -> str:
+def _format_count(num: int, thing: str) -> str:
     return f"{num} {thing}{'' if num == 1 else 's'}"
 
 
-def _alone(method: str, runs: _Runs) -> list[StoredRun]:
+def _baseline_runs(method: str, runs: _Runs) -> list[StoredRun]:
     """Return the runs on one worker that a method's speed-ups refer to."""
     return list(added_baselines(run for (name, _), same in runs.items() if name == method for run in same))
 
 
-def _point(
+def _build_point(
     method: str, size: int, simulated: Sequence[StoredRun], real: Sequence[StoredRun], alone: Sequence[StoredRun]
 ) -> CurvePoint:
     predicted, measured = _step_seconds(simulated), _step_seconds(real)
@@ -231,16 +239,16 @@ def _step_seconds(runs: Sequence[StoredRun]) -> float:
 
 
 def _throughput(runs: Sequence[StoredRun]) -> float:
-    return fmean(list(map(rate, runs)) or [math.nan])
+    return fmean(list(map(model_throughput, runs)) or [math.nan])
 
 
-def _are_apart(one: CurvePoint, other: CurvePoint) -> bool:
-    simulated = one.simulated_speedup / other.simulated_speedup
-    return max(one.measured_speedup / other.measured_speedup, simulated, 1 / simulated) >= APART
+def _are_apart(point: CurvePoint, other: CurvePoint) -> bool:
+    simulated = point.simulated_speedup / other.simulated_speedup
+    return max(point.measured_speedup / other.measured_speedup, simulated, 1 / simulated) >= MIN_ORDER_RATIO
 
 
-def _row(point: CurvePoint) -> list[str]:
-    steps = ["-" if math.isnan(each) else time_text(each) for each in (point.simulated_s, point.measured_s)]
+def _format_row(point: CurvePoint) -> list[str]:
+    steps = ["-" if math.isnan(seconds) else time_text(seconds) for seconds in (point.simulated_s, point.measured_s)]
     error = "-" if math.isnan(point.error) else f"{point.error:+.1%}"
     speedup = "-" if math.isnan(point.measured_speedup) else number_text(point.measured_speedup)
     return [point.method, str(point.world_size), *steps, error, speedup]

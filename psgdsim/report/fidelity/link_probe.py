@@ -20,18 +20,18 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.report.fidelity.probing import run_probe, serve_probe, with_workers
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 
-SECONDS: Final = 1.5
+MIN_SECONDS: Final = 1.5
 """The shortest stream [s]."""
 
-ROUND_TRIPS: Final = 40
+MIN_ROUND_TRIPS: Final = 40
 """The shortest stream in round trips, so that TCP's window has opened."""
 
 MIN_CHUNKS: Final = 30
 """The shortest stream in chunks for each of up to four peers, which decides on very slow links."""
 
-WARM_UP: Final = 1 / 3
+WARM_UP_SHARE: Final = 1 / 3
 """The share of a stream that does not count: queues fill, and shapers spend their bursts."""
 
 CHUNK_NBYTES: Final = (2**13, 2**22)
@@ -40,7 +40,7 @@ CHUNK_NBYTES: Final = (2**13, 2**22)
 IN_FLIGHT: Final = 4
 """The number of chunks on their way to or from each peer."""
 
-QUEUE: Final = 0.05
+QUEUE_DELAY: Final = 0.05
 """Chunks grow until they queue for this long, which shows that the link is full [s]."""
 
 PINGS: Final = 9
@@ -48,10 +48,10 @@ PINGS: Final = 9
 MAX_BURST: Final = 2**16
 """The most that Linux hands a link at once [byte]. Longer gaps are those of new connections, and do not last."""
 
-STALL: Final = 0.1
+STALL_SHARE: Final = 0.1
 """A stream has stalled if nothing arrived for this share of its time, beyond the gaps between bursts."""
 
-TRIES: Final = 3
+MAX_TRIES: Final = 3
 """The most streams for one rate."""
 
 _NO_TRAINING: Final = {
@@ -94,7 +94,7 @@ class StreamRate(NamedTuple):
     has_stalled: bool
 
 
-async def _ask(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
+async def _request(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
     """Send `up_nbytes` to a peer or request `down_nbytes`, await the reply, and return the larger frame size."""
     question = np.ones(up_nbytes, np.uint8) if up_nbytes else down_nbytes
     await node.send(peer, question, tag="ask")
@@ -102,7 +102,7 @@ async def _ask(node: Node, peer: int, up_nbytes: int, down_nbytes: int) -> int:
     return max(wire.nbytes(question), wire.nbytes(answer.payload))
 
 
-async def _answer(node: Node, peer: int) -> None:
+async def _serve_requests(node: Node, peer: int) -> None:
     while (question := (await node.recv(peer, tag="ask")).payload) is not None:
         await node.send(peer, np.ones(question, np.uint8) if isinstance(question, int) else None, tag="answer")
 
@@ -111,15 +111,15 @@ async def _round_trip(node: Node, peer: int) -> float:
     times = []
     for _ in range(PINGS):
         start = node.now
-        await _ask(node, peer, 0, 0)
+        await _request(node, peer, 0, 0)
         times.append(node.now - start)
     return statistics.median(times)
 
 
-async def _rate(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
+async def _measure_rate(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
     """Return the total rate to or from the peers; a stream that stalls is repeated."""
     tries = []
-    for _ in range(TRIES):
+    for _ in range(MAX_TRIES):
         tries.append(await _stream(node, peers, round_trip, is_upload=is_upload))
         if not tries[-1].has_stalled:
             return tries[-1]
@@ -127,18 +127,18 @@ async def _rate(node: Node, peers: Sequence[int], round_trip: float, *, is_uploa
 
 
 async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upload: bool) -> StreamRate:
-    end = node.now + max(SECONDS, ROUND_TRIPS * round_trip)
+    end = node.now + max(MIN_SECONDS, MIN_ROUND_TRIPS * round_trip)
     arrivals: list[tuple[float, int]] = []
 
     async def keep_busy(peer: int) -> None:
         size, largest = CHUNK_NBYTES
         while True:
             start = node.now
-            nbytes = await (_ask(node, peer, size, 0) if is_upload else _ask(node, peer, 0, size))
+            nbytes = await (_request(node, peer, size, 0) if is_upload else _request(node, peer, 0, size))
             if node.now > end and len(arrivals) >= MIN_CHUNKS * min(len(peers), 4):
                 return
             arrivals.append((node.now, nbytes))
-            if node.now - start < 2 * round_trip + QUEUE:
+            if node.now - start < 2 * round_trip + QUEUE_DELAY:
                 size = min(2 * size, largest)
 
     await node.gather(*(keep_busy(peer) for peer in peers for _ in range(IN_FLIGHT)))
@@ -148,39 +148,39 @@ async def _stream(node: Node, peers: Sequence[int], round_trip: float, *, is_upl
 def steady_rate(arrivals: Sequence[tuple[float, int]]) -> StreamRate:
     """Return the slope of the bits over time, after the warm-up, given the time and size of each chunk."""
     times, sizes = np.transpose(arrivals)
-    first = min(int(np.searchsorted(times, times[0] + WARM_UP * np.ptp(times))), len(times) - MIN_CHUNKS // 2)
+    first = min(int(np.searchsorted(times, times[0] + WARM_UP_SHARE * np.ptp(times))), len(times) - MIN_CHUNKS // 2)
     times, sizes = times[first:], sizes[first:]
     rate = np.polyfit(times, 8 * np.cumsum(sizes), 1)[0]
     gap = np.diff(times).max()
     flowing = np.ptp(times) - gap
     usual_gap = flowing * max(MAX_BURST, IN_FLIGHT * sizes.max()) / sizes.sum()
-    return StreamRate(float(rate), bool(gap > usual_gap + STALL * flowing))
+    return StreamRate(float(rate), bool(gap > usual_gap + STALL_SHARE * flowing))
 
 
-async def _send_buffer(node: Node, peer: int) -> int:
+async def _measure_send_buffer(node: Node, peer: int) -> int:
     """Return the largest size tried for which most of a message's time came after its send had returned."""
     size, largest = CHUNK_NBYTES
-    found, seconds = 0, 0.0
-    while size <= largest and seconds < SECONDS / 2:
+    buffered, seconds = 0, 0.0
+    while size <= largest and seconds < MIN_SECONDS / 2:
         start = node.now
         await node.send(peer, np.ones(size, np.uint8), tag="ask")
         sending = node.now - start
         await node.recv(peer, tag="answer")
         seconds = node.now - start
-        found = size if sending < seconds / 2 else found
+        buffered = size if sending < seconds / 2 else buffered
         size *= 2
-    return found
+    return buffered
 
 
 async def _measure_own_link(node: Node) -> None:
     peers = [rank for rank in range(node.world_size) if rank != node.rank]
     round_trips = [await _round_trip(node, peer) for peer in peers]
-    uplink = await _rate(node, peers, max(round_trips), is_upload=True)
+    uplink = await _measure_rate(node, peers, max(round_trips), is_upload=True)
     if len(peers) > 1:  # many streams in one slow queue make TCP send packets twice, so a single one may get more
         nearest = peers[round_trips.index(min(round_trips))]
-        uplink = max(uplink, await _rate(node, [nearest], min(round_trips), is_upload=True))
-    downlink = await _rate(node, peers, max(round_trips), is_upload=False)
-    send_buffer = await _send_buffer(node, peers[0]) if node.rank == 0 else 0
+        uplink = max(uplink, await _measure_rate(node, [nearest], min(round_trips), is_upload=True))
+    downlink = await _measure_rate(node, peers, max(round_trips), is_upload=False)
+    send_buffer = await _measure_send_buffer(node, peers[0]) if node.rank == 0 else 0
     has_stalled = uplink.has_stalled or downlink.has_stalled
     link = HostLink(uplink.rate, downlink.rate, statistics.median(round_trips), send_buffer, has_stalled)
     node.record(**link._asdict())
@@ -193,25 +193,25 @@ async def program(node: Node, task: Task) -> None:
     if not await node.checkpoint(1, [params]):  # the warm-up ends here
         return
     for turn in range(node.world_size):
-        await (_measure_own_link(node) if turn == node.rank else _answer(node, turn))
+        await (_measure_own_link(node) if turn == node.rank else _serve_requests(node, turn))
     await node.checkpoint(2, [params])
 
 
-def measure_links(resolved: Scenario, hosts: Hosts) -> dict[str, HostLink]:
+def measure_links(resolved: Scenario, hosts: HostsFile) -> dict[str, HostLink]:
     """Return the link of each machine by its name; of the scenario, only the settings of real mode matter."""
     one_each = replace(hosts, hosts=tuple(with_workers(host, 1) for host in hosts.hosts))
     return dict(zip((host.name for host in hosts.hosts), _measure(resolved, one_each), strict=True))
 
 
-def measure_loopback(resolved: Scenario, hosts: Hosts) -> HostLink | None:
+def measure_loopback(resolved: Scenario, hosts: HostsFile) -> HostLink | None:
     """Return the link between two ranks of the first machine that has several; None if there is no such machine."""
-    shared = [with_workers(host, 2) for host in hosts.hosts if host.room > 1]
+    shared = [with_workers(host, 2) for host in hosts.hosts if host.num_slots > 1]
     return _measure(resolved, replace(hosts, hosts=(shared[0],)))[0] if shared else None
 
 
-def _measure(resolved: Scenario, hosts: Hosts) -> list[HostLink]:
+def _measure(resolved: Scenario, hosts: HostsFile) -> list[HostLink]:
     real = resolved.real.model_dump(mode="json", include={"host", "port", "heartbeat_timeout", "join_timeout"})
-    plain = scenario.from_dict(_NO_TRAINING | {"world_size": sum(host.room for host in hosts.hosts), "real": real})
+    plain = scenario.from_dict(_NO_TRAINING | {"world_size": sum(host.num_slots for host in hosts.hosts), "real": real})
     rows = run_probe(program, [__name__], plain, hosts)
     return [HostLink(*(row[name] for name in HostLink._fields)) for row in rows]
 

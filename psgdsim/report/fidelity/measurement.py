@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from importlib.resources import files
 from typing import Any, Final, NamedTuple
 
-LINUX: Final[Mapping[str, Any]] = {"window": "3 MiB", "slow_start": True, "mtu": 9001}
+LINUX_TCP: Final[Mapping[str, Any]] = {"window": "3 MiB", "slow_start": True, "mtu": 9001}
 """A connection with the defaults of Linux and the packets of AWS; NCCL opens 16 of them there."""
 
 NCCL: Final[Mapping[str, Any]] = {
     "strategy": {"kind": "all_reduce", "algorithm": "ring", "channels": 2, "chunk": "1 MiB"},
-    "network": {"tcp": {**LINUX, "streams": 16, "chunks_in_flight": 2}},
+    "network": {"tcp": {**LINUX_TCP, "streams": 16, "chunks_in_flight": 2}},
 }
 
 
@@ -59,13 +59,13 @@ class Outcome(NamedTuple):
         return None if perfect is None else perfect / self.measurement.seconds - 1
 
 
-def rows_of(name: str) -> list[dict[str, str]]:
+def read_bundled_table(name: str) -> list[dict[str, str]]:
     """Return the rows of a table that comes with psgdsim."""
     with files("psgdsim.report.fidelity").joinpath(f"{name}.csv").open(encoding="utf-8") as file:
         return list(csv.DictReader(file))
 
 
-def one_step(
+def one_step_scenario(
     name: str, nodes: int, parameters: int, topology: Mapping[str, Any], settings: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return a one-step scenario that exchanges `parameters` parameters."""

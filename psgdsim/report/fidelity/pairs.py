@@ -18,8 +18,8 @@ import numpy as np
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.columns import ACTIVITIES
-from psgdsim.real.launchers.launch import some_template
-from psgdsim.report.compare.statistics import rate, until
+from psgdsim.real.launchers.launch import ensure_fork_server
+from psgdsim.report.compare.statistics import cost_to_target, model_throughput
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.run import run
 from psgdsim.scenario import Scenario
@@ -115,14 +115,14 @@ def compare(
     """
     if repeat < 1:
         raise PsgdsimError(f"repeat: expected at least 1; got {repeat}")
-    given = scenario.read(source, overrides)
-    refuse_script(given)
-    how = emulate or ("user" if given.real.emulate == "none" and hosts is None else given.real.emulate)
-    changes = [f"real.emulate={how}", *(f"{key}=null" for key in NULL_IN_REAL_MODE)]
-    if given.trace == "off":
+    original = scenario.read(source, overrides)
+    refuse_script(original)
+    emulation = emulate or ("user" if original.real.emulate == "none" and hosts is None else original.real.emulate)
+    changes = [f"real.emulate={emulation}", *(f"{key}=null" for key in NULL_IN_REAL_MODE)]
+    if original.trace == "off":
         changes.append("trace=steps")
-    with folder_for(out) as folder, some_template():
-        simulated = run(given, quiet=True, out=folder / "sim", overrides=changes)
+    with folder_for(out) as folder, ensure_fork_server():
+        simulated = run(original, quiet=True, out=folder / "sim", overrides=changes)
         resolved = scenario.load(simulated.folder / "scenario.yaml")  # a measured compute time is measured once
         real = [
             run(resolved, mode="real", quiet=True, out=folder / f"real-{i + 1}", hosts=hosts, announce=announce)
@@ -145,30 +145,31 @@ def pair(simulated: StoredRun, real: Sequence[StoredRun]) -> Comparison:
     first = strategy.counting_ranks(resolved.world_size)[0]
 
     def quantity(unit: str, measure: Callable[..., Any], *arguments: Any) -> Quantity:
-        predicted, *measured = (float(measure(each, *arguments)) for each in (simulated, *real))
+        predicted, *measured = (float(measure(result, *arguments)) for result in (simulated, *real))
         return Quantity(unit, predicted, tuple(measured))
 
     def distance(between: Callable[[StoredRun, StoredRun], float]) -> Distance:
         among = [between(*two) for two in combinations(real, 2)] or [math.nan]
-        return Distance(statistics.fmean(between(simulated, each) for each in real), statistics.fmean(among))
+        return Distance(statistics.fmean(between(simulated, result) for result in real), statistics.fmean(among))
 
     quantities = {
         "step, median": quantity("s", _step_time, first, 50),
         "step, 95 %": quantity("s", _step_time, first, 95),
-        "time": quantity("s", lambda each: each.summary["time_s"]),
+        "time": quantity("s", lambda result: result.summary["time_s"]),
     }
     if (target := resolved.target_accuracy or _common_accuracy([simulated, *real])) is not None:
-        quantities[f"time to accuracy {target:.3g}"] = quantity("s", until(target, "time"))
-    quantities["throughput"] = quantity("rows/s", rate)
+        quantities[f"time to accuracy {target:.3g}"] = quantity("s", cost_to_target(target, "time"))
+    quantities["throughput"] = quantity("rows/s", model_throughput)
     distances = {"loss against seconds": distance(loss_area)}
     if not strategy.is_lock_step:
-        quantities["staleness, mean"] = quantity("", lambda each: each.summary["staleness"]["mean"])
+        quantities["staleness, mean"] = quantity("", lambda result: result.summary["staleness"]["mean"])
         distances["staleness distribution"] = distance(staleness_distance)
-    quantities["bytes"] = quantity("B", lambda each: each.summary["bytes"]["total"])
+    quantities["bytes"] = quantity("B", lambda result: result.summary["bytes"]["total"])
     ranks: list[dict[str, Quantity]] = [
-        {name: quantity("s", _seconds, rank, name) for name in ACTIVITIES} for rank in range(resolved.num_ranks)
+        {name: quantity("s", _activity_seconds, rank, name) for name in ACTIVITIES}
+        for rank in range(resolved.num_ranks)
     ]
-    remarks = dict.fromkeys(line for each in real for line in each.summary.get("remarks", ()))
+    remarks = dict.fromkeys(line for result in real for line in result.summary.get("remarks", ()))
     return Comparison(resolved.real.emulate, quantities, ranks, distances, strategy.is_lock_step, list(remarks))
 
 
@@ -177,13 +178,13 @@ def _step_time(result: StoredRun, rank: int, percentile: float) -> float:
     return float(np.percentile(np.diff(ends, prepend=0.0), percentile)) if len(ends) else math.nan
 
 
-def _seconds(result: StoredRun, rank: int, activity: str) -> float:
+def _activity_seconds(result: StoredRun, rank: int, activity: str) -> float:
     return float(result.steps[f"{activity}_s"][result.steps["rank"] == rank].sum())
 
 
 def _common_accuracy(results: Sequence[StoredRun]) -> float | None:
     """Return a test accuracy that all runs reach before they level off; None if they do not classify."""
-    finals = [each.summary["final"]["test_accuracy"] for each in results]
+    finals = [result.summary["final"]["test_accuracy"] for result in results]
     return None if None in finals else math.floor(90 * min(finals)) / 100
 
 
@@ -205,6 +206,6 @@ def _loss_at(result: StoredRun, times: np.ndarray) -> np.ndarray:
 
 def staleness_distance(one: StoredRun, other: StoredRun) -> float:
     """Return the total variation distance between the staleness distributions of two runs."""
-    first, second = (each.summary["staleness"]["histogram"] for each in (one, other))
-    num_first, num_second = (max(1, sum(each.values())) for each in (first, second))
+    first, second = (side.summary["staleness"]["histogram"] for side in (one, other))
+    num_first, num_second = (max(1, sum(counts.values())) for counts in (first, second))
     return math.fsum(abs(first.get(key, 0) / num_first - second.get(key, 0) / num_second) for key in first | second) / 2

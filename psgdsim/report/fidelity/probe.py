@@ -25,16 +25,16 @@ from psgdsim.core.task import Task
 from psgdsim.report.fidelity.cluster import MeasuredCluster
 from psgdsim.report.fidelity.probing import run_probe, serve_probe, with_workers
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.topologies.roles import RELAY
 
-SECONDS: Final = 0.4
+SECONDS_PER_PROBE: Final = 0.4
 """The time spent on each measurement [s]."""
 
-REPEATS: Final = (3, 300)
+REPEAT_RANGE: Final = (3, 300)
 """The minimum and maximum number of repeats."""
 
-NBYTES: Final = (2**18, 2**21)
+NBYTES_RANGE: Final = (2**18, 2**21)
 """A large message has the size of the model, within these bounds [byte]."""
 
 BURST: Final = 16
@@ -43,11 +43,11 @@ BURST: Final = 16
 FAN_OUTS: Final = 6
 """How often the gap between simultaneous messages is timed."""
 
-IDLE: Final = 0.25
+IDLE_SECONDS: Final = 0.25
 """The pause before each fan-out, after which TCP starts anew, as it does between two steps [s]."""
 
 
-class Spread(NamedTuple):
+class Quartiles(NamedTuple):
     """The quartiles of repeated measurements."""
 
     low: float
@@ -55,12 +55,12 @@ class Spread(NamedTuple):
     high: float
 
     @classmethod
-    def of(cls, values: Sequence[float] | np.ndarray) -> Spread:
+    def from_values(cls, values: Sequence[float] | np.ndarray) -> Quartiles:
         """Return the quartiles of the values."""
         return cls(*np.percentile(values, [25, 50, 75]).tolist())
 
 
-class Timings(NamedTuple):
+class ProbeTimings(NamedTuple):
     """The times measured by rank 0 [s]; NaN for large messages between machines, which `link_probe` times.
 
     Attributes:
@@ -75,16 +75,16 @@ class Timings(NamedTuple):
     """
 
     nbytes: int
-    round_trip: Spread
-    burst: Spread
-    send_alone: Spread
-    send_together: Spread
-    gradient_alone: Spread
-    gradient_together: Spread
-    handling: Spread
+    round_trip: Quartiles
+    burst: Quartiles
+    send_alone: Quartiles
+    send_together: Quartiles
+    gradient_alone: Quartiles
+    gradient_together: Quartiles
+    handling: Quartiles
 
 
-async def _repeat(node: Node, name: str, act: Callable[[], Awaitable[float | None]]) -> None:
+async def _time_repeatedly(node: Node, name: str, act: Callable[[], Awaitable[float | None]]) -> None:
     """Repeat `act` as often as rank 0 decides, and record its duration or the time that it returns."""
 
     async def seconds() -> float:
@@ -95,11 +95,11 @@ async def _repeat(node: Node, name: str, act: Callable[[], Awaitable[float | Non
     await act()
     first = node.now - begin
     if node.rank == 0:
-        repeats = int(np.clip(SECONDS / first, *REPEATS))
+        repeats = int(np.clip(SECONDS_PER_PROBE / first, *REPEAT_RANGE))
         await node.send_each(range(1, node.world_size), repeats, tag="repeats")
     else:
         repeats = (await node.recv(0, tag="repeats")).payload
-    spread = Spread.of([await seconds() for _ in range(repeats)])
+    spread = Quartiles.from_values([await seconds() for _ in range(repeats)])
     node.record(**{f"{name} {key}": value for key, value in spread._asdict().items()})
     if node.rank == 0:  # no rank starts the next measurement early
         await node.send_each(range(1, node.world_size), None, tag="next")
@@ -118,7 +118,7 @@ async def _echo(node: Node, payloads: Sequence[np.ndarray]) -> None:
         await node.send(0, payloads[0][:1], tag="back")
 
 
-async def _shift(node: Node, payload: np.ndarray) -> None:
+async def _ring_shift(node: Node, payload: np.ndarray) -> None:
     after, before = (node.rank + 1) % node.world_size, (node.rank - 1) % node.world_size
     await node.gather(node.send(after, payload, tag="shift"), node.recv(before, tag="shift"))
 
@@ -134,7 +134,7 @@ async def _fan_out(node: Node, src: int, dsts: Sequence[int], payload: np.ndarra
     gaps = []
     for _ in range(1 + FAN_OUTS):
         if node.rank == src:
-            await node.sleep(IDLE)
+            await node.sleep(IDLE_SECONDS)
             gaps.append(np.ptp(await node.gather(*map(arrival, dsts))) / (len(dsts) - 1))
         elif node.rank in dsts:
             await node.recv(src, tag="fan")
@@ -148,7 +148,7 @@ async def _program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
     params = (await node.compute(task.init, 0, None)).params
     ids = np.arange(task.global_rows // node.world_size) % len(task.dataset.train_inputs)
     few = ids[: max(2, len(ids) // 4)]  # batch normalisation needs two
-    large = np.ones(np.clip(wire.tensor_nbytes(params), *NBYTES), np.uint8)
+    large = np.ones(np.clip(wire.tensor_nbytes(params), *NBYTES_RANGE), np.uint8)
 
     async def gradient(num_ranks: int, samples: np.ndarray = ids) -> None:
         if node.rank < num_ranks:
@@ -157,58 +157,58 @@ async def _program(node: Node, task: Task, fan: Sequence[int] = ()) -> None:
     async def handling() -> float:
         await gradient(node.world_size)
         start = time.thread_time()
-        await _shift(node, large[:1])
+        await _ring_shift(node, large[:1])
         return time.thread_time() - start
 
     await gradient(node.world_size)
     if not await node.checkpoint(1, [params]):  # the warm-up ends here
         return
     node.record(nbytes=large.nbytes)
-    await _repeat(node, "round_trip", lambda: _echo(node, [large[:1]]))
-    await _repeat(node, "burst", lambda: _echo(node, [large[:1]] * BURST))
+    await _time_repeatedly(node, "round_trip", lambda: _echo(node, [large[:1]]))
+    await _time_repeatedly(node, "burst", lambda: _echo(node, [large[:1]] * BURST))
     if not fan:
-        await _repeat(node, "send_alone", lambda: _echo(node, [large]))
-        await _repeat(node, "send_together", lambda: _shift(node, large))
-    await _repeat(node, "gradient_alone", lambda: gradient(1))
-    await _repeat(node, "gradient_together", lambda: gradient(node.world_size))
-    await _repeat(node, "handling", handling)
+        await _time_repeatedly(node, "send_alone", lambda: _echo(node, [large]))
+        await _time_repeatedly(node, "send_together", lambda: _ring_shift(node, large))
+    await _time_repeatedly(node, "gradient_alone", lambda: gradient(1))
+    await _time_repeatedly(node, "gradient_together", lambda: gradient(node.world_size))
+    await _time_repeatedly(node, "handling", handling)
     if fan and len(few) < len(ids):
         await gradient(1, few)  # it is compiled here
-        await _repeat(node, "few_alone", lambda: gradient(1, few))
+        await _time_repeatedly(node, "few_alone", lambda: gradient(1, few))
         node.record(fewer_samples=len(ids) - len(few))
     if len(fan) > 2:
-        await _fan_out(node, fan[0], fan[1:], large[: min(wire.tensor_nbytes(params), NBYTES[0])])
+        await _fan_out(node, fan[0], fan[1:], large[: min(wire.tensor_nbytes(params), NBYTES_RANGE[0])])
     await node.checkpoint(2, [params])
 
 
-def measure(resolved: Scenario, hosts: Hosts | None) -> Timings:
+def measure(resolved: Scenario, hosts: HostsFile | None) -> ProbeTimings:
     """Probe a scenario's ranks, at least two; `max_steps` must be the scenario's only stop rule.
 
     Raises:
         PsgdsimError: the run failed.
     """
-    return _timings(run_probe(_program, [__name__], _plain(resolved, resolved.world_size), hosts)[0])
+    return _parse_timings(run_probe(_program, [__name__], _probe_scenario(resolved, resolved.world_size), hosts)[0])
 
 
-def measure_machines(resolved: Scenario, cluster: MeasuredCluster) -> tuple[Timings, MeasuredCluster]:
+def measure_machines(resolved: Scenario, cluster: MeasuredCluster) -> tuple[ProbeTimings, MeasuredCluster]:
     """Probe all ranks of a cluster; return the timings, and the cluster with speeds, burst and sample time."""
     used = [host for host in cluster.hosts.hosts if host.role != (RELAY,)]
-    used = [with_workers(host, host.room if len(used) > 1 else max(2, host.room)) for host in used]
-    names = [host.name for host in used for _ in range(host.room)]
+    used = [with_workers(host, host.num_slots if len(used) > 1 else max(2, host.num_slots)) for host in used]
+    names = [host.name for host in used for _ in range(host.num_slots)]
     fan = cluster.fan_out(names)
-    plain = _plain(scenario.read(resolved, ["data.partition={kind: iid}"]), len(names))
+    plain = _probe_scenario(scenario.read(resolved, ["data.partition={kind: iid}"]), len(names))
     command = [__name__, *(str(names.index(name)) for name in fan)]
     rows = run_probe(_program, command, plain, replace(cluster.hosts, hosts=tuple(used)))
 
     times = defaultdict[str, list[float]](list)
     for name, row in zip(names, rows, strict=True):
-        times[name].append(_timings(row).gradient_together.median)
+        times[name].append(_parse_timings(row).gradient_together.median)
     usual = statistics.median_low(map(statistics.median, times.values()))
-    speeds = {name: usual / statistics.median(each) for name, each in times.items()}
+    speeds = {name: usual / statistics.median(seconds) for name, seconds in times.items()}
     gap = rows[names.index(fan[0])].get("gap", 0.0)
     burst = gap * cluster.links[fan[0]].uplink / 8
     sample_time = _sample_time(rows[0], speeds[names[0]])
-    return _timings(rows[0]), replace(cluster, speeds=speeds, burst=burst, sample_time=sample_time)
+    return _parse_timings(rows[0]), replace(cluster, speeds=speeds, burst=burst, sample_time=sample_time)
 
 
 def _sample_time(row: Mapping[str, float], speed: float) -> float | None:
@@ -219,7 +219,7 @@ def _sample_time(row: Mapping[str, float], speed: float) -> float | None:
     return speed * row["gradient_together median"] * share / row["fewer_samples"]
 
 
-def _plain(resolved: Scenario, num_workers: int) -> Scenario:
+def _probe_scenario(resolved: Scenario, num_workers: int) -> Scenario:
     rows = max(1, resolved.global_rows // resolved.world_size)
     changes = [f"world_size={max(2, num_workers)}", f"batch_size={rows}", "max_steps=2"]
     return scenario.read(
@@ -227,9 +227,12 @@ def _plain(resolved: Scenario, num_workers: int) -> Scenario:
     )
 
 
-def _timings(row: Mapping[str, Any]) -> Timings:
-    spreads = (Spread(*(row.get(f"{name} {key}", math.nan) for key in Spread._fields)) for name in Timings._fields[1:])
-    return Timings(row["nbytes"], *spreads)
+def _parse_timings(row: Mapping[str, Any]) -> ProbeTimings:
+    spreads = (
+        Quartiles(*(row.get(f"{name} {key}", math.nan) for key in Quartiles._fields))
+        for name in ProbeTimings._fields[1:]
+    )
+    return ProbeTimings(row["nbytes"], *spreads)
 
 
 if __name__ == "__main__":

@@ -14,15 +14,15 @@ from psgdsim.core.task import Task
 from psgdsim.real.coordinator.run import run_real
 from psgdsim.real.worker import main
 from psgdsim.runs.emulation import group_factory
-from psgdsim.runs.strategy_workload import on_own_devices
+from psgdsim.runs.strategy_workload import device_context
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.cluster.hosts import Host, HostsFile
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.scenario.reading.own_parts import with_all_plugins
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.roles import WORKER
 
-Probe = Callable[[Node, Task], Coroutine[Any, Any, None]]
+ProbeProgram = Callable[[Node, Task], Coroutine[Any, Any, None]]
 
 
 def with_workers(host: Host, num: int) -> Host:
@@ -30,7 +30,9 @@ def with_workers(host: Host, num: int) -> Host:
     return host.model_copy(update={"ranks": num, "role": (WORKER,), "stands_for": ()})
 
 
-def run_probe(program: Probe, command: Sequence[str], plain: Scenario, hosts: Hosts | None) -> list[dict[str, Any]]:
+def run_probe(
+    program: ProbeProgram, command: Sequence[str], plain: Scenario, hosts: HostsFile | None
+) -> list[dict[str, Any]]:
     """Run a probe in real mode, and return the last recorded row of each rank.
 
     Args:
@@ -42,8 +44,8 @@ def run_probe(program: Probe, command: Sequence[str], plain: Scenario, hosts: Ho
     Raises:
         PsgdsimError: the run failed.
     """
-    with on_own_devices(plain, "real"):
-        experiment = _running(program, build(plain, time.perf_counter, is_timed=plain.real.emulate != "none"))
+    with device_context(plain, "real"):
+        experiment = _with_program(program, build(plain, time.perf_counter, is_timed=plain.real.emulate != "none"))
     commands = module_command(*command), module_command("psgdsim", "relay", "--connect")
     make_group = group_factory(experiment, has_hosts=hosts is not None)
     text = scenario.dump(with_all_plugins(plain))
@@ -53,13 +55,13 @@ def run_probe(program: Probe, command: Sequence[str], plain: Scenario, hosts: Ho
     return [report.rows[-1] for report in outcome.reports]
 
 
-def serve_probe(program: Probe, address: str) -> int:
+def serve_probe(program: ProbeProgram, address: str) -> int:
     """Run one rank of `run_probe`, whose coordinator is at `HOST:PORT`; return the exit code."""
     host, _, port = address.rpartition(":")
     return main.main(
-        host.strip("[]"), int(port), build=lambda welcome: _running(program, main.build_experiment(welcome))
+        host.strip("[]"), int(port), build=lambda welcome: _with_program(program, main.build_experiment(welcome))
     )
 
 
-def _running(program: Probe, experiment: Experiment) -> Experiment:
+def _with_program(program: ProbeProgram, experiment: Experiment) -> Experiment:
     return replace(experiment, strategy=Strategy(program))

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from psgdsim.base.system.limits import num_cores
-from psgdsim.real.launchers.launch import some_template
+from psgdsim.real.launchers.launch import ensure_fork_server
 from psgdsim.report.explain import what_if
 from psgdsim.report.fidelity.calibration import calibrate
 from psgdsim.report.fidelity.pairs import Comparison, Emulation, Quantity, compare, folder_for, pair
@@ -110,7 +110,7 @@ def compare_cells(
     chosen: Iterable[Cell], emulate: Emulation, repeat: int, out: str | os.PathLike[str] | None = None
 ) -> Iterator[tuple[Cell, Comparison]]:
     """Compare one cell after the other; the arguments are those of `compare`."""
-    with folder_for(out) as folder, some_template():
+    with folder_for(out) as folder, ensure_fork_server():
         for cell in chosen:
             yield cell, _compare(cell, emulate, repeat, folder / cell.name)
 
@@ -123,14 +123,17 @@ def _compare(cell: Cell, emulate: Emulation, repeat: int, folder: Path) -> Compa
     for turn in range(repeat):
         calibrations.append(calibrate(cell.scenario()))
         real.append(run(cell.scenario(), mode="real", quiet=True, out=folder / f"real-{turn + 1}"))
-    write_text(folder / "machine.yaml", str(sorted(calibrations, key=lambda each: each.batch.median)[repeat // 2]))
+    write_text(
+        folder / "machine.yaml",
+        str(sorted(calibrations, key=lambda calibration: calibration.batch.median)[repeat // 2]),
+    )
     return pair(run(cell.scenario() | {"include": str(folder / "machine.yaml")}, quiet=True, out=folder / "sim"), real)
 
 
 def check_what_if(emulate: Emulation) -> Quantity:
     """Return the time that `explain --what-if` predicts for a real ring with `WHAT_IF`, and the measured time."""
     ring = Cell("ring", 4, "star").scenario(emulate) | {"real": {"emulate": emulate}}
-    with folder_for(None) as folder, some_template():
+    with folder_for(None) as folder, ensure_fork_server():
         predicted = what_if(run(ring, mode="real", quiet=True, out=folder / "before").folder, WHAT_IF).seconds
         return Quantity(
             "s",

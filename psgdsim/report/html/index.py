@@ -11,23 +11,23 @@ from typing import Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.compare.differences import differences
-from psgdsim.report.compare.groups import Group
+from psgdsim.report.compare.groups import SeedGroup
 from psgdsim.runs.results import load_run
 from psgdsim.runs.results.liveness import is_alive
-from psgdsim.runs.results.time_left import completed_part
+from psgdsim.runs.results.time_left import completed_fraction
 from psgdsim.runs.sweeps import load_sweep
-from psgdsim.runs.sweeps.run import LOCK
-from psgdsim.runs.sweeps.table import TABLE, num_planned
+from psgdsim.runs.sweeps.run import LOCK_FILE
+from psgdsim.runs.sweeps.table import TABLE_FILE, num_planned
 
-DEPTH: Final = 4
+MAX_DEPTH: Final = 4
 """How many levels of folders are searched."""
 
-_SUMMARY: Final = ("summary.json", "live/status.json")
-_DAMAGED: Final = (PsgdsimError, OSError, ValueError, LookupError, TypeError, StopIteration)
+_SUMMARY_FILES: Final = ("summary.json", "live/status.json")
+_READ_ERRORS: Final = (PsgdsimError, OSError, ValueError, LookupError, TypeError, StopIteration)
 """The errors of reading a folder that is damaged, or changes meanwhile."""
 
 
-class State(NamedTuple):
+class FolderProgress(NamedTuple):
     """The progress of a run or a sweep.
 
     Args:
@@ -55,19 +55,19 @@ class State(NamedTuple):
     nbytes: int | None = None
 
 
-def find(folder: Path) -> dict[str, Path]:
+def find_folders(folder: Path) -> dict[str, Path]:
     """Return the runs and sweeps in a folder, by their paths relative to it; links are not followed."""
     if is_sweep(folder) or _is_run(folder):
         return {folder.resolve().name or "run": folder}
-    return dict(_inside(folder, "", DEPTH))
+    return dict(_walk_folders(folder, "", MAX_DEPTH))
 
 
-def runs_of(sweep: Path) -> dict[str, Path]:
+def sweep_run_folders(sweep: Path) -> dict[str, Path]:
     """Return the run folders of a sweep by their names."""
-    return dict(_inside(sweep, "", 1))
+    return dict(_walk_folders(sweep, "", 1))
 
 
-def _inside(folder: Path, prefix: str, depth: int) -> Iterator[tuple[str, Path]]:
+def _walk_folders(folder: Path, prefix: str, depth: int) -> Iterator[tuple[str, Path]]:
     with suppress(OSError), os.scandir(folder) as entries:
         for entry in sorted(entries, key=lambda entry: entry.name):
             path, name = Path(entry.path), prefix + entry.name
@@ -76,43 +76,47 @@ def _inside(folder: Path, prefix: str, depth: int) -> Iterator[tuple[str, Path]]
             if is_sweep(path) or _is_run(path):
                 yield name, path
             elif depth > 1:
-                yield from _inside(path, f"{name}/", depth - 1)
+                yield from _walk_folders(path, f"{name}/", depth - 1)
 
 
 def is_sweep(folder: Path) -> bool:
     """Whether a folder is that of a sweep."""
-    return (folder / TABLE).is_file()
+    return (folder / TABLE_FILE).is_file()
 
 
 def _is_run(folder: Path) -> bool:
-    return any((folder / name).is_file() for name in _SUMMARY)
+    return any((folder / name).is_file() for name in _SUMMARY_FILES)
 
 
-def state(folder: Path) -> State:
+def read_progress(folder: Path) -> FolderProgress:
     """Return the progress of a run or a sweep."""
     try:
         if is_sweep(folder):
-            return _state_of_sweep(folder)
-        file = next(folder / name for name in _SUMMARY if (folder / name).is_file())
+            return _sweep_progress(folder)
+        file = next(folder / name for name in _SUMMARY_FILES if (folder / name).is_file())
         changed = file.stat().st_mtime
-        return _ended(folder, changed) if file.name == _SUMMARY[0] else _state_of_run(folder, changed)
-    except _DAMAGED as error:
-        return State("unreadable", detail=str(error))
+        return (
+            _finished_run_progress(folder, changed)
+            if file.name == _SUMMARY_FILES[0]
+            else _run_progress(folder, changed)
+        )
+    except _READ_ERRORS as error:
+        return FolderProgress("unreadable", detail=str(error))
 
 
 @lru_cache(maxsize=10_000)
-def _ended(folder: Path, changed: float) -> State:
+def _finished_run_progress(folder: Path, changed: float) -> FolderProgress:
     """Return the state of a run that does not change any more."""
-    return _state_of_run(folder, changed)
+    return _run_progress(folder, changed)
 
 
-def _state_of_run(folder: Path, changed: float) -> State:
+def _run_progress(folder: Path, changed: float) -> FolderProgress:
     summary = load_run(folder).summary
-    status, part = summary["status"], completed_part(summary)
-    how, stage = "simulated" if summary["mode"] == "sim" else "over TCP", summary.get("stage", "")
-    return State(
+    status, part = summary["status"], completed_fraction(summary)
+    mode, stage = "simulated" if summary["mode"] == "sim" else "over TCP", summary.get("stage", "")
+    return FolderProgress(
         status,
-        what=f"{summary['world_size']} worker{'s' if summary['world_size'] > 1 else ''}, {how}",
+        what=f"{summary['world_size']} worker{'s' if summary['world_size'] > 1 else ''}, {mode}",
         detail=str(
             summary.get("error", {}).get("message") or (stage if not part or stage.startswith("paused") else "")
         ),
@@ -126,22 +130,22 @@ def _state_of_run(folder: Path, changed: float) -> State:
     )
 
 
-def settings(folders: Mapping[str, Path], states: Mapping[str, State]) -> dict[str, str]:
+def run_labels(folders: Mapping[str, Path], states: Mapping[str, FolderProgress]) -> dict[str, str]:
     """Return a label for each run: the scenario and the settings that distinguish it from the other runs."""
     by_scenario: dict[str, list[str]] = {}
-    for name, each in states.items():
-        if each.scenario:
-            by_scenario.setdefault(each.scenario, []).append(name)
-    found: dict[str, str] = {}
+    for name, progress in states.items():
+        if progress.scenario:
+            by_scenario.setdefault(progress.scenario, []).append(name)
+    labels: dict[str, str] = {}
     for scenario, names in by_scenario.items():
         shared = [scenario] if len(by_scenario) > 1 else []
         for name, label in zip(names, _labels([folders[name] for name in names]), strict=True):
-            found[name] = ", ".join(filter(None, [*shared, label]))
-    return found
+            labels[name] = ", ".join(filter(None, [*shared, label]))
+    return labels
 
 
 def _labels(folders: Sequence[Path]) -> Sequence[str]:
-    with suppress(*_DAMAGED):
+    with suppress(*_READ_ERRORS):
         versions = tuple((folder / "scenario.yaml").stat().st_mtime_ns for folder in folders)
         return _cached_labels(tuple(folders), versions)
     return [""] * len(folders)
@@ -150,31 +154,31 @@ def _labels(folders: Sequence[Path]) -> Sequence[str]:
 @lru_cache(maxsize=64)
 def _cached_labels(folders: tuple[Path, ...], _versions: tuple[int, ...]) -> Sequence[str]:
     """Return the runs' labels, cached: a list refreshes every few seconds and may have thousands of runs."""
-    found = differences([load_run(folder) for folder in folders])
-    return [Group(each, ()).name if each else "" for each in found]
+    per_run = differences([load_run(folder) for folder in folders])
+    return [SeedGroup(values, ()).name if values else "" for values in per_run]
 
 
-def _state_of_sweep(folder: Path) -> State:
+def _sweep_progress(folder: Path) -> FolderProgress:
     table = load_sweep(folder).table
     num_ended, num_failed = len(table["status"]), int((table["status"] == "failed").sum())
     num = max(num_ended, num_planned(folder))
-    running = [each for each in map(state, runs_of(folder).values()) if each.status == "running"]
-    done, seconds = num_ended + sum(each.part or 0 for each in running), table["wall_s"][table["wall_s"] > 0]
+    running = [run for run in map(read_progress, sweep_run_folders(folder).values()) if run.status == "running"]
+    done, seconds = num_ended + sum(run.part or 0 for run in running), table["wall_s"][table["wall_s"] > 0]
     left = None
     if num_ended == num:
         status, detail = ("failed", f"{num_failed} of {num} runs") if num_failed else ("completed", "")
-    elif is_alive(folder / LOCK):
+    elif is_alive(folder / LOCK_FILE):
         status, detail = "running", f"{num_ended} of {num} runs" + (f" ({num_failed} failed)" if num_failed else "")
         left = float(seconds.mean()) * (num - done) / max(1, len(running)) if len(seconds) else None
     else:
         status, detail = "killed", f"{num_ended} of {num} runs; the same command continues it"
     accuracies = table["test_accuracy"][table["test_accuracy"] >= 0]
-    return State(
+    return FolderProgress(
         status,
         what=f"sweep of {num} runs",
         detail=detail,
         part=done / num if num else None,
         left=left,
         accuracy=float(accuracies.max()) if len(accuracies) else None,
-        changed=(folder / TABLE).stat().st_mtime,
+        changed=(folder / TABLE_FILE).stat().st_mtime,
     )

@@ -8,10 +8,10 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.compare.groups import Source, folders_in, read
-from psgdsim.report.compare.table import options_for
+from psgdsim.report.compare.groups import Source, folders_in, read_runs
+from psgdsim.report.compare.table import resolve_options
 from psgdsim.report.html import scripts, sections
-from psgdsim.report.html.question import Question
+from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.html.style import STYLE
 from psgdsim.runs.results import write_text
 
@@ -43,7 +43,7 @@ def save_report(
     Raises:
         PsgdsimError: there is no run that completed.
     """
-    question = Question(*options_for(folders, (target, metric, best_of, by)))
+    question = ReportOptions(*resolve_options(folders, (target, metric, best_of, by)))
     text, page = page_text(folders_in(folders), question, title), Path(out)
     try:
         write_text(page, text)
@@ -52,16 +52,18 @@ def save_report(
     return page
 
 
-def page_text(folders: Sequence[sections.Folder], question: Question | None = None, title: str | None = None) -> str:
+def page_text(
+    folders: Sequence[sections.Folder], question: ReportOptions | None = None, title: str | None = None
+) -> str:
     """Return the page that `save_report` writes."""
-    reading = read(folders).announced()
+    reading = read_runs(folders).log_provenance()
     names = {str(run.result.summary["scenario"]) for run in reading.runs}
     heading = title or (names.pop() if len(names) == 1 else Path(folders[0]).resolve().name)
-    content = [f"<h1>{html.escape(heading)}</h1>", *sections.of_runs(reading, question or Question())]
-    return whole(heading, content, f"<script>{plotly()}{scripts.DRAW}</script>")
+    content = [f"<h1>{html.escape(heading)}</h1>", *sections.report_sections(reading, question or ReportOptions())]
+    return html_document(heading, content, f"<script>{plotly_source()}{scripts.DRAW_JS}</script>")
 
 
-def whole(heading: str, content: Iterable[str], head: str) -> str:
+def html_document(heading: str, content: Iterable[str], head: str) -> str:
     """Return a page with the HTML of `content` and the scripts in `head`; the heading is plain text."""
     parts = [
         "<!doctype html>",
@@ -74,7 +76,7 @@ def whole(heading: str, content: Iterable[str], head: str) -> str:
     return "\n".join(parts)
 
 
-def plotly() -> str:
+def plotly_source() -> str:
     """Return the source of plotly.js."""
     from plotly.offline import get_plotlyjs
 

@@ -34,7 +34,7 @@ _LINES: Final = {"-": ("solid", "──"), "--": ("dash", "╌╌"), "-.": ("das
 """The name in plotly and the characters of each line style."""
 
 
-def as_text(name: str) -> str:
+def escape_markup(name: str) -> str:
     """Escape a name so that plotly does not interpret it as markup."""
     return html.escape(name, quote=False)
 
@@ -47,7 +47,7 @@ def _is_hollow(style: Style) -> bool:
     return style.get("fillstyle") == "none"
 
 
-def mark(style: Style) -> str:
+def legend_symbol(style: Style) -> str:
     """Return the marker and line of a curve, as HTML that plotly also understands."""
     symbol, line = _SYMBOLS[_symbol(style)][_is_hollow(style)], _LINES[style["linestyle"]][1]
     return f'<span style="color:{style["color"]}">{symbol}{line}</span>'
@@ -73,10 +73,10 @@ def new_figure(x: str, y: str, **layout: Any) -> Figure:
     return figure
 
 
-def curve(style: Style, name: str) -> dict[str, Any]:
+def curve_options(style: Style, name: str) -> dict[str, Any]:
     """Return plotly's keywords for a curve."""
     return {
-        "name": as_text(setting_in_words(name)),
+        "name": escape_markup(setting_in_words(name)),
         "legendgroup": name,
         "mode": "lines+markers",
         "line": {"color": style["color"], "dash": _LINES[style["linestyle"]][0]},
@@ -84,7 +84,7 @@ def curve(style: Style, name: str) -> dict[str, Any]:
     }
 
 
-def faint(colour: str) -> dict[str, Any]:
+def faint_options(colour: str) -> dict[str, Any]:
     """Return the faint style of a curve that accompanies another."""
     line = {"color": colour, "width": 1}
     return {"mode": "lines", "line": line, "opacity": 0.35, "hoverinfo": "skip", "showlegend": False}

@@ -7,23 +7,23 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from psgdsim.report.compare.differences import MODE, SEED
-from psgdsim.report.compare.groups import STATUS, Run
+from psgdsim.report.compare.groups import STATUS, LabelledRun
 from psgdsim.report.compare.privacy import BUDGET_KEYS
-from psgdsim.report.compare.ranking import RATE
-from psgdsim.report.metrics import own_target, value_of
-from psgdsim.report.personal import judging
-from psgdsim.scenario.schema import CONDITIONS
+from psgdsim.report.compare.ranking import LEARNING_RATE_KEY
+from psgdsim.report.metrics import metric_value, scenario_target
+from psgdsim.report.personal import default_metric
+from psgdsim.scenario.schema import CONDITION_KEYS
 
-GOOD: Final = 0.95
+DEFAULT_TARGET_SHARE: Final = 0.95
 """Without a target, a report also shows the time to this fraction of the best final accuracy."""
 
-_ONLY_SHOWN: Final = (
+_DEFAULT_TARGET_NOTE: Final = (
     "As in compare, the final accuracy ranks the settings; --target ranks them by time. "
-    f"The times to a target below are for {100 * GOOD:g} % of the best final accuracy."
+    f"The times to a target below are for {100 * DEFAULT_TARGET_SHARE:g} % of the best final accuracy."
 )
 
 
-class Question(NamedTuple):
+class ReportOptions(NamedTuple):
     """The arguments of `compare` for a report; None where the report is to choose."""
 
     target: float | None = None
@@ -31,52 +31,56 @@ class Question(NamedTuple):
     best_of: str | None = None
     by: str | None = None
 
-    def completed(self, runs: Sequence[Run]) -> Question:
+    def with_defaults(self, runs: Sequence[LabelledRun]) -> ReportOptions:
         """Return the options with defaults chosen from the runs; `describe_defaults` explains the choices."""
         target, metric = self.target, self.metric
-        own = own_target(run.result for run in runs)
-        if target is None and own is not None and metric in (None, own[0]):
-            metric, target = own
+        stop = scenario_target(run.result for run in runs)
+        if target is None and stop is not None and metric in (None, stop[0]):
+            metric, target = stop
         elif target is None and metric is None:
-            target = _usual_target(runs)
-        free = [key for key in swept_keys(runs) if key not in (*keys_in(self.best_of), *keys_in(self.by))]
+            target = _default_target(runs)
+        free = [key for key in swept_keys(runs) if key not in (*split_keys(self.best_of), *split_keys(self.by))]
         conditions = [key for key in free if is_condition(key) or key in BUDGET_KEYS] if self.by is None else []
         choices = [key for key in free if key not in conditions]
-        best_of = self.best_of or (RATE if RATE in choices and len(choices) > 1 else None)
-        return Question(target, metric, best_of, self.by or (",".join(conditions) if choices else "") or None)
+        best_of = self.best_of or (LEARNING_RATE_KEY if LEARNING_RATE_KEY in choices and len(choices) > 1 else None)
+        return ReportOptions(target, metric, best_of, self.by or (",".join(conditions) if choices else "") or None)
 
-    def stops_runs(self, runs: Sequence[Run]) -> bool:
+    def stops_runs(self, runs: Sequence[LabelledRun]) -> bool:
         """Whether the target is the one at which the scenarios of all runs stop."""
-        return own_target(run.result for run in runs) == (self.metric, self.target)
+        return scenario_target(run.result for run in runs) == (self.metric, self.target)
 
-    def guesses(self, asked: Question, runs: Sequence[Run], *, is_plan: bool = False) -> Iterator[str]:
+    def describe_defaults(
+        self, asked: ReportOptions, runs: Sequence[LabelledRun], *, is_plan: bool = False
+    ) -> Iterator[str]:
         """Yield a sentence for each choice that the user left to the report."""
         if asked.target is None and self.target is not None:
             whose = "the plan's" if is_plan else "the scenario's"
-            yield f"The target is {whose} (--target)." if self.stops_runs(runs) else _ONLY_SHOWN
+            yield f"The target is {whose} (--target)." if self.stops_runs(runs) else _DEFAULT_TARGET_NOTE
         if self.best_of:
             yield f"Each setting is shown at its best {self.best_of} (--best-of)."
         if self.by:
-            yield f"Settings are ranked within each {' and '.join(keys_in(self.by))} (--by)."
+            yield f"Settings are ranked within each {' and '.join(split_keys(self.by))} (--by)."
 
 
-def keys_in(option: str | None) -> list[str]:
+def split_keys(option: str | None) -> list[str]:
     """Return the comma-separated keys of `best_of` or `by`."""
     return [key.strip() for key in option.split(",")] if option else []
 
 
-def swept_keys(runs: Sequence[Run]) -> list[str]:
+def swept_keys(runs: Sequence[LabelledRun]) -> list[str]:
     """Return the keys in which the runs differ, except the seed and the status."""
     return list(dict.fromkeys(key for run in runs for key in run.settings if key not in (SEED, STATUS)))
 
 
 def is_condition(key: str) -> bool:
     """Whether a key describes the machines rather than the training."""
-    return key.partition(".")[0] in {*CONDITIONS, MODE, "device"}
+    return key.partition(".")[0] in {*CONDITION_KEYS, MODE, "device"}
 
 
-def _usual_target(runs: Sequence[Run]) -> float | None:
+def _default_target(runs: Sequence[LabelledRun]) -> float | None:
     results = [run.result for run in runs]
-    metric = judging(results, "test_accuracy")
-    accuracies = [value_of(result, metric) for result in results]
-    return math.floor(100 * GOOD * max(accuracies)) / 100 if all(map(math.isfinite, accuracies)) else None
+    metric = default_metric(results, "test_accuracy")
+    accuracies = [metric_value(result, metric) for result in results]
+    return (
+        math.floor(100 * DEFAULT_TARGET_SHARE * max(accuracies)) / 100 if all(map(math.isfinite, accuracies)) else None
+    )

@@ -5,7 +5,7 @@ from typing import Final
 
 from psgdsim.report.html.plot_style import CONFIG, HEIGHT
 
-DRAW: Final = f"""
+DRAW_JS: Final = f"""
 const CONFIG = {json.dumps(CONFIG)};
 const hidden = new Set();  // names of curves
 
@@ -34,7 +34,7 @@ addEventListener("DOMContentLoaded", () => draw(document));
 """
 """Draws the plots, with a legend whose buttons show and hide curves."""
 
-REFRESH: Final = """
+REFRESH_JS: Final = """
 const SHORTEST = 2000, PART = 0.1;  // between two requests [ms]; of the time, which the server may be busy with them
 let shown;  // the page as the server has sent it
 
@@ -85,7 +85,7 @@ setTimeout(refresh, SHORTEST);
 """
 """Polls the page and replaces the blocks that have changed."""
 
-LISTS: Final = """
+RUN_LIST_JS: Final = """
 const selected = new Set();  // names of runs, escaped for a URL
 let typing;
 

@@ -8,19 +8,19 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.wording import for_caller
-from psgdsim.report.compare.brief import brief_runs
+from psgdsim.base.wording import cli_or_python
+from psgdsim.report.compare.brief import shorten_run_labels
 from psgdsim.report.compare.formats import as_cells, footnote
-from psgdsim.report.compare.groups import Group, Reading, Run, groups, runs_of, without
-from psgdsim.report.compare.ranking import RATE, Ranking
+from psgdsim.report.compare.groups import LabelledRun, LoadedRuns, SeedGroup, group_runs, ungroup_runs, without_keys
+from psgdsim.report.compare.ranking import LEARNING_RATE_KEY, GroupRanking
 from psgdsim.report.compare.table import RankedTable, compare_runs
-from psgdsim.report.explain.advice import Finding, findings
+from psgdsim.report.explain.advice import ReportFinding, findings
 from psgdsim.report.html import answers, figures
-from psgdsim.report.html.plot_style import MAX_CURVES, mark
-from psgdsim.report.html.question import Question, is_condition, keys_in, swept_keys
-from psgdsim.report.metrics import label_of, require_metric
+from psgdsim.report.html.plot_style import MAX_CURVES, legend_symbol
+from psgdsim.report.html.question import ReportOptions, is_condition, split_keys, swept_keys
+from psgdsim.report.metrics import metric_label, require_metric
 from psgdsim.report.personal import is_personal, personal_warnings
-from psgdsim.report.plots.colours import Style, styles_of
+from psgdsim.report.plots.colours import Style, group_styles
 from psgdsim.report.plots.text import in_words, setting_in_words
 from psgdsim.runs.results import StoredRun
 from psgdsim.runs.results.identity import read_identity
@@ -30,36 +30,36 @@ from psgdsim.scenario.yaml.writer import as_yaml
 Folder = str | os.PathLike[str]
 
 
-def of_runs(reading: Reading, asked: Question) -> Iterator[str]:
+def report_sections(reading: LoadedRuns, asked: ReportOptions) -> Iterator[str]:
     """Yield the sections of a report on one or more runs."""
     if asked.metric is not None:
-        instead = for_caller("--metric train_loss", 'metric="train_loss"')
+        instead = cli_or_python("--metric train_loss", 'metric="train_loss"')
         require_metric([run.result for run in reading.runs], asked.metric, instead)
     if len(reading.runs) > 1:
-        return _of_settings(reading, asked)
+        return _comparison_sections(reading, asked)
     run = reading.runs[0].result
-    return of_run(run, reading.warnings if run.summary["status"] == "completed" else reading.provenance)
+    return run_sections(run, reading.warnings if run.summary["status"] == "completed" else reading.provenance)
 
 
-def of_run(run: StoredRun, warnings: Sequence[str] = ()) -> Iterator[str]:
+def run_sections(run: StoredRun, warnings: Sequence[str] = ()) -> Iterator[str]:
     """Yield the sections of a report on one run, which may still be running."""
     summary = run.summary
-    yield f"<p>{html.escape(_kind(summary))}</p>"
-    yield _answers(answers.of_run(summary, is_personal=is_personal(run)))
+    yield f"<p>{html.escape(_describe_run(summary))}</p>"
+    yield _numbers_html(answers.run_headline(summary, is_personal=is_personal(run)))
     error = summary.get("error")
-    yield from _list(
+    yield from _findings_html(
         [
-            *([Finding(f"The run {summary['status']}: {error['message']}")] if error else []),
-            *map(Finding, [*warnings, *personal_warnings([run], None)]),
-            *(findings(groups([Run(run, {})])) if "seconds" in summary else []),
+            *([ReportFinding(f"The run {summary['status']}: {error['message']}")] if error else []),
+            *map(ReportFinding, [*warnings, *personal_warnings([run], None)]),
+            *(findings(group_runs([LabelledRun(run, {})])) if "seconds" in summary else []),
         ]
     )
-    yield _plots(figures.of_run(run), "h2")
-    yield from _scenario(run, "Scenario")
+    yield _plots_html(figures.run_plots(run), "h2")
+    yield from _scenario_html(run, "Scenario")
 
 
-def _kind(summary: dict[str, Any]) -> str:
-    how = "Simulated" if summary["mode"] == "sim" else "Run over TCP"
+def _describe_run(summary: dict[str, Any]) -> str:
+    mode = "Simulated" if summary["mode"] == "sim" else "Run over TCP"
     num = summary.get("num_servers", 0)
     noun = "servers" if num > 1 else "server"
     servers = f" and {num} {noun}" if num else ""
@@ -67,159 +67,169 @@ def _kind(summary: dict[str, Any]) -> str:
         status: f"; {status} before its end" for status in ("stopped", "killed")
     }
     workers = f"{summary['world_size']} worker{'s' if summary['world_size'] > 1 else ''}"
-    return f"{how} with {workers}{servers}{state.get(summary['status'], '; failed')}."
+    return f"{mode} with {workers}{servers}{state.get(summary['status'], '; failed')}."
 
 
-def of_overlay(found: Sequence[Group]) -> Iterator[str]:
+def overlay_sections(seed_groups: Sequence[SeedGroup]) -> Iterator[str]:
     """Yield the plots of some settings or single runs, which may still be running."""
-    shown = found[:MAX_CURVES]
-    if len(shown) < len(found):
-        yield f"<p>Only the first {len(shown)} of {len(found)} curves are shown.</p>"
-    yield _plots(figures.of_overlay(shown), "h2", styles_of(shown))
+    shown = seed_groups[:MAX_CURVES]
+    if len(shown) < len(seed_groups):
+        yield f"<p>Only the first {len(shown)} of {len(seed_groups)} curves are shown.</p>"
+    yield _plots_html(figures.overlay_plots(shown), "h2", group_styles(shown))
 
 
-def _of_settings(reading: Reading, asked: Question) -> Iterator[str]:
+def _comparison_sections(reading: LoadedRuns, asked: ReportOptions) -> Iterator[str]:
     """Yield the sections on several runs. The verdict is that of `compare`, whatever target the report chooses."""
-    reading = brief_runs(reading, [*keys_in(asked.best_of or RATE), *keys_in(asked.by)])
-    runs, timed = reading.runs, asked.completed(reading.runs)
+    reading = shorten_run_labels(reading, [*split_keys(asked.best_of or LEARNING_RATE_KEY), *split_keys(asked.by)])
+    runs, timed = reading.runs, asked.with_defaults(reading.runs)
     question = timed._replace(target=asked.target, metric=asked.metric)
-    found = _compared(reading, question)
-    by_time = found if timed == question else _compared(reading, timed)
-    further = None if by_time.by == found.by else by_time
+    table = _compare(reading, question)
+    by_time = table if timed == question else _compare(reading, timed)
+    further = None if by_time.by == table.by else by_time
     if further is not None and timed.stops_runs(runs):  # `compare` also advises ranking by this target
         yield "<p>The runs stop at their target, so their final values do not rank them. By the time to the target:</p>"
-        question, found, further = timed, further, found
-    every = {frozenset(group.settings.items()): group for group in groups(runs)}
-    ranked = [every[frozenset(row.settings.items())] for row in found.rows]
-    guesses = timed.guesses(asked, runs, is_plan=reading.plan is not None)
-    about = " ".join([f"{len(runs)} runs of {len(every)} settings.", *_about_seeds(found), *guesses])
-    yield from _headline(found, ranked, question)
+        question, table, further = timed, further, table
+    by_settings = {frozenset(group.settings.items()): group for group in group_runs(runs)}
+    ranked = [by_settings[frozenset(row.settings.items())] for row in table.rows]
+    guesses = timed.describe_defaults(asked, runs, is_plan=reading.plan is not None)
+    about = " ".join([f"{len(runs)} runs of {len(by_settings)} settings.", *_seed_notes(table), *guesses])
+    yield from _headline(table, ranked, question)
     yield f"<p class='about'>{html.escape(about)}</p>"
-    yield from _list([*map(Finding, found.remarks), *findings(ranked)])
-    among = runs_of(groups(runs), *keys_in(question.best_of), *found.within)  # all plots take their styles from these
-    over = [*figures.against_epsilon(ranked, found.metric), *_over_settings(reading, timed, by_time, among)]
-    yield from _curves(found, ranked, question, over, among)
-    yield from _tables(reading, question, found, further)
-    yield from _scenario(ranked[0].runs[0], "Scenario of the first row")
+    yield from _findings_html([*map(ReportFinding, table.remarks), *findings(ranked)])
+    among = ungroup_runs(
+        group_runs(runs), *split_keys(question.best_of), *table.within
+    )  # all plots take their styles from these
+    over = [*figures.epsilon_plots(ranked, table.metric), *_swept_key_plots(reading, timed, by_time, among)]
+    yield from _plot_sections(table, ranked, question, over, among)
+    yield from _tables(reading, question, table, further)
+    yield from _scenario_html(ranked[0].runs[0], "Scenario of the first row")
 
 
-def _compared(reading: Reading, question: Question) -> RankedTable:
+def _compare(reading: LoadedRuns, question: ReportOptions) -> RankedTable:
     return compare_runs(reading, question.target, question.best_of, metric=question.metric, by=question.by)
 
 
-def _about_seeds(found: RankedTable) -> Iterator[str]:
-    nums = {row.num for row in found.rows}
+def _seed_notes(table: RankedTable) -> Iterator[str]:
+    nums = {row.num for row in table.rows}
     if max(nums) > 2:
         yield "Numbers are means over the seeds."
     if 2 in nums:
         yield "Two seeds are shown as their range."
 
 
-def _over_settings(
-    reading: Reading, question: Question, found: RankedTable, among: Sequence[Run]
-) -> list[figures.Plot]:
+def _swept_key_plots(
+    reading: LoadedRuns, question: ReportOptions, table: RankedTable, among: Sequence[LabelledRun]
+) -> list[figures.ReportPlot]:
     if question.target is not None:
-        label = f"time to {answers.target_text(found)} [s]"
-    elif found.metric is not None:
-        label = label_of(found.metric, [run.result for run in reading.runs])
+        label = f"time to {answers.target_text(table)} [s]"
+    elif table.metric is not None:
+        label = metric_label(table.metric, [run.result for run in reading.runs])
     else:
-        label = found.by
-    ranking = Ranking(reading, found.metric, question.target)
-    return list(figures.over_settings(ranking, keys_in(question.best_of), label, among))
+        label = table.by
+    ranking = GroupRanking(reading, table.metric, question.target)
+    return list(figures.swept_key_plots(ranking, split_keys(question.best_of), label, among))
 
 
-def _tables(reading: Reading, question: Question, found: RankedTable, further: RankedTable | None) -> Iterator[str]:
+def _tables(
+    reading: LoadedRuns, question: ReportOptions, table: RankedTable, further: RankedTable | None
+) -> Iterator[str]:
     """Yield the table behind the verdict, and the `further` table with its additional warnings."""
-    what = "Settings" if question.best_of else "All settings"
-    yield f"<h2>{what}, the best first by {_measure_in_words(found)}</h2>{_cells(found)}"
+    heading = "Settings" if question.best_of else "All settings"
+    yield f"<h2>{heading}, the best first by {_measure_in_words(table)}</h2>{_table_html(table)}"
     if question.best_of:
-        whole = _compared(reading, question._replace(best_of=None))
-        yield f"<details><summary>All {len(whole.rows)} settings</summary>{_cells(whole)}</details>"
+        whole = _compare(reading, question._replace(best_of=None))
+        yield f"<details><summary>All {len(whole.rows)} settings</summary>{_table_html(whole)}</details>"
     if further is not None:
-        yield f"<h2>For information: by {_measure_in_words(further)}</h2>{_cells(further)}"
-        yield from _list(Finding(remark) for remark in further.remarks if remark not in found.remarks)
+        yield f"<h2>For information: by {_measure_in_words(further)}</h2>{_table_html(further)}"
+        yield from _findings_html(ReportFinding(remark) for remark in further.remarks if remark not in table.remarks)
 
 
-def _measure_in_words(found: RankedTable) -> str:
-    return html.escape(in_words(found.by.removesuffix(" [s]").replace("MB to ", "bytes to ")))
+def _measure_in_words(table: RankedTable) -> str:
+    return html.escape(in_words(table.by.removesuffix(" [s]").replace("MB to ", "bytes to ")))
 
 
-def _headline(found: RankedTable, ranked: Sequence[Group], question: Question) -> Iterator[str]:
+def _headline(table: RankedTable, ranked: Sequence[SeedGroup], question: ReportOptions) -> Iterator[str]:
     """Yield the verdict with its numbers, or a table of them with one row for each value of `by`."""
-    names = [setting_in_words(Group(without(group.settings, found.within), ()).name) for group in ranked]
-    keys = [key for key in swept_keys(runs_of(ranked)) if key not in keys_in(question.best_of)]
-    if len(found.parts) > 1:
+    names = [setting_in_words(SeedGroup(without_keys(group.settings, table.within), ()).name) for group in ranked]
+    keys = [key for key in swept_keys(ungroup_runs(ranked)) if key not in split_keys(question.best_of)]
+    if len(table.parts) > 1:
         numbers = [
-            {what: number for number, what in answers.of_settings(found, answers.finalists(found, part))}
-            for part in found.parts
+            {label: number for number, label in answers.comparison_headline(table, answers.finalists(table, part))}
+            for part in table.parts
         ]
-        labels = list(dict.fromkeys(label for each in numbers for label in each))[:2]
-        rows = [_row([*map(in_words, found.within), "result", *labels], "th")]
-        for part, each in zip(found.parts, numbers, strict=True):
-            values = [found.rows[part[0]].settings.get(key, "") for key in found.within]
-            rows.append(_row([*values, answers.verdict(found, part, names), *(each.get(x, "") for x in labels)], "td"))
+        labels = list(dict.fromkeys(label for cells in numbers for label in cells))[:2]
+        rows = [_row_html([*map(in_words, table.within), "result", *labels], "th")]
+        for part, cells in zip(table.parts, numbers, strict=True):
+            values = [table.rows[part[0]].settings.get(key, "") for key in table.within]
+            rows.append(
+                _row_html([*values, answers.verdict(table, part, names), *(cells.get(x, "") for x in labels)], "td")
+            )
         yield f"<div class='wide'><table class='verdicts'>{''.join(rows)}</table></div>"
-    elif answers.has_trade_off(found, found.parts[0]):
-        yield f"<p class='verdict'>{html.escape(answers.verdict(found, found.parts[0], names))}</p>"
+    elif answers.has_trade_off(table, table.parts[0]):
+        yield f"<p class='verdict'>{html.escape(answers.verdict(table, table.parts[0], names))}</p>"
     elif keys and all(map(is_condition, keys)):
         yield f"<p class='verdict'>One method, over {html.escape(' and '.join(map(in_words, keys)))}.</p>"
-        yield _answers(answers.of_settings(found, found.parts[0]))
+        yield _numbers_html(answers.comparison_headline(table, table.parts[0]))
     else:
-        yield f"<p class='verdict'>{html.escape(answers.verdict(found, found.parts[0], names))}</p>"
-        yield _answers(answers.of_settings(found, answers.finalists(found, found.parts[0])))
+        yield f"<p class='verdict'>{html.escape(answers.verdict(table, table.parts[0], names))}</p>"
+        yield _numbers_html(answers.comparison_headline(table, answers.finalists(table, table.parts[0])))
 
 
-def _curves(
-    found: RankedTable, ranked: Sequence[Group], question: Question, over: list[figures.Plot], among: Sequence[Run]
+def _plot_sections(
+    table: RankedTable,
+    ranked: Sequence[SeedGroup],
+    question: ReportOptions,
+    over: list[figures.ReportPlot],
+    among: Sequence[LabelledRun],
 ) -> Iterator[str]:
     """Yield plots over the swept keys, then of the best settings (the middle ranking's if not all fit)."""
-    speedups = list(figures.speedups(runs_of(ranked, *keys_in(question.best_of)), among))
+    speedups = list(figures.speedup_plots(ungroup_runs(ranked, *split_keys(question.best_of)), among))
     if over or speedups:
-        yield "<h2>Over the swept settings</h2>" + _plots([*over, *speedups], "h3")
+        yield "<h2>Over the swept settings</h2>" + _plots_html([*over, *speedups], "h3")
     where = ""
-    if len(ranked) > MAX_CURVES and len(found.parts) > 1:
-        ranked = [ranked[i] for i in found.parts[len(found.parts) // 2]]
+    if len(ranked) > MAX_CURVES and len(table.parts) > 1:
+        ranked = [ranked[i] for i in table.parts[len(table.parts) // 2]]
         where = " at " + setting_in_words(
-            Group({key: ranked[0].settings.get(key, "") for key in found.within}, ()).name
+            SeedGroup({key: ranked[0].settings.get(key, "") for key in table.within}, ()).name
         )
-        ranked = groups(runs_of(ranked, *found.within))
+        ranked = group_runs(ungroup_runs(ranked, *table.within))
     best = ranked[:MAX_CURVES]
     which = f"The best {len(best)} of {len(ranked)} settings" if len(best) < len(ranked) else "Progress"
     yield f"<h2>{html.escape(which + where)}</h2>"
-    styles = styles_of(best, among)
-    yield _plots(figures.of_settings(best, question.metric, styles), "h3", styles)
+    styles = group_styles(best, among)
+    yield _plots_html(figures.comparison_plots(best, question.metric, styles), "h3", styles)
 
 
-def _answers(found: Iterable[answers.Answer]) -> str:
-    items = [f"<div><dt>{html.escape(what)}</dt><dd>{html.escape(number)}</dd></div>" for number, what in found]
+def _numbers_html(numbers: Iterable[answers.HeadlineNumber]) -> str:
+    items = [f"<div><dt>{html.escape(label)}</dt><dd>{html.escape(number)}</dd></div>" for number, label in numbers]
     return f"<dl>{''.join(items)}</dl>"
 
 
-def _list(found: Iterable[Finding]) -> Iterator[str]:
-    visible = [(text, advice) for text, advice in found if not (isinstance(text, Diagnostic) and text.is_silenced)]
+def _findings_html(entries: Iterable[ReportFinding]) -> Iterator[str]:
+    visible = [(text, advice) for text, advice in entries if not (isinstance(text, Diagnostic) and text.is_silenced)]
     items = [f"<li>{html.escape(text)} <i>{html.escape(advice)}</i></li>" for text, advice in visible]
     if items:
         yield f"<ul>{''.join(items)}</ul>"
 
 
-def _plots(found: Iterable[figures.Plot], tag: str, styles: Mapping[str, Style] | None = None) -> str:
+def _plots_html(plots: Iterable[figures.ReportPlot], tag: str, styles: Mapping[str, Style] | None = None) -> str:
     """Return plots side by side, under their shared legend."""
-    parts = [_legend(styles)]
-    for heading, figure, own in found:
+    parts = [_legend_html(styles)]
+    for heading, figure, legend in plots:
         data = f"<script type='application/json'>{figure.to_json()}</script>"  # in which plotly has escaped all markup
-        parts.append(f"<section><{tag}>{heading}</{tag}>{_legend(own)}<figure></figure>{data}</section>")
+        parts.append(f"<section><{tag}>{heading}</{tag}>{_legend_html(legend)}<figure></figure>{data}</section>")
     return f"<main>{''.join(parts)}</main>"
 
 
-def _legend(styles: Mapping[str, Style] | None) -> str:
+def _legend_html(styles: Mapping[str, Style] | None) -> str:
     buttons = [
-        f"<button value='{html.escape(name)}'>{mark(style)} {html.escape(setting_in_words(name))}</button>"
+        f"<button value='{html.escape(name)}'>{legend_symbol(style)} {html.escape(setting_in_words(name))}</button>"
         for name, style in (styles or {}).items()
     ]
     return f"<div class='legend'>{''.join(buttons)}</div>" if buttons else ""
 
 
-def _scenario(run: StoredRun, heading: str) -> Iterator[str]:
+def _scenario_html(run: StoredRun, heading: str) -> Iterator[str]:
     """Yield the keys that are not at their defaults, and the whole scenario folded below them."""
     whole = f"<pre>{html.escape((run.folder / 'scenario.yaml').read_text(encoding='utf-8'))}</pre>"
     if (identity := read_identity(run.folder)) is not None:
@@ -230,12 +240,12 @@ def _scenario(run: StoredRun, heading: str) -> Iterator[str]:
     yield f"<h2>{heading}</h2>{whole}"
 
 
-def _cells(found: RankedTable) -> str:
-    head, *rows = as_cells(found)
-    parts = (f"<tbody>{''.join(_row(rows[i], 'td') for i in part)}</tbody>" for part in found.parts)
-    note = f"<small>{html.escape(footnote(found))}</small>"
-    return f"<div class='wide'><table><thead>{_row(head, 'th')}</thead>{''.join(parts)}</table>{note}</div>"
+def _table_html(table: RankedTable) -> str:
+    head, *rows = as_cells(table)
+    parts = (f"<tbody>{''.join(_row_html(rows[i], 'td') for i in part)}</tbody>" for part in table.parts)
+    note = f"<small>{html.escape(footnote(table))}</small>"
+    return f"<div class='wide'><table><thead>{_row_html(head, 'th')}</thead>{''.join(parts)}</table>{note}</div>"
 
 
-def _row(cells: Sequence[str], tag: str) -> str:
+def _row_html(cells: Sequence[str], tag: str) -> str:
     return f"<tr>{''.join(f'<{tag}>{html.escape(cell)}</{tag}>' for cell in cells)}</tr>"

@@ -18,8 +18,8 @@ from urllib.parse import parse_qs, unquote_to_bytes, urlsplit
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.html import scripts
-from psgdsim.report.html.dashboard import Dashboard
-from psgdsim.report.html.page import plotly, whole
+from psgdsim.report.html.dashboard import DashboardPages
+from psgdsim.report.html.page import html_document, plotly_source
 
 _HEADERS: Final = {
     "Cache-Control": "no-cache",
@@ -30,7 +30,7 @@ _HEADERS: Final = {
 }
 
 
-class Server(ThreadingTCPServer):
+class DashboardServer(ThreadingTCPServer):
     """Serves the dashboard of a folder to any client that has its token; port 0 takes a free one.
 
     Raises:
@@ -40,14 +40,14 @@ class Server(ThreadingTCPServer):
     daemon_threads, allow_reuse_address = True, True
 
     def __init__(self, folder: Path, host: str = "127.0.0.1", port: int = 0) -> None:
-        plotly()
+        plotly_source()
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
-            super().__init__((host, port), _Handler)
+            super().__init__((host, port), _DashboardHandler)
         except OSError as error:
             raise PsgdsimError(f"cannot listen at {host}, port {port}: {error.strerror}") from None
         self.host, self.port, self.token = host, self.server_address[1], secrets.token_urlsafe(24)
-        self._dashboard = Dashboard(folder)
+        self._dashboard = DashboardPages(folder)
 
     @property
     def address(self) -> str:
@@ -64,15 +64,15 @@ class Server(ThreadingTCPServer):
     def content(self, path: str, query: str = "") -> tuple[str, str] | None:
         """Return the content type and text at a path, or None if there is nothing."""
         if path == "/plotly.js":
-            return "text/javascript", plotly()
+            return "text/javascript", plotly_source()
         if path == "/page.js":
-            return "text/javascript", scripts.REFRESH + scripts.LISTS + scripts.DRAW
+            return "text/javascript", scripts.REFRESH_JS + scripts.RUN_LIST_JS + scripts.DRAW_JS
         page = self._dashboard.page(path, parse_qs(query, errors="surrogateescape"))
         return None if page is None else ("text/html", page)
 
 
-class _Handler(BaseHTTPRequestHandler):
-    server: Server
+class _DashboardHandler(BaseHTTPRequestHandler):
+    server: DashboardServer
     server_version, sys_version = "psgdsim", ""
     timeout = 30
 
@@ -80,30 +80,30 @@ class _Handler(BaseHTTPRequestHandler):
         place = urlsplit(self.path)
         token = parse_qs(place.query).get("token", [""])[0]
         cookies = [cookie.strip() for cookie in self.headers.get("Cookie", "").split(";")]
-        if not self._is_for_us():
+        if not self._has_valid_host():
             self._send_text(HTTPStatus.FORBIDDEN, "This dashboard has another address.")
-        elif _is_same(token, self.server.token):
+        elif _matches_secret(token, self.server.token):
             # Not a redirect: a browser that comes from another site would not send the cookie along with it.
-            self._answer(HTTPStatus.OK, "text/html", "<meta http-equiv='refresh' content='0;url=/'>", is_welcome=True)
-        elif not any(_is_same(cookie, self.server.cookie) for cookie in cookies):
+            self._respond(HTTPStatus.OK, "text/html", "<meta http-equiv='refresh' content='0;url=/'>", sets_cookie=True)
+        elif not any(_matches_secret(cookie, self.server.cookie) for cookie in cookies):
             self._send_text(
                 HTTPStatus.FORBIDDEN, "Open the whole address that `psgdsim dashboard` printed, with its token."
             )
         else:
-            self._show(os.fsdecode(unquote_to_bytes(place.path)), place.query)
+            self._serve_path(os.fsdecode(unquote_to_bytes(place.path)), place.query)
 
-    def _show(self, path: str, query: str) -> None:
+    def _serve_path(self, path: str, query: str) -> None:
         try:
-            found = self.server.content(path, query)
+            content = self.server.content(path, query)
         except (PsgdsimError, OSError, ValueError, LookupError) as error:  # files may change while being read
             self._send_text(HTTPStatus.INTERNAL_SERVER_ERROR, f"This page cannot be shown: {error}")
             return
-        if found is None:
+        if content is None:
             self._send_text(HTTPStatus.NOT_FOUND, "There is no such run.")
         else:
-            self._answer(HTTPStatus.OK, *found)
+            self._respond(HTTPStatus.OK, *content)
 
-    def _is_for_us(self) -> bool:
+    def _has_valid_host(self) -> bool:
         """Whether the Host header names this host, rather than another site that resolves to it (DNS rebinding)."""
         name = ""
         with suppress(ValueError):
@@ -114,24 +114,24 @@ class _Handler(BaseHTTPRequestHandler):
     def _send_text(self, status: HTTPStatus, text: str) -> None:
         body = [f"<p>{html.escape(text)}</p>", "<p><a href='/'>All runs</a></p>"]
         again = "<meta http-equiv='refresh' content='5'>" if status == HTTPStatus.INTERNAL_SERVER_ERROR else ""
-        self._answer(status, "text/html", whole("psgdsim", body, again))
+        self._respond(status, "text/html", html_document("psgdsim", body, again))
 
-    def _answer(self, status: HTTPStatus, kind: str, text: str, *, is_welcome: bool = False) -> None:
+    def _respond(self, status: HTTPStatus, kind: str, text: str, *, sets_cookie: bool = False) -> None:
         content = text.encode("utf-8", "replace")
         tag = f'"{hashlib.sha256(content).hexdigest()}"'
-        is_known = status == HTTPStatus.OK and self.headers.get("If-None-Match") == tag
-        self.send_response(HTTPStatus.NOT_MODIFIED if is_known else status)
-        cookie = {"Set-Cookie": f"{self.server.cookie}; HttpOnly; SameSite=Strict; Path=/"} if is_welcome else {}
+        is_cached = status == HTTPStatus.OK and self.headers.get("If-None-Match") == tag
+        self.send_response(HTTPStatus.NOT_MODIFIED if is_cached else status)
+        cookie = {"Set-Cookie": f"{self.server.cookie}; HttpOnly; SameSite=Strict; Path=/"} if sets_cookie else {}
         headers = {"Content-Type": f"{kind}; charset=utf-8", "Content-Length": str(len(content)), "ETag": tag}
-        for name, value in {**_HEADERS, **cookie, **({} if is_known else headers)}.items():
+        for name, value in {**_HEADERS, **cookie, **({} if is_cached else headers)}.items():
             self.send_header(name, value)
         with suppress(ConnectionError):  # the browser has gone
             self.end_headers()
-            self.wfile.write(b"" if is_known else content)
+            self.wfile.write(b"" if is_cached else content)
 
     def log_message(self, *_: object) -> None:
         """Suppress request logs, so that the URL stays visible in the terminal."""
 
 
-def _is_same(given: str, secret: str) -> bool:
-    return secrets.compare_digest(given.encode("utf-8", "replace"), secret.encode())
+def _matches_secret(candidate: str, secret: str) -> bool:
+    return secrets.compare_digest(candidate.encode("utf-8", "replace"), secret.encode())

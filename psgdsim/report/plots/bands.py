@@ -13,7 +13,7 @@ from psgdsim.report.plots.colours import Style
 from psgdsim.report.plots.curves import finish, label_logarithmic, label_metric, new_axes
 from psgdsim.report.plots.legends import legend_below
 from psgdsim.report.plots.text import as_label
-from psgdsim.report.series import AXIS_LABELS, Band, band
+from psgdsim.report.series import AXIS_LABELS, SeedBand, seed_band
 from psgdsim.report.units import bytes_unit
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from psgdsim.runs.results import StoredRun
 
 _MAX_MARKERS: Final = 12
-_LARGE: Final = 1000
+_LARGER_UNIT_FROM: Final = 1000
 """Times [s] and sizes [MB] from this number on get a larger unit."""
 
 
@@ -46,17 +46,19 @@ def plot_bands(
     """
     if x == "epsilon":
         require_epsilon(results)
-    axes, runs = new_axes(ax), [run for each in results.values() for run in each]
-    bands = {name: band(each, metric, x) for name, each in results.items()}
-    bands = {name: each for name, each in bands.items() if len(each.x) or x != "epsilon"}
-    end = until or max((float(each.x.max(initial=0)) for each in bands.values()), default=0)
-    label, size = _unit(x, end if is_scaled else 0)
+    axes, runs = new_axes(ax), [run for seeds in results.values() for run in seeds]
+    bands = {name: seed_band(seeds, metric, x) for name, seeds in results.items()}
+    bands = {name: curve for name, curve in bands.items() if len(curve.x) or x != "epsilon"}
+    end = until or max((float(curve.x.max(initial=0)) for curve in bands.values()), default=0)
+    label, size = _x_axis_unit(x, end if is_scaled else 0)
     for name, whole in bands.items():
-        each = Band(*(column[whole.x > 0] for column in whole)) if "x" in log else whole
-        every = 1 + (len(each.x) - 1) // _MAX_MARKERS if len(each.x) else 1
-        axes.plot(each.x / size, each.mean, label=as_label(name), markevery=every, **styles[name])
+        curve = SeedBand(*(column[whole.x > 0] for column in whole)) if "x" in log else whole
+        every = 1 + (len(curve.x) - 1) // _MAX_MARKERS if len(curve.x) else 1
+        axes.plot(curve.x / size, curve.mean, label=as_label(name), markevery=every, **styles[name])
         if len(results[name]) > 1:
-            axes.fill_between(each.x / size, each.low, each.high, color=styles[name]["color"], alpha=0.2, linewidth=0)
+            axes.fill_between(
+                curve.x / size, curve.low, curve.high, color=styles[name]["color"], alpha=0.2, linewidth=0
+            )
     axes.set_xlabel(label)
     for name, axis in (("x", axes.xaxis), ("y", axes.yaxis)):
         if name in log:
@@ -64,13 +66,13 @@ def plot_bands(
     if until is not None:
         axes.set_xlim(None if "x" in log else 0, until / size)
     label_metric(axes, metric, runs)
-    legend_below(axes, is_own=ax is None)
+    legend_below(axes, owns_figure=ax is None)
     return finish(axes, title)
 
 
-def _unit(x: Quantity, end: float) -> tuple[str, float]:
+def _x_axis_unit(x: Quantity, end: float) -> tuple[str, float]:
     """Return the label of the x axis, and the size of its unit in the default unit."""
-    if end < _LARGE or x not in ("time", "bytes"):
+    if end < _LARGER_UNIT_FROM or x not in ("time", "bytes"):
         return AXIS_LABELS[x], 1
     unit, size = time_unit(end) if x == "time" else bytes_unit(1e6 * end)
     return f"{AXIS_LABELS[x].partition('[')[0]}[{unit}]", size if x == "time" else size / 1e6

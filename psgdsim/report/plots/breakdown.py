@@ -9,7 +9,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.columns import ACTIVITIES
 from psgdsim.report import series
 from psgdsim.report.plots.colours import Style, method_styles
-from psgdsim.report.plots.curves import SHADES, finish, new_axes
+from psgdsim.report.plots.curves import ACTIVITY_COLOURS, finish, new_axes
 from psgdsim.report.plots.legends import legend_below
 from psgdsim.report.plots.text import as_label
 
@@ -37,7 +37,7 @@ def plot_breakdown(
     starts = [0.0] * len(results)
     for activity, parts in series.breakdown(results.values()).items():
         axes.barh(
-            range(len(results)), parts, left=starts, height=0.7, label=activity, color=SHADES[activity],
+            range(len(results)), parts, left=starts, height=0.7, label=activity, color=ACTIVITY_COLOURS[activity],
             hatch=_HATCHES[activity], edgecolor="white", linewidth=0.6,
         )  # fmt: skip
         starts = [start + part for start, part in zip(starts, parts, strict=True)]
@@ -71,12 +71,15 @@ def plot_staleness(
         PsgdsimError: none of the runs has stale gradients.
     """
     axes = new_axes(ax)
-    found = {name: series.staleness(runs) for name, runs in results.items()}
-    found = {name: shares for name, shares in found.items() if shares}
-    if not found:
+    histograms = {name: series.staleness_shares(runs) for name, runs in results.items()}
+    histograms = {name: shares for name, shares in histograms.items() if shares}
+    if not histograms:
         raise PsgdsimError("staleness: expected a run whose ranks do not wait for each other; got none")
-    width, styles = 0.8 / len(found), styles or method_styles(found, [results[name][0] for name in found])
-    for i, (name, shares) in enumerate(found.items()):
+    width, styles = (
+        0.8 / len(histograms),
+        styles or method_styles(histograms, [results[name][0] for name in histograms]),
+    )
+    for i, (name, shares) in enumerate(histograms.items()):
         places = [age + width * (i + 0.5) - 0.4 for age in shares]
         axes.bar(
             places, list(shares.values()), width, label=as_label(name), color=styles[name]["color"],
@@ -84,6 +87,6 @@ def plot_staleness(
         )  # fmt: skip
     axes.set_xlabel("staleness of a gradient [updates]")
     axes.set_ylabel("share of the gradients [%]")
-    if len(found) > 1:
-        legend_below(axes, is_own=ax is None)
+    if len(histograms) > 1:
+        legend_below(axes, owns_figure=ax is None)
     return finish(axes, title)

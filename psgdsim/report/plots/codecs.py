@@ -33,5 +33,5 @@ def plot_codecs(points: Mapping[str, tuple[float, float]], *, ax: Axes | None = 
     axes.set(yscale="log", xlabel="bits per value", ylabel="relative error")
     axes.xaxis.set_major_formatter("{x:g}")
     axes.yaxis.set_major_formatter("{x:g}")
-    legend_below(axes, is_own=ax is None)
+    legend_below(axes, owns_figure=ax is None)
     return finish(axes, None)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from typing import TYPE_CHECKING, Any
 
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.log import logger
 from psgdsim.base.units import time_text
 from psgdsim.base.wording import setting_advice
@@ -19,15 +19,15 @@ from psgdsim.report.metrics import (
     LOSSES,
     Quantity,
     first_metric,
-    label_of,
+    metric_label,
     metric_over,
     require_epsilon,
     require_metric,
 )
 from psgdsim.report.plots.colours import COLOURS, Style, method_styles
-from psgdsim.report.plots.legends import is_unnamed, legend_below, mark_cuts
+from psgdsim.report.plots.legends import is_unnamed, legend_below, mark_clipped_intervals
 from psgdsim.report.plots.presence import draw_presence
-from psgdsim.report.plots.text import as_label, as_typed, in_words, with_ranges
+from psgdsim.report.plots.text import as_label, escape_label, in_words, with_ranges
 from psgdsim.report.series import AXIS_LABELS, MAX_POINTS, sizes_to_name
 from psgdsim.report.units import axis_time_unit
 from psgdsim.runs.results.provenance import provenance_warnings
@@ -39,17 +39,17 @@ if TYPE_CHECKING:
     from psgdsim.runs.results import StoredRun
 
 
-SHADES = {"compute": COLOURS[0], "encode": COLOURS[3], "transfer": COLOURS[4], "wait": "#d9d9d9"}
+ACTIVITY_COLOURS = {"compute": COLOURS[0], "encode": COLOURS[3], "transfer": COLOURS[4], "wait": "#d9d9d9"}
 
-_KINDS = {"compute": COLOURS[0], "encode": COLOURS[3], "send": COLOURS[4], "receive": COLOURS[2]}
+_EVENT_COLOURS = {"compute": COLOURS[0], "encode": COLOURS[3], "send": COLOURS[4], "receive": COLOURS[2]}
 _GREY = "0.45"
 _MAX_NAMES = 5
 _MAX_NAMED_ROWS = 24
 _Curves = Mapping[str, Mapping[int, float]]
-MEASURED: dict[str, Any] = {"linestyle": "", "marker": "o", "markersize": 11, "fillstyle": "none", "zorder": 4}
+MEASURED_STYLE: dict[str, Any] = {"linestyle": "", "marker": "o", "markersize": 11, "fillstyle": "none", "zorder": 4}
 """The rings that mark the results of real runs."""
 
-_DISTURBANCE: dict[str, Any] = {"facecolor": "#fbe3e0", "edgecolor": "#8B0000", "hatch": "////", "linewidth": 0.6}
+_DISTURBANCE_STYLE: dict[str, Any] = {"facecolor": "#fbe3e0", "edgecolor": "#8B0000", "hatch": "////", "linewidth": 0.6}
 
 
 def plot_speedup(
@@ -87,9 +87,9 @@ def plot_speedup(
     ticks = sizes_to_name(sizes)
     axes.set_xticks(ticks, [str(size) for size in ticks])
     axes.minorticks_off()
-    axes.yaxis.set_major_formatter(lambda value, _: _ratio(value))
+    axes.yaxis.set_major_formatter(lambda value, _: _format_ratio(value))
     axes.set(xlabel=in_words("world_size"), ylabel="speed-up over one worker")
-    _cut_bands(axes, {**measured, **curves}, margins or {}, _colours(styles))
+    _clip_bands(axes, {**measured, **curves}, margins or {}, _colours(styles))
     ends = {name: (max(curve), curve[max(curve)]) for name, curve in curves.items()}
     ends = {name: end for name, end in ends.items() if end[1] > 0 and not is_unnamed([*curves])}
     # Names at the ends would cover longer curves, outgrow the axes, or leave the mark of a cut unexplained.
@@ -100,8 +100,8 @@ def plot_speedup(
         or len(axes.lines) > len(curves) + 2
     ):
         ends = {}
-        legend_below(axes, is_own=ax is None)
-    _name_ends(axes, {"ideal": (sizes[-1], float(sizes[-1])), **ends}, {"ideal": _GREY, **_colours(styles)})
+        legend_below(axes, owns_figure=ax is None)
+    _label_curve_ends(axes, {"ideal": (sizes[-1], float(sizes[-1])), **ends}, {"ideal": _GREY, **_colours(styles)})
     return finish(axes, title)
 
 
@@ -109,17 +109,19 @@ def _draw_measured(axes: Axes, measured: _Curves, curves: _Curves, styles: Mappi
     """Draw the points of real runs; only those without a simulated curve get their own entry in the legend."""
     for name, points in measured.items():
         label = None if name in curves else f"{as_label(name)}, real"
-        axes.plot(list(points), list(points.values()), color=styles[name]["color"], label=label, **MEASURED)
+        axes.plot(list(points), list(points.values()), color=styles[name]["color"], label=label, **MEASURED_STYLE)
     if measured:
-        axes.plot([], [], color="black", label="measured in real mode", **MEASURED)
+        axes.plot([], [], color="black", label="measured in real mode", **MEASURED_STYLE)
 
 
-def _cut_bands(axes: Axes, curves: _Curves, margins: _Curves, colours: Mapping[str, str]) -> None:
+def _clip_bands(axes: Axes, curves: _Curves, margins: _Curves, colours: Mapping[str, str]) -> None:
     """End the y axis just below the curves: a band that reaches zero has no end on a log scale."""
     lowest = min([1, *(value for curve in curves.values() for value in curve.values() if value > 0)])
     axes.set_ylim(bottom=max(axes.get_ylim()[0], lowest / 4))
     points = [(name, size, mean) for name, curve in curves.items() for size, mean in curve.items()]
-    mark_cuts(axes, [(x, y, margins.get(name, {}).get(x, math.nan), colours[name]) for name, x, y in points])
+    mark_clipped_intervals(
+        axes, [(x, y, margins.get(name, {}).get(x, math.nan), colours[name]) for name, x, y in points]
+    )
 
 
 def _draw_band(axes: Axes, curve: Mapping[int, float], margins: Mapping[int, float], colour: str) -> None:
@@ -185,7 +187,7 @@ def plot_metric(
 
 def _plot_metric(results: Mapping[str, StoredRun], metric: str, x: Quantity, ax: Axes | None, *, legend: bool) -> Axes:
     if x not in AXIS_LABELS:
-        raise PsgdsimError(f"x: got {x!r}; {nearest(x, AXIS_LABELS)}")
+        raise PsgdsimError(f"x: got {x!r}; {name_hint(x, AXIS_LABELS)}")
     if x == "epsilon":
         require_epsilon({name: [result] for name, result in results.items()})
     for line in provenance_warnings(results.values()):
@@ -200,15 +202,15 @@ def _plot_metric(results: Mapping[str, StoredRun], metric: str, x: Quantity, ax:
     axes.set_xlabel(AXIS_LABELS[x])
     label_metric(axes, metric, list(results.values()))
     if legend:
-        legend_below(axes, is_own=ax is None)
+        legend_below(axes, owns_figure=ax is None)
     else:
-        _name_ends(axes, ends, _colours(styles))
+        _label_curve_ends(axes, ends, _colours(styles))
     return axes
 
 
 def label_metric(axes: Axes, metric: str, runs: Sequence[StoredRun]) -> None:
     """Label the y axis of a metric's curves."""
-    axes.set_ylabel(as_typed(in_words(label_of(metric, runs))))
+    axes.set_ylabel(escape_label(in_words(metric_label(metric, runs))))
     if metric == "test_accuracy":
         axes.yaxis.set_major_formatter(lambda share, _: f"{100 * share:.4g}%")
 
@@ -248,7 +250,7 @@ def plot_timeline(
         raise PsgdsimError(f"{result.folder}: no trace.json; expected a run that has ended") from None
     events, is_cut = trace["traceEvents"], trace.get("otherData", {}).get("dropped_events", 0) > 0
     bars = [event for event in events if "cat" in event and event["dur"] > 0]  # the marks of `explain` have no kind
-    has_events = any(event["cat"] in _KINDS for event in bars)
+    has_events = any(event["cat"] in _EVENT_COLOURS for event in bars)
     if not has_events and result.summary.keys() & {"membership", "restarts"}:
         draw_presence(axes, result.summary, until)
     elif any("cat" in event for event in events):
@@ -266,14 +268,14 @@ def _draw_events(
 ) -> None:
     from matplotlib.patches import Patch
 
-    unit, scale = axis_time_unit(_end_of(bars) if until is None else until)
+    unit, scale = axis_time_unit(_last_bar_end(bars) if until is None else until)
     micros = 1e6 * scale
     num_workers, num_servers = summary["world_size"], summary.get("num_servers", 0)
     num_ranks = num_workers + num_servers
     rows = [f"rank {i}" for i in range(num_workers)] + [f"rank {num_workers + i} (server)" for i in range(num_servers)]
     if any(event["pid"] == num_ranks for event in bars):
         rows.append("network")
-    for kind, colour in _KINDS.items():
+    for kind, colour in _EVENT_COLOURS.items():
         top = {"send": 0.28, "receive": 0.56}.get(kind, 0.0)
         for rank in sorted({event["pid"] for event in bars}):
             spans = [
@@ -282,13 +284,13 @@ def _draw_events(
                 if event["pid"] == rank and event["cat"] == kind
             ]
             axes.broken_barh(spans, (rank - 0.42 + top, 0.26), facecolors=colour, linewidth=0)
-    present = [kind for kind in _KINDS if any(event["cat"] == kind for event in bars)]
-    handles = [Patch(color=_KINDS[kind]) for kind in present]
+    present = [kind for kind in _EVENT_COLOURS if any(event["cat"] == kind for event in bars)]
+    handles = [Patch(color=_EVENT_COLOURS[kind]) for kind in present]
     disturbances = [event for event in bars if event["cat"] in ("fault", "change")]
     if disturbances:
         _draw_disturbances(axes, disturbances, micros)
         present.append("fault or change")
-        handles.append(Patch(**_DISTURBANCE))
+        handles.append(Patch(**_DISTURBANCE_STYLE))
     axes.legend(handles, present, loc="lower right", bbox_to_anchor=(1, 1), ncols=len(present) or 1, frameon=False)
     named = _named_rows(len(rows))
     axes.set_yticks(named, [rows[i] for i in named])
@@ -297,10 +299,12 @@ def _draw_events(
     axes.set_xlabel(f"time [{unit}]")
     _name_disturbances(axes, disturbances, micros)
     if is_cut:
-        _mark_cut(axes, _end_of([event for event in bars if event["cat"] in _KINDS]), summary["time_s"], scale)
+        _shade_unrecorded(
+            axes, _last_bar_end([event for event in bars if event["cat"] in _EVENT_COLOURS]), summary["time_s"], scale
+        )
 
 
-def _end_of(bars: Sequence[Mapping[str, Any]]) -> float:
+def _last_bar_end(bars: Sequence[Mapping[str, Any]]) -> float:
     """Return the end of the last bar [s]."""
     return max((float(event["ts"] + event["dur"]) for event in bars), default=0.0) / 1e6
 
@@ -311,7 +315,7 @@ def _named_rows(num: int) -> list[int]:
     return [*range(0, num - stride, stride), num - 1]
 
 
-def _mark_cut(axes: Axes, cut: float, whole: float, scale: float) -> None:
+def _shade_unrecorded(axes: Axes, cut: float, whole: float, scale: float) -> None:
     """Shade the time after the last recorded activity, so that the ranks do not look idle in it."""
     right = axes.get_xlim()[1]
     if cut / scale >= right:
@@ -325,7 +329,7 @@ def _draw_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]], micros: 
     """Draw faults and changes in the background; `micros` is the unit of the time axis [us]."""
     for event in events:
         span = event["ts"] / micros, event["dur"] / micros
-        axes.broken_barh([span], (event["pid"] - 0.47, 0.94), zorder=0, **_DISTURBANCE)
+        axes.broken_barh([span], (event["pid"] - 0.47, 0.94), zorder=0, **_DISTURBANCE_STYLE)
 
 
 def _name_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]], micros: float) -> None:
@@ -345,7 +349,7 @@ def _name_disturbances(axes: Axes, events: Sequence[Mapping[str, Any]], micros: 
         if letter * len(text) > room:
             continue
         name = axes.annotate(
-            as_typed(text),
+            escape_label(text),
             (start, row - 0.45 if is_fault else row),
             xytext=(2, 0),
             textcoords="offset points",
@@ -369,12 +373,12 @@ def _colours(styles: Mapping[str, Style]) -> dict[str, str]:
     return {name: style["color"] for name, style in styles.items()}
 
 
-def _ratio(value: float) -> str:
+def _format_ratio(value: float) -> str:
     """Format a power of two as a fraction: 4, 1, 1/2."""
     return str(Fraction(value).limit_denominator(1024))
 
 
-def _name_ends(axes: Axes, ends: Mapping[str, tuple[float, float]], colours: Mapping[str, str]) -> None:
+def _label_curve_ends(axes: Axes, ends: Mapping[str, tuple[float, float]], colours: Mapping[str, str]) -> None:
     """Write each curve's name to the right of its end, moved up where it would stand on another name."""
     size, pixel = 9.0, 72 / axes.figure.dpi
     points = {name: pixel * axes.transData.transform(end) for name, end in ends.items()}

@@ -8,44 +8,52 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.diagnostics import Diagnostic, with_code
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.log import logger, printed_messages
 from psgdsim.base.units import TIME
-from psgdsim.base.wording import for_caller
-from psgdsim.report.compare.brief import brief_runs
+from psgdsim.base.wording import cli_or_python
+from psgdsim.report.compare.brief import shorten_run_labels
 from psgdsim.report.compare.groups import (
-    SIZE,
-    Group,
-    Reading,
-    Run,
+    WORLD_SIZE,
+    LabelledRun,
+    LoadedRuns,
+    SeedGroup,
     Source,
     folders_in,
-    groups,
-    read_named,
-    runs_of,
-    without,
+    group_runs,
+    read_named_runs,
+    ungroup_runs,
+    without_keys,
 )
-from psgdsim.report.compare.plans import plan_among
-from psgdsim.report.compare.ranking import Ranking, key_as_swept, split
+from psgdsim.report.compare.plans import single_plan_listing
+from psgdsim.report.compare.ranking import GroupRanking, key_as_swept, split_groups
 from psgdsim.report.compare.speedup import baseline_warnings, is_scaling
-from psgdsim.report.compare.table import options_for, tuned_and_split
-from psgdsim.report.metrics import LOSSES, Quantity, check_target, first_metric, label_of, own_target, require_metric
-from psgdsim.report.personal import judging
+from psgdsim.report.compare.table import parse_grouping_keys, resolve_options
+from psgdsim.report.metrics import (
+    LOSSES,
+    Quantity,
+    check_target,
+    first_metric,
+    metric_label,
+    require_metric,
+    scenario_target,
+)
+from psgdsim.report.personal import default_metric
 from psgdsim.report.plots import panels
 from psgdsim.report.plots.files import save_plot
-from psgdsim.report.plots.kinds import CURVES, KINDS, Request, write_numbers
-from psgdsim.report.plots.scaling import other_differences
+from psgdsim.report.plots.kinds import CURVE_KINDS, KINDS, PlotOptions, write_numbers
+from psgdsim.report.plots.scaling import real_run_differences
 from psgdsim.report.series import AXIS_LABELS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-_FITS: Final = {
+_KINDS_BY_OPTION: Final = {
     "target": (("target", "accuracy", "bytes"), "has none"),
     "over": (("target", "throughput"), "is not drawn over a setting"),
-    "y": (("target", "workers", *CURVES), "draws no metric; expected no kind, or bytes, target or workers"),
+    "y": (("target", "workers", *CURVE_KINDS), "draws no metric; expected no kind, or bytes, target or workers"),
     "x": (("accuracy", "loss"), "has its own x axis; expected no kind, or accuracy or loss"),
-    "log": (CURVES, "chooses its own scales"),
+    "log": (CURVE_KINDS, "chooses its own scales"),
     "until": (("timeline", "utilisation", "accuracy", "loss"), "has no time axis"),
     "all_models": (("speedup",), "is of one model; expected the kind speedup"),
     "csv": ([kind for kind in KINDS if KINDS[kind].numbers], "shows a table of the run folder; use that"),
@@ -108,44 +116,46 @@ def plot(
     Raises:
         PsgdsimError: there is no such kind, or the runs do not suit the kind.
     """
-    given = folders_in(folders)
-    if kind is None and len(given) > 1 and isinstance(given[-1], str) and _is_kind(given[-1]):
-        kind = str(given.pop())  # as in `runs.plot("speedup")`
+    sources = folders_in(folders)
+    if kind is None and len(sources) > 1 and isinstance(sources[-1], str) and _is_kind(sources[-1]):
+        kind = str(sources.pop())  # as in `runs.plot("speedup")`
     if kind is None and ax is None:
-        target, y, best_of, by = options_for(folders, (target, y, best_of, by))
-    if kind is None and not any((target, x, y, best_of, by, over)) and (plan := plan_among(given)):
-        target, y, over = plan.target, plan.metric, plan.varied
-    until = _seconds(until)
+        target, y, best_of, by = resolve_options(folders, (target, y, best_of, by))
+    if kind is None and not any((target, x, y, best_of, by, over)) and (plan := single_plan_listing(sources)):
+        target, y, over = plan.target, plan.metric, plan.varied_key
+    until = _parse_until(until)
     check_target(target, y)
     _check_layout(x, log, until, size, has_axes=ax is not None, has_panels=by is not None)
-    reading = read_named(given).announced()
+    reading = read_named_runs(sources).log_provenance()
     over = over and key_as_swept(over, reading.runs)
-    y, target = _with_own_target(reading.runs, kind, over, y, target)
+    y, target = _resolve_target(reading.runs, kind, over, y, target)
     is_default = kind is None
     kind = kind or default_kind(reading.runs, target=target, x=x, y=y, best_of=best_of, all_models=all_models)
     options = {"target": target, "over": over, "y": y, "x": x, "log": log, "until": until, "csv": csv}
-    _check(kind, options | {"all_models": all_models or None})
-    tuned, within = tuned_and_split(reading.runs, best_of, by)
+    _check_options(kind, options | {"all_models": all_models or None})
+    tuned, within = parse_grouping_keys(reading.runs, best_of, by)
     if csv is None:  # a CSV file needs all settings as columns
-        reading = brief_runs(reading, [*tuned, *within, *([over or SIZE] if kind in _FITS["over"][0] else [])])
+        reading = shorten_run_labels(
+            reading, [*tuned, *within, *([over or WORLD_SIZE] if kind in _KINDS_BY_OPTION["over"][0] else [])]
+        )
     if is_default and kind == "accuracy" and not any((y, x, best_of)) and _have_one_evaluation(reading.runs):
         y = first_metric([run.result for run in reading.runs], ["loss"])  # other metrics would be single dots
-    metric = y or _metric(reading.runs, kind, is_free=is_default and target is None)
+    metric = y or _metric_for_kind(reading.runs, kind, is_free=is_default and target is None)
     if metric is not None and kind != "workers":
         require_metric(
-            [run.result for run in reading.runs], metric, for_caller("--kind loss or loss-bytes", 'kind="loss"')
+            [run.result for run in reading.runs], metric, cli_or_python("--kind loss or loss-bytes", 'kind="loss"')
         )
     with printed_messages():
-        found = _tune(reading, tuned, metric, target) if tuned else groups(reading.runs)
-        parts = split(found, within)
+        seed_groups = _select_best_groups(reading, tuned, metric, target) if tuned else group_runs(reading.runs)
+        parts = split_groups(seed_groups, within)
         if kind == "speedup":
-            parts = _speedup_panels(parts, runs_of(found, *tuned, *within))
-    request = Request(
-        metric, _QUANTITIES[x or CURVES.get(kind, "time")], target, over, log or "", until,
-        has_bands=is_default or any(each is not None for each in (x, y, best_of, by)),
-        runs=runs_of(found, *tuned, *within), all_models=all_models,
+            parts = _speedup_panels(parts, ungroup_runs(seed_groups, *tuned, *within))
+    request = PlotOptions(
+        metric, _QUANTITIES[x or CURVE_KINDS.get(kind, "time")], target, over, log or "", until,
+        has_bands=is_default or any(option is not None for option in (x, y, best_of, by)),
+        runs=ungroup_runs(seed_groups, *tuned, *within), all_models=all_models,
     )  # fmt: skip
-    runs = {label: runs_of(part, *tuned, *within) for label, part in parts.items()}
+    runs = {label: ungroup_runs(part, *tuned, *within) for label, part in parts.items()}
     axes = panels.draw(KINDS[kind], runs, request, title, ax, size)
     if csv is not None:
         write_numbers(csv, KINDS[kind], parts, request, tuned, within)
@@ -154,24 +164,24 @@ def plot(
     return axes
 
 
-def _seconds(until: float | str | None) -> float | None:
+def _parse_until(until: float | str | None) -> float | None:
     try:
         return TIME.parse(until) if isinstance(until, str) else until
     except ValueError as error:
         raise PsgdsimError(f"until: {error}") from None
 
 
-def _with_own_target(
-    runs: Sequence[Run], kind: str | None, over: str | None, y: str | None, target: float | None
+def _resolve_target(
+    runs: Sequence[LabelledRun], kind: str | None, over: str | None, y: str | None, target: float | None
 ) -> tuple[str | None, float | None]:
     """Return the metric and the target; a plot over a setting defaults to the scenario's target."""
     if kind not in (None, "target") or over is None or target is not None:
         return y, target
-    own = own_target(run.result for run in runs)
-    return own if own is not None and y in (None, own[0]) else (y, None)
+    stop = scenario_target(run.result for run in runs)
+    return stop if stop is not None and y in (None, stop[0]) else (y, None)
 
 
-def _have_one_evaluation(runs: Sequence[Run]) -> bool:
+def _have_one_evaluation(runs: Sequence[LabelledRun]) -> bool:
     return all(len({*run.result.evals["step"].tolist()}) < 2 for run in runs)
 
 
@@ -180,7 +190,7 @@ def _is_kind(text: str) -> bool:
 
 
 def default_kind(
-    runs: Sequence[Run],
+    runs: Sequence[LabelledRun],
     *,
     target: float | None,
     x: str | None,
@@ -198,9 +208,9 @@ def default_kind(
     return "accuracy" if first_metric([run.result for run in runs]) else "breakdown"
 
 
-def _speedup_panels(parts: dict[str, list[Group]], runs: Sequence[Run]) -> dict[str, list[Group]]:
+def _speedup_panels(parts: dict[str, list[SeedGroup]], runs: Sequence[LabelledRun]) -> dict[str, list[SeedGroup]]:
     """Return the panels that have more than a baseline, and say how real runs differ from their curves."""
-    if keys := other_differences(runs):
+    if keys := real_run_differences(runs):
         logger.info(
             Diagnostic(
                 "unfair-comparison",
@@ -209,17 +219,19 @@ def _speedup_panels(parts: dict[str, list[Group]], runs: Sequence[Run]) -> dict[
         )
     for warning in with_code("no-baseline", baseline_warnings(runs)):
         logger.info(warning)
-    curves = {label: part for label, part in parts.items() if any(each.runs[0].summary[SIZE] > 1 for each in part)}
+    curves = {
+        label: part for label, part in parts.items() if any(group.runs[0].summary[WORLD_SIZE] > 1 for group in part)
+    }
     return curves or parts
 
 
-def _check(kind: str, options: Mapping[str, object]) -> None:
+def _check_options(kind: str, options: Mapping[str, object]) -> None:
     """Raise `PsgdsimError` if the options do not fit the kind of plot."""
     if kind not in KINDS:
-        raise PsgdsimError(f"kind: there is no plot {kind!r}; {nearest(kind, KINDS)}")
+        raise PsgdsimError(f"kind: there is no plot {kind!r}; {name_hint(kind, KINDS)}")
     if kind == "target" and options["target"] is None:
         raise PsgdsimError("target: expected a test accuracy such as 0.9 for this plot; got none")
-    for option, (kinds, why) in _FITS.items():
+    for option, (kinds, why) in _KINDS_BY_OPTION.items():
         if options[option] is not None and kind not in kinds:
             raise PsgdsimError(f"{option}: a plot of {kind!r} {why}")
 
@@ -229,31 +241,36 @@ def _check_layout(
 ) -> None:
     for option, value, valid in (("x", x, _QUANTITIES), ("log", log, ("x", "y", "xy")), ("size", size, panels.WIDTHS)):
         if value is not None and value not in valid:
-            raise PsgdsimError(f"{option}: got {value!r}; {nearest(value, valid)}")
+            raise PsgdsimError(f"{option}: got {value!r}; {name_hint(value, valid)}")
     if until is not None and (not until > 0 or x not in (None, "time")):
         raise PsgdsimError(f"until: expected a positive time on a time axis; got {until:g} s over {x or 'time'}")
     if has_axes and (has_panels or size is not None):
         raise PsgdsimError("ax: expected no axes with `by` or `size`, which make their own figure")
 
 
-def _metric(runs: Sequence[Run], kind: str, *, is_free: bool) -> str | None:
+def _metric_for_kind(runs: Sequence[LabelledRun], kind: str, *, is_free: bool) -> str | None:
     """Return the default metric of a kind of plot; with `is_free`, the first metric that the runs have."""
     results = [run.result for run in runs]
     if kind in ("loss", "loss-bytes"):
-        return judging(results, first_metric(results, LOSSES) or "test_loss")
-    if kind in ("target", *CURVES):
-        return judging(results, (is_free and first_metric(results)) or "test_accuracy")
+        return default_metric(results, first_metric(results, LOSSES) or "test_loss")
+    if kind in ("target", *CURVE_KINDS):
+        return default_metric(results, (is_free and first_metric(results)) or "test_accuracy")
     return None
 
 
-def _tune(reading: Reading, keys: Sequence[str], metric: str | None, target: float | None) -> list[Group]:
+def _select_best_groups(
+    reading: LoadedRuns, keys: Sequence[str], metric: str | None, target: float | None
+) -> list[SeedGroup]:
     """Return each setting at its best values of `keys`, in sweep order, and log the choice."""
     results = [run.result for run in reading.runs]
     if target is None:
-        metric, target = own_target(results) or (metric or first_metric(results), None)
-    ranking, order = Ranking(reading, metric, target), [group.settings for group in groups(reading.runs, *keys)]
-    chosen = sorted(ranking.best_of(keys), key=lambda group: order.index(without(group.settings, keys)))
-    label = "time" if metric is None else label_of(metric, results)
+        metric, target = scenario_target(results) or (metric or first_metric(results), None)
+    ranking, order = (
+        GroupRanking(reading, metric, target),
+        [group.settings for group in group_runs(reading.runs, *keys)],
+    )
+    chosen = sorted(ranking.best_of(keys), key=lambda group: order.index(without_keys(group.settings, keys)))
+    label = "time" if metric is None else metric_label(metric, results)
     criterion = f"final {label}" if target is None else f"time to a {label} of {target:g}"
     logger.info(f"the best by {criterion}: {'; '.join(group.name for group in chosen)}")
     for key in keys:

@@ -12,8 +12,13 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.legend import Legend
 
-_LOOK: Final = {"frameon": False, "columnspacing": 1.0, "handletextpad": 0.5, "handlelength": 2.8}
-_HEAD: Final[dict[str, Any]] = {"markersize": 12, "markerfacecolor": "none", "markeredgewidth": 1.2, "linestyle": ""}
+_LEGEND_STYLE: Final = {"frameon": False, "columnspacing": 1.0, "handletextpad": 0.5, "handlelength": 2.8}
+_ARROWHEAD_STYLE: Final[dict[str, Any]] = {
+    "markersize": 12,
+    "markerfacecolor": "none",
+    "markeredgewidth": 1.2,
+    "linestyle": "",
+}
 """An open arrowhead, unlike the triangles that mark methods."""
 
 
@@ -22,7 +27,7 @@ def is_unnamed(labels: Sequence[str]) -> bool:
     return list(labels) == ["all"]
 
 
-def legend_below(axes: Axes, *, is_own: bool) -> None:
+def legend_below(axes: Axes, *, owns_figure: bool) -> None:
     """Put the legend below the x label. With `owns_figure` the figure grows; else it keeps its size."""
     figure: Any = axes.figure
     handles, labels = axes.get_legend_handles_labels()
@@ -31,8 +36,8 @@ def legend_below(axes: Axes, *, is_own: bool) -> None:
         return
     gap = (14 + 2 * float(axes.xaxis.label.get_fontsize())) / axes.legend([], []).prop.get_size_in_points()
     place = partial(axes.legend, loc="upper center", bbox_to_anchor=(0.5, 0), borderaxespad=gap)
-    height = _fit(place, dict(zip(labels, handles, strict=True)), axes.bbox.width / figure.dpi)
-    if is_own:
+    height = _fit_legend(place, dict(zip(labels, handles, strict=True)), axes.bbox.width / figure.dpi)
+    if owns_figure:
         figure.set_figheight(figure.get_figheight() + height)
     elif figure.get_layout_engine() is None:  # nothing else would make room
         left, bottom, width, whole = axes.get_position().bounds
@@ -49,31 +54,33 @@ def merge_legends(figure: Any) -> None:
         entries |= zip(labels, legend.legend_handles, strict=True)
         legend.remove()
     if entries and not is_unnamed([*entries]):
-        height = _fit(partial(figure.legend, loc="outside lower center"), entries, figure.get_figwidth() - 0.1)
+        height = _fit_legend(partial(figure.legend, loc="outside lower center"), entries, figure.get_figwidth() - 0.1)
         figure.set_figheight(figure.get_figheight() + height)
 
 
-def _fit(place: Callable[..., Legend], entries: Mapping[str, Any], width: float) -> float:
+def _fit_legend(place: Callable[..., Legend], entries: Mapping[str, Any], width: float) -> float:
     """Place a legend with as many columns as fit into a width [inch], and return its height [inch]."""
 
-    def needed(labels: Sequence[str], columns: int) -> float:
-        legend = place(entries.values(), labels, ncols=columns, **_LOOK)
+    def legend_width(labels: Sequence[str], columns: int) -> float:
+        legend = place(entries.values(), labels, ncols=columns, **_LEGEND_STYLE)
         inches = float(legend.get_window_extent().width / legend.figure.dpi)
         legend.remove()
         return inches
 
     labels, columns = [*entries], 1
-    if (widest := needed(labels, 1)) > width:
+    if (widest := legend_width(labels, 1)) > width:
         letters = max(1, int(0.85 * max(map(len, labels)) * width / widest))
         labels = [textwrap.fill(label, letters, break_long_words=False, break_on_hyphens=False) for label in labels]
-    while columns < len(labels) and needed(labels, columns + 1) <= width:
+    while columns < len(labels) and legend_width(labels, columns + 1) <= width:
         columns += 1
     columns = math.ceil(len(labels) / math.ceil(len(labels) / columns)) if labels else 1  # rows of equal length
-    legend = place(entries.values(), labels, ncols=columns, **_LOOK)
+    legend = place(entries.values(), labels, ncols=columns, **_LEGEND_STYLE)
     return float(legend.get_window_extent().height / legend.figure.dpi)
 
 
-def mark_cuts(axes: Axes, intervals: Iterable[tuple[float, float, float, str]], *, is_vertical: bool = True) -> None:
+def mark_clipped_intervals(
+    axes: Axes, intervals: Iterable[tuple[float, float, float, str]], *, is_vertical: bool = True
+) -> None:
     """Draw an arrowhead where an interval (position, mean, margin, colour) leaves the axes, whose limits are final."""
     from matplotlib.path import Path
 
@@ -88,6 +95,6 @@ def mark_cuts(axes: Axes, intervals: Iterable[tuple[float, float, float, str]], 
         if is_cut
     ]
     for point, head, colour in cuts:
-        axes.plot(*point, marker=head, color=colour, clip_on=False, zorder=5, **_HEAD)
+        axes.plot(*point, marker=head, color=colour, clip_on=False, zorder=5, **_ARROWHEAD_STYLE)
     if cuts:
-        axes.plot([], [], marker=cuts[0][1], color="black", label="interval continues", **_HEAD)
+        axes.plot([], [], marker=cuts[0][1], color="black", label="interval continues", **_ARROWHEAD_STYLE)

@@ -12,12 +12,12 @@ from psgdsim.topologies.base import Topology
 
 Point = tuple[float, float]
 
-_DEPTH = (0.42, 0.3)
+_DEPTH_OFFSET = (0.42, 0.3)
 """How far, right and up, the next layer of a three-dimensional grid is drawn."""
 
 
 @dataclass(frozen=True)
-class Cable:
+class DrawnCable:
     """A connection between two nodes: both directions if they are equal, otherwise one direction.
 
     Args:
@@ -37,7 +37,7 @@ class Cable:
     lane: int = 0
 
 
-def cables(topology: Topology) -> list[Cable]:
+def cables(topology: Topology) -> list[DrawnCable]:
     """Return the cables between hosts and switches, omitting loopbacks and links without named ends.
 
     A link that both directions share comes back as one cable, too.
@@ -47,38 +47,42 @@ def cables(topology: Topology) -> list[Cable]:
     for link in topology.links:
         if link.src != link.dst and link.src and link.dst:
             kinds[link.src, link.dst].append((link.bandwidth, link.latency))
-    found = []
-    for (src, dst), there in kinds.items():
+    result = []
+    for (src, dst), forward in kinds.items():
         back = kinds.get((dst, src), [])
-        for lane, (kind, other) in enumerate(zip_longest(there, back[: len(there)])):
+        for lane, (kind, other) in enumerate(zip_longest(forward, back[: len(forward)])):
             is_one_way = other is not None and other != kind
             if other is None or is_one_way or order[src] < order[dst]:
                 bandwidth, latency = kind
-                found.append(Cable(src, dst, bandwidth, latency, is_one_way, lane))
-    return found
+                result.append(DrawnCable(src, dst, bandwidth, latency, is_one_way, lane))
+    return result
 
 
-def media(topology: Topology) -> list[str]:
+def shared_media(topology: Topology) -> list[str]:
     """Return the names of the shared media."""
     return [link.src for link in topology.links if link.src == link.dst and link.src in topology.switches]
 
 
-def place(topology: Topology) -> dict[str, Point]:
+def node_positions(topology: Topology) -> dict[str, Point]:
     """Return the position of each host and switch.
 
     Grids are drawn as grids, other networks without switches as a circle; hosts around switches that are all joined
     to each other as stars, other networks in levels with the hosts at the bottom.
     """
     near = _neighbours(topology)
-    if media(topology):
+    if shared_media(topology):
         row = {host: (float(i), 0.0) for i, host in enumerate(topology.hosts)}
         return {**row, **dict.fromkeys(topology.switches, ((len(row) - 1) / 2, 1.0))}
     if not topology.switches:
-        return _grid(topology) if len(topology.grid) in (2, 3) else _circle(topology.hosts, len(topology.hosts) / 6)
+        return (
+            _grid_layout(topology)
+            if len(topology.grid) in (2, 3)
+            else _circle_layout(topology.hosts, len(topology.hosts) / 6)
+        )
     levels = _levels(topology, near)
     if len(levels) == 2 and len(levels[1]) != 2:
-        return _stars(levels, near)
-    return _layers(levels, near)
+        return _star_layout(levels, near)
+    return _layered_layout(levels, near)
 
 
 def _neighbours(topology: Topology) -> Mapping[str, list[str]]:
@@ -89,18 +93,18 @@ def _neighbours(topology: Topology) -> Mapping[str, list[str]]:
     return near
 
 
-def _grid(topology: Topology) -> dict[str, Point]:
+def _grid_layout(topology: Topology) -> dict[str, Point]:
     """Lay out the hosts as a grid, rows from the top; the first of three dimensions is drawn as depth."""
     *outer, rows, columns = topology.grid
     points = {}
     for i, host in enumerate(topology.hosts):
         depth, row, column = i // (rows * columns), i // columns % rows, i % columns
-        shift = (_DEPTH[0] * depth, _DEPTH[1] * depth) if outer else (0.0, 0.0)
+        shift = (_DEPTH_OFFSET[0] * depth, _DEPTH_OFFSET[1] * depth) if outer else (0.0, 0.0)
         points[host] = (column * 1.4 + shift[0], -row * 1.2 + shift[1])
     return points
 
 
-def _circle(names: Sequence[str], radius: float, centre: Point = (0.0, 0.0)) -> dict[str, Point]:
+def _circle_layout(names: Sequence[str], radius: float, centre: Point = (0.0, 0.0)) -> dict[str, Point]:
     """Return places on a circle, clockwise from the top."""
     angles = [math.tau * (0.25 - i / len(names)) for i in range(len(names))]
     points = [(centre[0] + radius * math.cos(angle), centre[1] + radius * math.sin(angle)) for angle in angles]
@@ -125,15 +129,15 @@ def _levels(topology: Topology, near: Mapping[str, list[str]]) -> list[list[str]
     return levels
 
 
-def _stars(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[str, Point]:
+def _star_layout(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[str, Point]:
     """Place the switches on a circle, or a single switch in the middle, with their hosts around them."""
     hosts, switches = levels
-    own = {switch: [name for name in near[switch] if name in set(hosts)] for switch in switches}
-    radius = max(1.0, max(len(group) for group in own.values()) / 6)
+    hosts_by_switch = {switch: [name for name in near[switch] if name in set(hosts)] for switch in switches}
+    radius = max(1.0, max(len(group) for group in hosts_by_switch.values()) / 6)
     if len(switches) == 1:
-        return {**_circle(hosts, radius), switches[0]: (0.0, 0.0)}
-    points = _circle(switches, radius * len(switches))
-    for switch, group in own.items():
+        return {**_circle_layout(hosts, radius), switches[0]: (0.0, 0.0)}
+    points = _circle_layout(switches, radius * len(switches))
+    for switch, group in hosts_by_switch.items():
         x, y = points[switch]
         outwards = math.atan2(y, x)
         for i, host in enumerate(group):
@@ -142,7 +146,7 @@ def _stars(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[s
     return points
 
 
-def _layers(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[str, Point]:
+def _layered_layout(levels: Sequence[list[str]], near: Mapping[str, list[str]]) -> dict[str, Point]:
     """Stack the levels at equal width, ordering switches by the mean position of their lower neighbours."""
     width = float(max(len(names) for names in levels))
     height = max(1.0, width / 7)

@@ -6,31 +6,31 @@ import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.report.compare.differences import SEED
-from psgdsim.report.compare.groups import SIZE, Run, groups
-from psgdsim.report.compare.statistics import Interval, interval, rate
-from psgdsim.report.plots.colours import styles_of
+from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, group_runs
+from psgdsim.report.compare.statistics import Interval, mean_interval, model_throughput
+from psgdsim.report.plots.colours import group_styles
 from psgdsim.report.plots.curves import finish, label_logarithmic, new_axes
-from psgdsim.report.plots.legends import legend_below, mark_cuts
-from psgdsim.report.plots.text import as_label, as_typed, in_words
-from psgdsim.report.units import magnitude
+from psgdsim.report.plots.legends import legend_below, mark_clipped_intervals
+from psgdsim.report.plots.text import as_label, escape_label, in_words
+from psgdsim.report.units import parse_magnitude
 from psgdsim.runs.results import StoredRun
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-ENDED: Final[dict[str, Any]] = {"linestyle": "", "markerfacecolor": "white", "markersize": 7, "zorder": 4}
+MISSED_STYLE: Final[dict[str, Any]] = {"linestyle": "", "markerfacecolor": "white", "markersize": 7, "zorder": 4}
 """The marker style of runs that ended before reaching the target."""
 
-_MAX_ROOMY: Final = 4
+_MAX_LARGE_TICKS: Final = 4
 """More values on the x axis get a smaller font."""
 
-_WIDE: Final = 8
+_LOG_SCALE_RATIO: Final = 8
 """Numbers are drawn on a logarithmic scale if the largest is this many times the smallest."""
 
 
-class Reach(NamedTuple):
+class SettingResult(NamedTuple):
     """The measurements of the runs of one setting.
 
     Args:
@@ -47,28 +47,28 @@ class Reach(NamedTuple):
         return [number for number in (self.mean.mean, *self.ended) if number > 0]
 
 
-def throughput(runs: Sequence[StoredRun]) -> Reach:
+def throughput(runs: Sequence[StoredRun]) -> SettingResult:
     """Return the training samples per second of the runs of one setting."""
-    return Reach(interval(list(map(rate, runs))))
+    return SettingResult(mean_interval(list(map(model_throughput, runs))))
 
 
 def plot_throughput(
-    runs: Sequence[Run], key: str, title: str | None, ax: Axes | None, among: Sequence[Run] = ()
+    runs: Sequence[LabelledRun], key: str, title: str | None, ax: Axes | None, among: Sequence[LabelledRun] = ()
 ) -> Axes:
     """Draw the training samples per second over the values of a setting."""
     axes = new_axes(ax)
-    draw_over(runs, key, throughput, "training samples per second", axes, among)
-    legend_below(axes, is_own=ax is None)
+    draw_over_setting(runs, key, throughput, "training samples per second", axes, among)
+    legend_below(axes, owns_figure=ax is None)
     return finish(axes, title)
 
 
-def draw_over(
-    runs: Sequence[Run],
+def draw_over_setting(
+    runs: Sequence[LabelledRun],
     key: str,
-    measure: Callable[[Sequence[StoredRun]], Reach],
+    measure: Callable[[Sequence[StoredRun]], SettingResult],
     label: str,
     axes: Axes,
-    among: Sequence[Run] = (),
+    among: Sequence[LabelledRun] = (),
 ) -> None:
     """Draw a measure over the values of a setting, a curve for each combination of the others.
 
@@ -77,54 +77,60 @@ def draw_over(
     Raises:
         PsgdsimError: the runs do not differ in that setting.
     """
-    places, curves = curves_over(runs, key, measure)
-    styles = styles_of(groups(among or runs, key))
+    places, curves = curves_over_setting(runs, key, measure)
+    styles = group_styles(group_runs(among or runs, key))
     for name, curve in curves.items():
-        _draw(axes, {places[value]: reach for value, reach in curve.items()}, name, styles[name])
-    _scale(axes, places, [number for curve in curves.values() for reach in curve.values() for number in reach.numbers])
+        _draw_curve(axes, {places[value]: reach for value, reach in curve.items()}, name, styles[name])
+    _set_scales(
+        axes, places, [number for curve in curves.values() for reach in curve.values() for number in reach.numbers]
+    )
     points = [(name, places[value], reach.mean) for name, curve in curves.items() for value, reach in curve.items()]
-    mark_cuts(axes, [(place, each.mean, each.spread, styles[name]["color"]) for name, place, each in points])
-    axes.set(xlabel=as_typed(in_words(key)), ylabel=label)
+    mark_clipped_intervals(
+        axes, [(place, stats.mean, stats.spread, styles[name]["color"]) for name, place, stats in points]
+    )
+    axes.set(xlabel=escape_label(in_words(key)), ylabel=label)
 
 
-def curves_over(
-    runs: Sequence[Run], key: str, measure: Callable[[Sequence[StoredRun]], Reach]
-) -> tuple[dict[str, float], dict[str, dict[str, Reach]]]:
+def curves_over_setting(
+    runs: Sequence[LabelledRun], key: str, measure: Callable[[Sequence[StoredRun]], SettingResult]
+) -> tuple[dict[str, float], dict[str, dict[str, SettingResult]]]:
     """Return the axis position of each value of a setting, and for each curve the measure at those values."""
-    places = positions(_value(run, key) for run in runs)
+    places = axis_positions(_setting_value(run, key) for run in runs)
     if len(places) < 2:
         keys = dict.fromkeys(name for run in runs for name in run.settings if name != SEED)
-        raise PsgdsimError(f"over: the runs do not differ in {key!r}; {nearest(key, keys)}")
-    curves: dict[str, dict[str, Reach]] = {}
+        raise PsgdsimError(f"over: the runs do not differ in {key!r}; {name_hint(key, keys)}")
+    curves: dict[str, dict[str, SettingResult]] = {}
     for value in sorted(places, key=places.__getitem__):
-        for group in groups([run for run in runs if _value(run, key) == value], key):
+        for group in group_runs([run for run in runs if _setting_value(run, key) == value], key):
             curves.setdefault(group.name, {})[value] = measure(group.runs)
     return places, curves
 
 
-def is_wide(numbers: Collection[float]) -> bool:
+def needs_log_scale(numbers: Collection[float]) -> bool:
     """Whether numbers span so wide a range that they need a logarithmic axis."""
-    return 0 < _WIDE * min(numbers, default=0) <= max(numbers, default=0)
+    return 0 < _LOG_SCALE_RATIO * min(numbers, default=0) <= max(numbers, default=0)
 
 
-def _draw(axes: Axes, curve: Mapping[float, Reach], name: str, style: Mapping[str, Any]) -> None:
+def _draw_curve(axes: Axes, curve: Mapping[float, SettingResult], name: str, style: Mapping[str, Any]) -> None:
     means = [reach.mean.mean for reach in curve.values()]
     spreads = [reach.mean.spread for reach in curve.values()]
     axes.plot([*curve], means, label=as_label(name), **style)
     axes.errorbar([*curve], means, spreads, capsize=3, fmt="none", ecolor=style["color"], elinewidth=1, alpha=0.5)
     late = [(place, time) for place, reach in curve.items() for time in reach.ended]
-    axes.plot([place for place, _ in late], [time for _, time in late], marker="^", color=style["color"], **ENDED)
+    axes.plot(
+        [place for place, _ in late], [time for _, time in late], marker="^", color=style["color"], **MISSED_STYLE
+    )
 
 
-def _scale(axes: Axes, places: Mapping[str, float], numbers: Sequence[float]) -> None:
+def _set_scales(axes: Axes, places: Mapping[str, float], numbers: Sequence[float]) -> None:
     """Use log scales for wide ranges. The limits ignore error bars, which may be huge with few seeds."""
-    if is_wide(places.values()):
+    if needs_log_scale(places.values()):
         axes.set_xscale("log")
-    size = "small" if len(places) > _MAX_ROOMY else None
-    axes.set_xticks([*places.values()], [as_typed(value) for value in places], fontsize=size)
+    size = "small" if len(places) > _MAX_LARGE_TICKS else None
+    axes.set_xticks([*places.values()], [escape_label(value) for value in places], fontsize=size)
     axes.set_xticks([], minor=True)
     low, high = min(numbers, default=0), max(numbers, default=0)
-    if is_wide(numbers):
+    if needs_log_scale(numbers):
         axes.set_yscale("log")
         axes.set_ylim(low / 1.5, high * 1.5)
         label_logarithmic(axes.yaxis)
@@ -132,18 +138,18 @@ def _scale(axes: Axes, places: Mapping[str, float], numbers: Sequence[float]) ->
         axes.set_ylim(0, 1.2 * high or None)
 
 
-def _value(run: Run, key: str) -> str:
-    return str(run.result.summary[SIZE]) if key == SIZE else run.settings.get(key, "")
+def _setting_value(run: LabelledRun, key: str) -> str:
+    return str(run.result.summary[WORLD_SIZE]) if key == WORLD_SIZE else run.settings.get(key, "")
 
 
-def positions(values: Iterable[str]) -> dict[str, float]:
+def axis_positions(values: Iterable[str]) -> dict[str, float]:
     """Return the axis position of each value: its magnitude, or its index if the values are not quantities.
 
     Example:
-        >>> positions(["10 ms", "1 s"]), positions(["ring", "tree"])
+        >>> axis_positions(["10 ms", "1 s"]), axis_positions(["ring", "tree"])
         ({'10 ms': 0.01, '1 s': 1.0}, {'ring': 1.0, 'tree': 2.0})
     """
-    sizes = {value: magnitude(value) for value in values}
+    sizes = {value: parse_magnitude(value) for value in values}
     if all(map(math.isfinite, sizes.values())):
         return sizes
     return {value: float(i) for i, value in enumerate(sizes, 1)}

@@ -13,21 +13,21 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-    from psgdsim.report.compare.groups import Run
-    from psgdsim.report.plots.kinds import Kind, Request
+    from psgdsim.report.compare.groups import LabelledRun
+    from psgdsim.report.plots.kinds import PlotKind, PlotOptions
 
 WIDTHS: Final = {"column": 3.25, "page": 6.75}
 """The widths of one and of two columns in ICML's style [inch]."""
 
-_FONT: Final = 8
+_FONT_SIZE: Final = 8
 _MAX_COLUMNS: Final = 3
-_THINNER: Final = 0.65
+_LINE_SCALE: Final = 0.65
 
 
 def draw(
-    kind: Kind,
-    parts: Mapping[str, Sequence[Run]],
-    request: Request,
+    kind: PlotKind,
+    parts: Mapping[str, Sequence[LabelledRun]],
+    request: PlotOptions,
     title: str | None,
     ax: Axes | None,
     size: str | None,
@@ -40,21 +40,21 @@ def draw(
         return kind.draw(parts[""], request, title, ax)
     # Created outside `rc_context`, which would undo the display settings that a notebook's first figure makes.
     figure = plt.figure(layout="constrained")
-    with mpl.rc_context({"font.size": _FONT, "legend.fontsize": _FONT - 1} if size else {}):
+    with mpl.rc_context({"font.size": _FONT_SIZE, "legend.fontsize": _FONT_SIZE - 1} if size else {}):
         panels = _new_panels(figure, kind, len(parts), size)
         for axes, (label, runs) in zip(panels, parts.items(), strict=True):
             kind.draw(runs, request, as_label(label) or title, axes)
             if size:
-                _shrink(axes)
+                _shrink_for_paper(axes)
         if title and "" not in parts:
             figure.suptitle(title)
-        if kind.is_shared and len(panels) > 1:
-            _share(panels)
+        if kind.shares_y_axis and len(panels) > 1:
+            _share_y_range(panels)
         merge_legends(figure)
     return panels[0]
 
 
-def _new_panels(figure: Figure, kind: Kind, num: int, size: str | None) -> list[Axes]:
+def _new_panels(figure: Figure, kind: PlotKind, num: int, size: str | None) -> list[Axes]:
     rows = num if kind.is_stacked or size == "column" else math.ceil(num / _MAX_COLUMNS)
     columns = math.ceil(num / rows)
     width, height = (WIDTHS[size], 2.3) if size else (max(6.4, 4.2 * columns), 3.6)
@@ -62,17 +62,17 @@ def _new_panels(figure: Figure, kind: Kind, num: int, size: str | None) -> list[
     return [figure.add_subplot(rows, columns, i + 1) for i in range(num)]
 
 
-def _shrink(axes: Axes) -> None:
+def _shrink_for_paper(axes: Axes) -> None:
     """Make lines and labels fit a small figure. Ticks are created on saving, so they get a fixed size."""
-    axes.tick_params(labelsize=_FONT - 1)
+    axes.tick_params(labelsize=_FONT_SIZE - 1)
     legend = axes.get_legend()
     for line in (*axes.lines, *(legend.get_lines() if legend else ())):
-        line.set(linewidth=_THINNER * line.get_linewidth(), markersize=_THINNER * line.get_markersize())
+        line.set(linewidth=_LINE_SCALE * line.get_linewidth(), markersize=_LINE_SCALE * line.get_markersize())
     for text in axes.texts:
-        text.set_fontsize(_FONT - 1)
+        text.set_fontsize(_FONT_SIZE - 1)
 
 
-def _share(panels: Sequence[Axes]) -> None:
+def _share_y_range(panels: Sequence[Axes]) -> None:
     """Give the panels one y range."""
     limits = [limit for axes in panels for limit in axes.get_ylim()]
     for axes in panels:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _Curves = Mapping[str, Mapping[int, float]]
 
-_LEAST_RANGE: Final = 10.0
+_MIN_ERROR_RANGE: Final = 10.0
 """The axis of the errors reaches at least this far, so that small ones look small [%]."""
 
 
@@ -25,12 +25,14 @@ def plot_prediction(figure: Figure, simulated: _Curves, measured: _Curves, error
     upper, lower = figure.subplots(2, sharex=True, height_ratios=(3, 1))
     styles = method_styles(simulated)
     plot_speedup(simulated, measured=measured, styles=styles, ax=upper, title=title, has_legend=True)
-    _zoom(upper, [value for curves in (simulated, measured) for curve in curves.values() for value in curve.values()])
+    _zoom_to_curves(
+        upper, [value for curves in (simulated, measured) for curve in curves.values() for value in curve.values()]
+    )
 
     lower.axhline(0, color="0.6", linewidth=1)
     for name, points in errors.items():
-        lower.plot(list(points), [100 * each for each in points.values()], **{**styles[name], "linestyle": "none"})
-    reach = max(_LEAST_RANGE, *map(abs, lower.get_ylim()))
+        lower.plot(list(points), [100 * error for error in points.values()], **{**styles[name], "linestyle": "none"})
+    reach = max(_MIN_ERROR_RANGE, *map(abs, lower.get_ylim()))
     lower.set(xlabel=upper.get_xlabel(), ylabel="error of the\nsimulated step (%)", ylim=(-reach, reach))
     upper.set_xlabel("")
     finish(lower, None)
@@ -38,7 +40,7 @@ def plot_prediction(figure: Figure, simulated: _Curves, measured: _Curves, error
     return figure.axes[0]
 
 
-def _zoom(axes: Axes, speedups: Sequence[float]) -> None:
+def _zoom_to_curves(axes: Axes, speedups: Sequence[float]) -> None:
     """Leave out the ideal line if it is far above all curves, whose differences it would hide."""
     ideal = axes.lines[0]
     low, high = min(1, *speedups) / 1.1, max(1, *speedups) * 1.1

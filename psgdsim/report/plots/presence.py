@@ -26,15 +26,15 @@ def draw_presence(axes: Axes, summary: Mapping[str, Any], until: float | None) -
 
     end, size = until or summary["time_s"], summary["world_size"]
     unit, scale = time_unit(max(end, 1.0))
-    training = list(_training(summary))
+    training = list(_training_spans(summary))
     lost = [
-        (max(start, each["time"] - each["lost_s"]), min(stop, each["time"]), ranks)
-        for each in summary.get("restarts", ())
+        (max(start, restart["time"] - restart["lost_s"]), min(stop, restart["time"]), ranks)
+        for restart in summary.get("restarts", ())
         for start, stop, ranks in training
-        if start < each["time"] and each["time"] - each["lost_s"] < stop
+        if start < restart["time"] and restart["time"] - restart["lost_s"] < stop
     ]
     for colour, spans in zip(_STYLES.values(), (training, lost), strict=True):
-        for (first, num), times in _by_block(spans, size).items():
+        for (first, num), times in _spans_by_rank_block(spans, size).items():
             bars = [(start / scale, (stop - start) / scale) for start, stop in times]
             axes.broken_barh(bars, (first - 0.42, num - 0.16), facecolors=colour, linewidth=0)
     handles = [Patch(color=colour, label=name) for name, colour in _STYLES.items()][: 1 + bool(lost)]
@@ -43,7 +43,7 @@ def draw_presence(axes: Axes, summary: Mapping[str, Any], until: float | None) -
     axes.set_yticks(range(0, size, 1 + (size - 1) // 8))
 
 
-def _by_block(spans: Sequence[_Span], size: int) -> dict[tuple[int, int], list[tuple[float, float]]]:
+def _spans_by_rank_block(spans: Sequence[_Span], size: int) -> dict[tuple[int, int], list[tuple[float, float]]]:
     """Return the times of each block of consecutive ranks [s], by its first rank and its number of ranks."""
     if size <= MAX_ROWS:
         return {(rank, 1): [(start, stop) for start, stop, ranks in spans if rank in ranks] for rank in range(size)}
@@ -57,7 +57,7 @@ def _by_block(spans: Sequence[_Span], size: int) -> dict[tuple[int, int], list[t
     return blocks
 
 
-def _training(summary: Mapping[str, Any]) -> Iterator[_Span]:
+def _training_spans(summary: Mapping[str, Any]) -> Iterator[_Span]:
     """Yield the start [s], end [s] and workers of each stretch of training."""
     if "membership" in summary:
         views = summary["membership"]["views"]
@@ -65,7 +65,7 @@ def _training(summary: Mapping[str, Any]) -> Iterator[_Span]:
         for view, stop in zip(views, [*stops, summary["time_s"]], strict=False):
             yield view["time"], max(stop, view["time"]), view["members"]
         return
-    starts = [0.0, *(each["time"] + each["wait_s"] for each in summary["restarts"])]
-    stops = [*(each["time"] for each in summary["restarts"]), summary["time_s"]]
+    starts = [0.0, *(restart["time"] + restart["wait_s"] for restart in summary["restarts"])]
+    stops = [*(restart["time"] for restart in summary["restarts"]), summary["time_s"]]
     for start, stop in zip(starts, stops, strict=True):
         yield start, max(start, stop), range(summary["world_size"])

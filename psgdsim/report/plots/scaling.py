@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.compare.differences import MODE, SEED
-from psgdsim.report.compare.groups import SIZE, Group, Run, groups, without
+from psgdsim.report.compare.groups import WORLD_SIZE, LabelledRun, SeedGroup, group_runs, without_keys
 from psgdsim.report.compare.speedup import (
-    ADDED,
-    Curve,
+    ADDED_BASELINE_NAME,
+    ScalingCurve,
     baseline_warnings,
-    baselines,
-    curves_of,
+    baselines_by_mode,
+    label_with_models,
     models_text,
-    of_mode,
-    speedup,
-    with_models,
+    runs_in_mode,
+    scaling_curves,
+    speedup_measure,
 )
-from psgdsim.report.plots.colours import styles_of
+from psgdsim.report.plots.colours import group_styles
 from psgdsim.report.plots.curves import plot_speedup
 from psgdsim.report.plots.text import as_label
 from psgdsim.runs.results.progress import num_models
@@ -27,68 +27,70 @@ from psgdsim.runs.results.progress import num_models
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-_OF_REAL_MODE: Final = (MODE, "device", "real")
+_REAL_MODE_KEYS: Final = (MODE, "device", "real")
 
 
-def keys_of_mode(runs: Sequence[Run]) -> list[str]:
+def mode_specific_keys(runs: Sequence[LabelledRun]) -> list[str]:
     """Return the settings that only tell the real runs from the simulated ones; none unless there are both."""
-    modes = [of_mode(runs, mode) for mode in ("sim", "real")]
+    modes = [runs_in_mode(runs, mode) for mode in ("sim", "real")]
     if not all(modes):
         return []
-    keys = dict.fromkeys(key for run in runs for key in run.settings if key not in (SIZE, SEED))
+    keys = dict.fromkeys(key for run in runs for key in run.settings if key not in (WORLD_SIZE, SEED))
     return [key for key in keys if _follows_mode(key, modes)]
 
 
-def _follows_mode(key: str, modes: Sequence[Sequence[Run]]) -> bool:
+def _follows_mode(key: str, modes: Sequence[Sequence[LabelledRun]]) -> bool:
     simulated, real = ({run.settings.get(key) for run in runs} for runs in modes)
-    return key.partition(".")[0] in _OF_REAL_MODE or (len(simulated) == len(real) == 1 and simulated != real)
+    return key.partition(".")[0] in _REAL_MODE_KEYS or (len(simulated) == len(real) == 1 and simulated != real)
 
 
-def other_differences(runs: Sequence[Run]) -> list[str]:
+def real_run_differences(runs: Sequence[LabelledRun]) -> list[str]:
     """Return the settings in which the real runs differ from the curves that they are drawn on."""
-    return [key for key in keys_of_mode(runs) if key.partition(".")[0] not in _OF_REAL_MODE]
+    return [key for key in mode_specific_keys(runs) if key.partition(".")[0] not in _REAL_MODE_KEYS]
 
 
 def plot_scaling(
-    runs: Sequence[Run], among: Sequence[Run], title: str | None, ax: Axes | None, *, all_models: bool
+    runs: Sequence[LabelledRun], among: Sequence[LabelledRun], title: str | None, ax: Axes | None, *, all_models: bool
 ) -> Axes:
     """Draw the speed-up of one panel's runs; `among` has the runs of all panels, for styles and labels."""
-    omitted = keys_of_mode(among)
-    runs, among = _without(runs, omitted), _without(among, omitted)
-    units = baselines(runs, among)
-    measure = speedup(units, all_models=all_models)
-    real = of_mode(runs, "real") if omitted else []
-    curves = curves_of(of_mode(runs, "sim") if omitted else runs, measure)
-    every = groups(among, SIZE)
-    labels = {group.name: with_models(group) for group in every}
-    measured = curves_of(real, measure)
+    omitted = mode_specific_keys(among)
+    runs, among = _drop_setting_keys(runs, omitted), _drop_setting_keys(among, omitted)
+    units = baselines_by_mode(runs, among)
+    measure = speedup_measure(units, all_models=all_models)
+    real = runs_in_mode(runs, "real") if omitted else []
+    curves = scaling_curves(runs_in_mode(runs, "sim") if omitted else runs, measure)
+    all_groups = group_runs(among, WORLD_SIZE)
+    labels = {group.name: label_with_models(group) for group in all_groups}
+    measured = scaling_curves(real, measure)
     if not (curves or measured):
         raise PsgdsimError(next(baseline_warnings(among), "speed-up: expected runs that took time; got none"))
     axes = plot_speedup(
-        _named(curves, labels, "mean"),
-        margins=_named(curves, labels, "spread"),
-        measured=_named(measured, labels, "mean"),
+        _curves_by_label(curves, labels, "mean"),
+        margins=_curves_by_label(curves, labels, "spread"),
+        measured=_curves_by_label(measured, labels, "mean"),
         title=title,
         ax=ax,
         has_legend=len(runs) < len(among),
-        styles={labels[name]: style for name, style in styles_of(every).items()},
+        styles={labels[name]: style for name, style in group_styles(all_groups).items()},
     )
     axes.set_ylabel("\n".join(_label_lines(among, units, has_curves=len(curves) > 1, all_models=all_models)))
     return axes
 
 
-def _without(runs: Sequence[Run], keys: Sequence[str]) -> list[Run]:
-    return [Run(run.result, without(run.settings, keys)) for run in runs]
+def _drop_setting_keys(runs: Sequence[LabelledRun], keys: Sequence[str]) -> list[LabelledRun]:
+    return [LabelledRun(run.result, without_keys(run.settings, keys)) for run in runs]
 
 
-def _named(curves: Mapping[str, Curve], labels: Mapping[str, str], field: str) -> dict[str, dict[int, float]]:
+def _curves_by_label(
+    curves: Mapping[str, ScalingCurve], labels: Mapping[str, str], field: str
+) -> dict[str, dict[int, float]]:
     return {
-        labels[name]: {size: getattr(each, field) for size, each in curve.items()} for name, curve in curves.items()
+        labels[name]: {size: getattr(stats, field) for size, stats in curve.items()} for name, curve in curves.items()
     }
 
 
 def _label_lines(
-    runs: Sequence[Run], units: Mapping[str, Group], *, has_curves: bool, all_models: bool
+    runs: Sequence[LabelledRun], units: Mapping[str, SeedGroup], *, has_curves: bool, all_models: bool
 ) -> Iterator[str]:
     """Yield the lines of the y label, which name the measured models and the baseline."""
     if not models_text([run.result for run in runs]):
@@ -96,24 +98,24 @@ def _label_lines(
     else:
         yield f"speed-up of {'all models together' if all_models else 'one model'} over one worker"
     names = dict.fromkeys(group.name for group in units.values())
-    if has_curves or ADDED in names:
+    if has_curves or ADDED_BASELINE_NAME in names:
         yield f"baseline: {as_label('; '.join(names))}"
 
 
 def scaling_numbers(
-    runs: Sequence[Run], among: Sequence[Run], *, all_models: bool
+    runs: Sequence[LabelledRun], among: Sequence[LabelledRun], *, all_models: bool
 ) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the points of `plot_scaling`, each with the name of its curve."""
-    omitted = keys_of_mode(among)
-    runs, among = _without(runs, omitted), _without(among, omitted)
-    measure = speedup(baselines(runs, among), all_models=all_models)
+    omitted = mode_specific_keys(among)
+    runs, among = _drop_setting_keys(runs, omitted), _drop_setting_keys(among, omitted)
+    measure = speedup_measure(baselines_by_mode(runs, among), all_models=all_models)
     has_models = bool(models_text([run.result for run in among]))
-    parts = {mode: of_mode(runs, mode) for mode in ("sim", "real")} if omitted else {"": runs}
+    parts = {mode: runs_in_mode(runs, mode) for mode in ("sim", "real")} if omitted else {"": runs}
     for mode, part in parts.items():
-        models = curves_of(part, num_models)
-        for name, curve in curves_of(part, measure).items():
-            for size, each in curve.items():
-                point = {SIZE: str(size), "speedup": each.mean, "margin": each.margin, "runs": each.num}
+        models = scaling_curves(part, num_models)
+        for name, curve in scaling_curves(part, measure).items():
+            for size, stats in curve.items():
+                point = {WORLD_SIZE: str(size), "speedup": stats.mean, "margin": stats.margin, "runs": stats.num}
                 if has_models:
                     point["models"] = round(models[name][size].mean)
                 if mode:

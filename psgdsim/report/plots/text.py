@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import Final
 
 from psgdsim.report.metrics import METRICS
-from psgdsim.report.units import rounded
+from psgdsim.report.units import round_long_decimals
 from psgdsim.strategies.catalogue.methods import METHODS
 
 _WORDS: Final = {
@@ -16,7 +16,7 @@ _WORDS: Final = {
     "topology.bottleneck_bandwidth": "bottleneck bandwidth", "f1": "F1", "auc": "AUC",
 }  # fmt: skip
 
-_KINDS: Final = {method.kind: method.title for method in METHODS if method.kind}
+_METHOD_TITLES: Final = {method.kind: method.title for method in METHODS if method.kind}
 """The names of common strategies and codecs in their papers."""
 
 _PART: Final = re.compile(r"\{kind: (\w+)(?:, ([^{}]*))?\}")
@@ -51,7 +51,7 @@ def setting_in_words(name: str) -> str:
         >>> setting_in_words("{kind: cast, dtype: bfloat16}")
         'bfloat16'
     """
-    text = rounded(name)
+    text = round_long_decimals(name)
     while _PART.search(text):  # the innermost parts first
         text = _PART.sub(_part_in_words, text)
     return _pairs_in_words(_without_wrapper(text))
@@ -63,7 +63,7 @@ def _part_in_words(part: re.Match[str]) -> str:
     if (short := _without_wrapper(whole)) != whole:
         return short
     if not parameters:
-        return _KINDS.get(kind, kind)
+        return _METHOD_TITLES.get(kind, kind)
     return _pairs_in_words(whole).replace(", ", " (", 1) + ")"
 
 
@@ -77,7 +77,7 @@ def _pairs_in_words(text: str) -> str:
     """Put the keys and the kinds of a list into words."""
     text = re.sub(r"(^|, )(\w+)=", lambda match: f"{match[1]}{in_words(match[2])} = ", text)
     text = re.sub(r", ([a-z_\d]+): ", lambda match: f", {in_words(match[1])} = ", text)
-    return ", ".join(_KINDS.get(item, item) for item in text.split(", "))
+    return ", ".join(_METHOD_TITLES.get(item, item) for item in text.split(", "))
 
 
 def link_in_words(name: str) -> str:
@@ -108,14 +108,14 @@ def with_ranges(name: str) -> str:
 
 def as_label(name: str) -> str:
     """Return the name of a setting in words, escaped for matplotlib."""
-    return as_typed(setting_in_words(name))
+    return escape_label(setting_in_words(name))
 
 
-def as_typed(name: str) -> str:
+def escape_label(name: str) -> str:
     r"""Escape a name for matplotlib, so that `$` starts no formula and a leading `_` hides no legend entry.
 
     Example:
-        >>> print(as_typed("$x$"))
+        >>> print(escape_label("$x$"))
         \$x\$
     """
     text = name.replace("$", r"\$")

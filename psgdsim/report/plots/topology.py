@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.report.plots.colours import COLOURS, STYLES
-from psgdsim.report.plots.network_layout import Cable, Point, cables, media, place
-from psgdsim.report.plots.text import as_typed
+from psgdsim.report.plots.network_layout import DrawnCable, Point, cables, node_positions, shared_media
+from psgdsim.report.plots.text import escape_label
 from psgdsim.topologies.base import Topology
 
 if TYPE_CHECKING:
@@ -23,8 +23,8 @@ MAX_LABELLED = 80
 _MAX_KINDS = 12
 _MAX_SPACIOUS = 12
 _GREY = "0.45"
-_HOST = "#F0E442"
-_PAPER = {"boxstyle": "square,pad=0.1", "facecolor": "white", "edgecolor": "none"}
+_HOST_COLOUR = "#F0E442"
+_LABEL_BOX = {"boxstyle": "square,pad=0.1", "facecolor": "white", "edgecolor": "none"}
 
 
 @dataclass(frozen=True)
@@ -48,7 +48,7 @@ class RouteRow:
     bandwidth: float
 
     def __str__(self) -> str:
-        return f"{self.src} -> {self.dst}: {' > '.join(self.path)}  ({properties(self.bandwidth, self.latency)})"
+        return f"{self.src} -> {self.dst}: {' > '.join(self.path)}  ({format_link(self.bandwidth, self.latency)})"
 
 
 def routes(topology: Topology, pairs: Iterable[tuple[int, int]]) -> list[RouteRow]:
@@ -66,11 +66,11 @@ def routes(topology: Topology, pairs: Iterable[tuple[int, int]]) -> list[RouteRo
     return rows
 
 
-def properties(bandwidth: float, latency: float) -> str:
+def format_link(bandwidth: float, latency: float) -> str:
     """Return a bandwidth [bit/s] and a latency [s] in words, to four digits.
 
     Example:
-        >>> properties(1e9, 5e-5), properties(float("inf"), 0.0)
+        >>> format_link(1e9, 5e-5), format_link(float("inf"), 0.0)
         ('1 Gbit/s, 50 us', 'no limit, 0 s')
     """
     rate = "no limit" if math.isinf(bandwidth) else BANDWIDTH.format(float(f"{bandwidth:.4g}"))
@@ -95,9 +95,9 @@ def plot_topology(
     """
     axes = _axes(ax)
     topology = topology.by_host
-    points = place(topology)
+    points = node_positions(topology)
     _draw_cables(axes, topology, points)
-    for name in media(topology):
+    for name in shared_media(topology):
         _draw_medium(axes, topology, name, points)
     _draw_switches(axes, topology, points)
     _draw_hosts(axes, topology, points, len(topology.hosts) if num_ranks is None else num_ranks)
@@ -105,7 +105,9 @@ def plot_topology(
     axes.set_axis_off()
     axes.margins(0.12)
     axes.set_title(title or "", loc="left", fontsize="medium")
-    axes.legend(loc="upper center", bbox_to_anchor=(0.5, 0.0), fontsize=max(9, _font(points)), frameon=False, ncols=3)
+    axes.legend(
+        loc="upper center", bbox_to_anchor=(0.5, 0.0), fontsize=max(9, _font_size(points)), frameon=False, ncols=3
+    )
     return axes
 
 
@@ -121,7 +123,7 @@ def _draw_cables(axes: Axes, topology: Topology, points: Mapping[str, Point]) ->
     """Draw all cables, a colour and line style for each kind, the most frequent first."""
     from matplotlib.collections import LineCollection
 
-    kinds: dict[tuple[float, float], list[Cable]] = defaultdict(list)
+    kinds: dict[tuple[float, float], list[DrawnCable]] = defaultdict(list)
     for cable in cables(topology):
         kinds[cable.bandwidth, cable.latency].append(cable)
     for i, (kind, group) in enumerate(sorted(kinds.items(), key=lambda item: -len(item[1]))):
@@ -134,44 +136,48 @@ def _draw_cables(axes: Axes, topology: Topology, points: Mapping[str, Point]) ->
         elif i < _MAX_KINDS:
             links = f"{len(group)} link{'s' if len(group) > 1 else ''}"
             axes.plot([], [], linewidth=1.8, label=f"{links}: {_link_text(*kind)}", **style)
-        bent = [cable for cable in group if cable.is_one_way or cable.lane or _hides(points, cable)]
+        bent = [cable for cable in group if cable.is_one_way or cable.lane or _crosses_node(points, cable)]
         straight = [(points[cable.src], points[cable.dst]) for cable in group if cable not in bent]
-        axes.add_collection(LineCollection(straight, linewidths=_pen(points), zorder=1, **style))
+        axes.add_collection(LineCollection(straight, linewidths=_line_width(points), zorder=1, **style))
         for cable in bent:
-            _draw_arc(axes, points[cable.src], points[cable.dst], style, _bend(cable), has_head=cable.is_one_way)
+            _draw_arc(
+                axes, points[cable.src], points[cable.dst], style, _arc_curvature(cable), has_head=cable.is_one_way
+            )
 
 
-def _bend(cable: Cable) -> float:
+def _arc_curvature(cable: DrawnCable) -> float:
     """Return how far the arc of a cable that is not drawn straight swings out, as a part of its length."""
     return (0.12 if cable.is_one_way else 0.25) + 0.15 * cable.lane
 
 
-def _label_cable(axes: Axes, cable: Cable, points: Mapping[str, Point], colour: str) -> None:
+def _label_cable(axes: Axes, cable: DrawnCable, points: Mapping[str, Point], colour: str) -> None:
     """Label a cable near its start, so that the labels of crossing cables stay apart."""
     (x0, y0), (x1, y1) = points[cable.src], points[cable.dst]
-    aside = 0.47 * _bend(cable) if cable.is_one_way or cable.lane else 0.0  # where the arc is by then
+    aside = 0.47 * _arc_curvature(cable) if cable.is_one_way or cable.lane else 0.0  # where the arc is by then
     middle = (0.62 * x0 + 0.38 * x1 + aside * (y1 - y0), 0.62 * y0 + 0.38 * y1 - aside * (x1 - x0))
     text = _link_text(cable.bandwidth, cable.latency)
-    axes.annotate(text, middle, ha="center", va="center", fontsize=_font(points), color=colour, zorder=3, bbox=_PAPER)
+    axes.annotate(
+        text, middle, ha="center", va="center", fontsize=_font_size(points), color=colour, zorder=3, bbox=_LABEL_BOX
+    )
 
 
 def _link_text(bandwidth: float, latency: float) -> str:
     """Return a link's bandwidth, and its latency if it has any."""
-    rate, _, delay = properties(bandwidth, latency).partition(", ")
+    rate, _, delay = format_link(bandwidth, latency).partition(", ")
     return f"{rate}, latency {delay}" if latency else rate
 
 
-def _font(points: Mapping[str, Point]) -> int:
+def _font_size(points: Mapping[str, Point]) -> int:
     """Return the size of names, large where there is room [pt]."""
     return 11 if len(points) <= _MAX_SPACIOUS else 7
 
 
-def _pen(points: Mapping[str, Point]) -> float:
+def _line_width(points: Mapping[str, Point]) -> float:
     """Return the width of a line, thin where there are many [pt]."""
     return 1.4 if len(points) <= MAX_LABELLED else 0.25
 
 
-def _hides(points: Mapping[str, Point], cable: Cable) -> bool:
+def _crosses_node(points: Mapping[str, Point], cable: DrawnCable) -> bool:
     """Whether a straight cable would pass behind another host or switch; False in large networks."""
     if len(points) > MAX_LABELLED:
         return False
@@ -216,13 +222,21 @@ def _draw_medium(axes: Axes, topology: Topology, name: str, points: Mapping[str,
 
 
 def _draw_switches(axes: Axes, topology: Topology, points: Mapping[str, Point]) -> None:
-    switches = [name for name in topology.switches if name not in media(topology)]
+    switches = [name for name in topology.switches if name not in shared_media(topology)]
     is_labelled = len(points) <= MAX_LABELLED
     if switches:
         across, up = zip(*(points[name] for name in switches), strict=True)
         size = 150 if is_labelled else 20
         axes.scatter(
-            across, up, size, "white", marker="o", edgecolors="black", linewidths=_pen(points), zorder=2, label="switch"
+            across,
+            up,
+            size,
+            "white",
+            marker="o",
+            edgecolors="black",
+            linewidths=_line_width(points),
+            zorder=2,
+            label="switch",
         )
     for name in switches if is_labelled else ():
         _label_switch(axes, topology, name, points)
@@ -235,16 +249,16 @@ def _label_switch(axes: Axes, topology: Topology, name: str, points: Mapping[str
     right, up = (sum(end[axis] - here for end in ends) / max(1, len(ends)) for axis, here in ((0, x), (1, y)))
     side = "left" if right < 0 else "right"
     axes.annotate(
-        as_typed(name),
+        escape_label(name),
         (x, y),
         (0, 11 if up < 0.2 else -11),
         textcoords="offset points",
         ha="center" if abs(right) < 0.3 else side,
         va="bottom" if up < 0.2 else "top",
-        fontsize=_font(points),
+        fontsize=_font_size(points),
         color=_GREY,
         zorder=4,
-        bbox=_PAPER,
+        bbox=_LABEL_BOX,
     )
 
 
@@ -262,18 +276,26 @@ def _draw_hosts(axes: Axes, topology: Topology, points: Mapping[str, Point], num
         label = "host (the number is its rank)" if is_labelled and i == 0 else "host"
         if len(by_speed) > 1:
             label += f", speed {speed:g}"
-        colour = _HOST if i == 0 else str(max(0.45, 0.95 - 0.15 * i))
-        size = 33 * _font(points) if is_labelled else 12
+        colour = _HOST_COLOUR if i == 0 else str(max(0.45, 0.95 - 0.15 * i))
+        size = 33 * _font_size(points) if is_labelled else 12
         axes.scatter(
-            across, up, size, colour, marker="s", edgecolors="black", linewidths=_pen(points), zorder=2, label=label
+            across,
+            up,
+            size,
+            colour,
+            marker="s",
+            edgecolors="black",
+            linewidths=_line_width(points),
+            zorder=2,
+            label=label,
         )
     for i, host in enumerate(topology.hosts if is_labelled else ()):
-        text = _span(ranks[i])
-        fontsize = _font(points) - 2 if len(text) > 3 else _font(points)
+        text = _format_rank_range(ranks[i])
+        fontsize = _font_size(points) - 2 if len(text) > 3 else _font_size(points)
         axes.annotate(text, points[host], ha="center", va="center", fontsize=fontsize, zorder=3)
 
 
-def _span(ranks: Sequence[int]) -> str:
+def _format_rank_range(ranks: Sequence[int]) -> str:
     if not ranks:
         return ""
     return str(ranks[0]) if len(ranks) == 1 else f"{ranks[0]}-{ranks[-1]}"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.report.plots.colours import COLOURS
 from psgdsim.report.plots.curves import new_axes
-from psgdsim.report.plots.text import as_typed, link_in_words
+from psgdsim.report.plots.text import escape_label, link_in_words
 from psgdsim.report.series import link_utilisation
 from psgdsim.report.units import axis_time_unit
 
@@ -62,7 +62,7 @@ def plot_utilisation(
         axes.stairs(bottom - _HEIGHT * values / full, edges / scale, baseline=bottom, fill=True, color=colour)
         axes.text(1.01, i, f"{average:.1%}", transform=axes.get_yaxis_transform(), va="center", fontsize=9)
     axes.text(1.01, 1.0, "mean", transform=axes.transAxes, va="bottom", fontsize=9, color=_GREY)
-    axes.set_yticks(range(len(rows)), [as_typed(name) for name, _, _, _ in rows])
+    axes.set_yticks(range(len(rows)), [escape_label(name) for name, _, _, _ in rows])
     axes.set_ylim(len(rows) - 0.5, -0.5)
     axes.set_xlim(0, end / scale)
     axes.set_xlabel(f"time [{unit}]")

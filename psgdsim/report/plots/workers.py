@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from psgdsim.report.metrics import label_of
+from psgdsim.report.metrics import metric_label
 from psgdsim.report.plots.colours import COLOURS, curve_style
 from psgdsim.report.plots.curves import finish, new_axes
 from psgdsim.report.plots.legends import legend_below
-from psgdsim.report.plots.text import as_typed, in_words
+from psgdsim.report.plots.text import escape_label, in_words
 from psgdsim.report.series import AXIS_LABELS, worker_curves
 
 if TYPE_CHECKING:
@@ -32,13 +32,15 @@ def plot_workers(
         PsgdsimError: the run has no such values.
     """
     metric = metric or ("test_accuracy" if "test_accuracy" in result.worker_evals else "test_loss")
-    times, each, statistics = worker_curves(result, metric)
-    axes, num = new_axes(ax), each.shape[1]
+    times, scores, statistics = worker_curves(result, metric)
+    axes, num = new_axes(ax), scores.shape[1]
     if num <= len(COLOURS):
         for worker in range(num):
-            axes.plot(times, each[:, worker], color=COLOURS[worker], linewidth=1, marker=".", label=f"worker {worker}")
+            axes.plot(
+                times, scores[:, worker], color=COLOURS[worker], linewidth=1, marker=".", label=f"worker {worker}"
+            )
     else:
-        lines = axes.plot(times, each, color="0.6", linewidth=0.7, alpha=max(0.1, min(0.7, 20 / num)))
+        lines = axes.plot(times, scores, color="0.6", linewidth=0.7, alpha=max(0.1, min(0.7, 20 / num)))
         lines[0].set_label(f"each of {num} workers")
     for place, (name, values) in enumerate(statistics.items()):
         style = curve_style(place)
@@ -46,6 +48,6 @@ def plot_workers(
             style["color"] = "black"
         axes.plot(times, values, label=name, markevery=1 + len(times) // 20, **style)
     axes.set_xlabel(AXIS_LABELS["time"])
-    axes.set_ylabel(as_typed(in_words(label_of(metric, [result]))))
-    legend_below(axes, is_own=ax is None)
+    axes.set_ylabel(escape_label(in_words(metric_label(metric, [result]))))
+    legend_below(axes, owns_figure=ax is None)
     return finish(axes, title)

@@ -11,14 +11,14 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
 from psgdsim.base.diagnostics import check_silenced_codes
-from psgdsim.base.errors import PsgdsimError, shown
+from psgdsim.base.errors import PsgdsimError, format_value
 from psgdsim.base.log import Listener, is_printed, messages_to, print_message
-from psgdsim.core.trace import Progress
+from psgdsim.core.trace import ProgressCallback
 from psgdsim.runs.console.progress import ProgressLine
-from psgdsim.runs.console.screens import is_watched
+from psgdsim.runs.console.screens import is_interactive
 
 
-class Console(NamedTuple):
+class ConsoleCallbacks(NamedTuple):
     """The callbacks of one call.
 
     Attributes:
@@ -27,7 +27,7 @@ class Console(NamedTuple):
         say: prints a message whose parts `announce=` has already received.
     """
 
-    progress: Progress | None
+    progress: ProgressCallback | None
     stage: Callable[[str], None] | None
     say: Listener
 
@@ -41,27 +41,27 @@ def console(
     *,
     quiet: bool,
     announce: Listener | None,
-    progress: Progress | bool | None,
+    progress: ProgressCallback | bool | None,
     stage: Callable[[str], None] | None = None,
-) -> Iterator[Console]:
+) -> Iterator[ConsoleCallbacks]:
     """Show the messages and the progress of a block; see `psgdsim.run` for the arguments."""
-    _check(announce, progress)
+    _check_callbacks(announce, progress)
     check_silenced_codes()
     say = _ignore if quiet or announce is not None or is_printed() else print_message
     if progress is None:  # a caller with callbacks has a display of their own
-        progress = announce is None and stage is None and is_watched()
+        progress = announce is None and stage is None and is_interactive()
     with ExitStack() as stack:
         line = stack.enter_context(ProgressLine()) if progress is True and not quiet else None
         stack.enter_context(messages_to(say, on_progress=_ignore if line is None else line.show))
         stack.enter_context(messages_to(announce))
         if line is not None:
-            yield Console(line, stage or line.enter, say)
+            yield ConsoleCallbacks(line, stage or line.enter, say)
         else:
-            yield Console(progress if callable(progress) else None, stage, say)
+            yield ConsoleCallbacks(progress if callable(progress) else None, stage, say)
 
 
-def _check(announce: object, progress: object) -> None:
+def _check_callbacks(announce: object, progress: object) -> None:
     if not (announce is None or callable(announce)):
-        raise PsgdsimError(f"announce: expected a function of one line, such as print; got {shown(announce)}")
+        raise PsgdsimError(f"announce: expected a function of one line, such as print; got {format_value(announce)}")
     if not (progress is None or isinstance(progress, bool) or callable(progress)):
-        raise PsgdsimError(f"progress: expected True, False or a function; got {shown(progress)}")
+        raise PsgdsimError(f"progress: expected True, False or a function; got {format_value(progress)}")

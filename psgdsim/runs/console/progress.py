@@ -11,17 +11,17 @@ from collections.abc import Mapping
 from typing import Any, Final, TextIO
 
 from psgdsim.base.units import time_left_text
-from psgdsim.runs.console.screens import Screen, open_screen
+from psgdsim.runs.console.screens import LineDisplay, open_line_display
 
 REFRESH_SECONDS: Final = 0.1
 
-FIRST_SECONDS: Final = 1.0
+FIRST_INTERVAL: Final = 1.0
 """The delay before the first line is written to a file; it doubles after each line [s]."""
 
-LONGEST_SECONDS: Final = 600.0
+MAX_INTERVAL: Final = 600.0
 """The maximum interval between two lines [s]."""
 
-MAX_TROUBLES: Final = 3
+MAX_RANK_PROBLEMS: Final = 3
 """The maximum number of lost, silent or slow ranks to name; `psgdsim status` names all."""
 
 
@@ -33,22 +33,22 @@ class ProgressLine:
     """
 
     def __init__(self) -> None:
-        self._screen: Screen | None = None
+        self._screen: LineDisplay | None = None
         self._file: TextIO | None = None
         self._start = clock.monotonic()
-        self._shown = -math.inf
-        self._stage, self._since = "starting", self._start
+        self._refreshed_at = -math.inf
+        self._stage, self._stage_start = "starting", self._start
         self._line = ""  # empty until this stage reports progress
         self._has_clock = False  # whether the line on a screen begins with the time since the start
-        self._left = math.inf  # the wall time to the end [s]
+        self._time_left = math.inf  # the wall time to the end [s]
         self._accuracy: float | None = None
-        self._trouble: Mapping[str, str] = {}
+        self._rank_problems: Mapping[str, str] = {}
         self._has_ended = threading.Event()
-        self._thread = threading.Thread(target=self._tick, name="progress", daemon=True)
+        self._thread = threading.Thread(target=self._refresh_loop, name="progress", daemon=True)
 
     def __enter__(self) -> ProgressLine:
-        self._screen = open_screen()
-        if self._screen is None and _has_number(sys.stderr):
+        self._screen = open_line_display()
+        if self._screen is None and _has_fileno(sys.stderr):
             self._file = sys.stderr
         if self._screen or self._file:
             self._thread.start()
@@ -57,7 +57,7 @@ class ProgressLine:
     def __exit__(self, *_: object) -> None:
         self._has_ended.set()
         if self._thread.is_alive():
-            self._thread.join(FIRST_SECONDS)
+            self._thread.join(FIRST_INTERVAL)
         if self._screen is not None:
             self._screen.close()
             self._screen = None
@@ -66,58 +66,64 @@ class ProgressLine:
         """Show a line of progress, such as that of a sweep, until the next one."""
         self._line = line
         self._has_clock = True
-        if clock.monotonic() - self._shown >= REFRESH_SECONDS:  # a notebook drops messages beyond 1,000 per second
-            self._show()
+        if (
+            clock.monotonic() - self._refreshed_at >= REFRESH_SECONDS
+        ):  # a notebook drops messages beyond 1,000 per second
+            self._refresh()
 
     def enter(self, stage: str) -> None:
         """Record the current stage, and show it on a terminal."""
-        self._stage, self._since, self._line, self._trouble = stage, clock.monotonic(), "", {}
-        self._left = math.inf
+        self._stage, self._stage_start, self._line, self._rank_problems = stage, clock.monotonic(), "", {}
+        self._time_left = math.inf
         self._has_clock = False
-        self._show()
+        self._refresh()
 
     def __call__(self, time: float, step: int, last_step: float, loss: float | None, nbytes: int) -> None:
         """Show the run's progress; see `Progress` for the arguments."""
-        if clock.monotonic() - self._shown < REFRESH_SECONDS:
+        if clock.monotonic() - self._refreshed_at < REFRESH_SECONDS:
             return
         self._line = progress_line(
-            time, step, loss, nbytes, last_step=last_step, left=self._left, accuracy=self._accuracy
+            time, step, loss, nbytes, last_step=last_step, left=self._time_left, accuracy=self._accuracy
         )
-        self._show()
+        self._refresh()
 
     def note(self, state: Mapping[str, Any]) -> None:
         """Record the time left, the accuracy and the rank problems to show next to the progress."""
-        self._left = state.get("left_s") or math.inf
-        self._accuracy, self._trouble = state["final"]["test_accuracy"], state.get("trouble", {})
+        self._time_left = state.get("left_s") or math.inf
+        self._accuracy, self._rank_problems = state["final"]["test_accuracy"], state.get("trouble", {})
 
-    def _show(self) -> None:
+    def _refresh(self) -> None:
         """Refresh the line on a screen."""
-        self._shown = now = clock.monotonic()
+        self._refreshed_at = now = clock.monotonic()
         if (screen := self._screen) is None:
             return
-        parts = [self._line or f"{self._stage}  {now - self._since:.0f} s", *self._troubles()]
+        parts = [self._line or f"{self._stage}  {now - self._stage_start:.0f} s", *self._describe_problems()]
         if self._has_clock:
             parts.insert(0, f"{now - self._start:.0f} s")
         screen.write("  ".join(parts))
 
-    def _troubles(self) -> list[str]:
+    def _describe_problems(self) -> list[str]:
         """Describe the ranks that are lost, silent or slow."""
-        return [f"rank {rank} {what}" for rank, what in list(self._trouble.items())[:MAX_TROUBLES]]
+        return [f"rank {rank} {problem}" for rank, problem in list(self._rank_problems.items())[:MAX_RANK_PROBLEMS]]
 
-    def _tick(self) -> None:
+    def _refresh_loop(self) -> None:
         """Periodically refresh the screen or append a line to the file, even if the run reports nothing."""
-        pause = FIRST_SECONDS
+        pause = FIRST_INTERVAL
         while not self._has_ended.wait(pause):
             if self._screen is not None:
-                self._show()
+                self._refresh()
                 continue
             with contextlib.suppress(OSError, ValueError):  # the reader has gone
-                parts = [f"{clock.monotonic() - self._start:.0f} s", self._line or self._stage, *self._troubles()]
+                parts = [
+                    f"{clock.monotonic() - self._start:.0f} s",
+                    self._line or self._stage,
+                    *self._describe_problems(),
+                ]
                 print("  ".join(parts), file=self._file, flush=True)
-            pause = min(2 * pause, LONGEST_SECONDS)
+            pause = min(2 * pause, MAX_INTERVAL)
 
 
-def _has_number(stream: TextIO) -> bool:
+def _has_fileno(stream: TextIO) -> bool:
     """Whether a stream has a file descriptor, unlike an in-memory stream, which is read only at the end."""
     try:
         return stream.fileno() >= 0

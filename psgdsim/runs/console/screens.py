@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from psgdsim.base.display import as_code
 
 
-class Screen(Protocol):
+class LineDisplay(Protocol):
     """A display for one line of text that can be rewritten."""
 
     def write(self, line: str) -> None:
@@ -20,7 +20,7 @@ class Screen(Protocol):
         """Remove the line."""
 
 
-class Terminal:
+class TerminalLine:
     """The last line of standard error; messages appear above it."""
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class Terminal:
         self._live.stop()
 
 
-class Cell:
+class NotebookLine:
     """One output of the running cell, in any front end of Jupyter's protocol."""
 
     def __init__(self) -> None:
@@ -60,14 +60,14 @@ class Cell:
         self._handle.update({}, raw=True)
 
 
-def open_screen() -> Screen | None:
+def open_line_display() -> LineDisplay | None:
     """Return the line that a person sees; None if the output goes to a file or a pipe."""
     if _is_in_notebook():
-        return Cell()
-    return Terminal() if _is_terminal() else None
+        return NotebookLine()
+    return TerminalLine() if _is_terminal() else None
 
 
-def is_watched() -> bool:
+def is_interactive() -> bool:
     """Whether a person sees the output. Calls in the threads or processes of a pool would overwrite each other."""
     is_alone = threading.current_thread() is threading.main_thread() and multiprocessing.parent_process() is None
     return is_alone and (_is_in_notebook() or _is_terminal())

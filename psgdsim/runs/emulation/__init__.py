@@ -29,9 +29,9 @@ def group_factory(experiment: Experiment, *, has_hosts: bool) -> Callable[..., P
     from psgdsim.runs.emulation.group import EmulatedGroup
 
     limits.check(experiment.scenario, has_hosts=has_hosts)
-    begun: list[tuple[float, int, int]] = []  # shared by the attempts of the run
+    step_faults: list[tuple[float, int, int]] = []  # shared by the attempts of the run
 
     def make_group(*arguments: Any, **options: Any) -> ProcessGroup:
-        return EmulatedGroup(SimulatedCluster(experiment, begun), *arguments, **options)
+        return EmulatedGroup(SimulatedCluster(experiment, step_faults), *arguments, **options)
 
     return make_group

@@ -13,10 +13,10 @@ import numpy as np
 from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
-from psgdsim.core.views.groups import Groups
+from psgdsim.core.views.groups import RankGroups
 from psgdsim.real.control import emulation
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.node.programs import Programs
+from psgdsim.sim.node.programs import ProgramSupervisor
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
@@ -27,11 +27,11 @@ OnNotice = Callable[[int, emulation.Notice, float], None]
 _GROUP, _SINGLE = "group", "single"
 
 
-async def _idle(node: Node, _task: Task) -> None:
+async def _idle_program(node: Node, _task: Task) -> None:
     await node.recv(node.rank, tag="never")
 
 
-class StandIn(SimNode):
+class MirrorNode(SimNode):
     """A simulated rank whose payloads are byte counts and whose kernels only take time."""
 
     def __init__(self, cluster: SimulatedCluster, rank: int) -> None:
@@ -43,32 +43,32 @@ class StandIn(SimNode):
         """Return the frame and payload sizes; the payload is its own byte count."""
         return payload, payload
 
-    def repeat(self, notice: emulation.Notice) -> None:
+    def mirror(self, notice: emulation.Notice) -> None:
         """Mirror an action of the real rank."""
         match notice:
-            case emulation.Sending():
+            case emulation.SendStarted():
                 self.spawn(self._send(notice))
-            case emulation.Computing(number, rows, share, continues):
+            case emulation.ComputeStarted(number, rows, share, continues):
                 kernel = Kernel(
                     "", tuple, "gradient", lambda: rows, None if share is None else lambda: share, continues
                 )
                 self._computation = self.spawn(self._compute(number, kernel))
-            case emulation.Coding(number, nbytes, is_update):
+            case emulation.CodingStarted(number, nbytes, is_update):
                 data = np.broadcast_to(np.uint8(0), nbytes)
                 kernel = Kernel("", tuple, "update" if is_update else "codec")
                 self._computation = self.spawn(self._compute(number, kernel, data))
-            case emulation.GivenUp() if self._computation is not None:
+            case emulation.ComputeCancelled() if self._computation is not None:
                 self._computation.cancel()
-            case emulation.Evicted(peer):
+            case emulation.RankEvicted(peer):
                 self._cluster.faults.evict(self.rank, peer)
-            case emulation.Beginning(step):
+            case emulation.FaultStepStarted(step):
                 self._cluster.begin_step(self.rank, step)
 
     async def _compute(self, number: int, kernel: Kernel, *arguments: Any) -> None:
         await self.compute(replace(kernel, forwards=()), *arguments)
-        self._cluster.notify(self.rank, emulation.Done(number))
+        self._cluster.notify(self.rank, emulation.WorkDone(number))
 
-    async def _send(self, sending: emulation.Sending) -> None:
+    async def _send(self, sending: emulation.SendStarted) -> None:
         loss = ""
         try:
             if sending.is_group:
@@ -77,16 +77,16 @@ class StandIn(SimNode):
                 await self.send(sending.dsts[0], sending.nbytes, tag=_SINGLE)
         except PeerLost as error:
             loss = error.cause
-        self._cluster.notify(self.rank, emulation.Done(sending.number, loss))
+        self._cluster.notify(self.rank, emulation.WorkDone(sending.number, loss))
 
     def lose(self, peer: int, cause: str) -> None:
         """Mark a peer as lost, and notify the real rank unless the peer crashed, which that rank detects itself."""
         super().lose(peer, cause)
         if self._cluster.nodes[peer].is_up:
-            self._cluster.notify(self.rank, emulation.Parted(peer, cause))
+            self._cluster.notify(self.rank, emulation.PeerPartitioned(peer, cause))
 
 
-class _Programs(Programs):
+class _MirrorPrograms(ProgramSupervisor):
     """The idle programs of the mirror nodes; each simulated fault is passed on to the real rank."""
 
     _run: SimulatedCluster
@@ -95,19 +95,19 @@ class _Programs(Programs):
         return rank not in self._run.finished and super().is_running(rank)
 
     def crash(self, rank: int, cause: str, *, returns: bool, at_step: int | None = None) -> None:
-        self._run.notify(rank, emulation.Crash(cause, returns, at_step))
+        self._run.notify(rank, emulation.CrashRank(cause, returns, at_step))
         super().crash(rank, cause, returns=returns)
 
     def freeze(self, rank: int, *, returns: bool) -> None:
-        self._run.notify(rank, emulation.Freeze(returns))
+        self._run.notify(rank, emulation.FreezeRank(returns))
         super().freeze(rank, returns=returns)
 
     def thaw(self, rank: int) -> None:
-        self._run.notify(rank, emulation.Thaw())
+        self._run.notify(rank, emulation.ThawRank())
         super().thaw(rank)
 
     def restart(self, rank: int) -> None:
-        self._run.notify(rank, emulation.Restart())
+        self._run.notify(rank, emulation.RestartRank())
         super().restart(rank)
 
 
@@ -115,29 +115,29 @@ class SimulatedCluster(Simulation):
     """The machines, links, changes and faults of an experiment, without its programs; the caller advances its clock.
 
     Args:
-        begun: the time [s], rank and step of each fault at a step that has struck; the cluster adds to it. After a
-            restart, they strike at those times, and not when the ranks repeat the steps.
+        step_faults: the time [s], rank and step of each fault at a step that has struck; the cluster adds to it. After
+            a restart, they strike at those times, and not when the ranks repeat the steps.
 
     Attributes:
         finished: the ranks whose real programs have ended, so that they no longer crash.
     """
 
-    programs_type = _Programs
+    programs_type = _MirrorPrograms
 
-    def __init__(self, experiment: Experiment, begun: list[tuple[float, int, int]] | None = None) -> None:
-        self._begun = [] if begun is None else begun
+    def __init__(self, experiment: Experiment, step_faults: list[tuple[float, int, int]] | None = None) -> None:
+        self._step_faults = [] if step_faults is None else step_faults
         elasticity = experiment.strategy.recovery.elasticity
-        self._groups = Groups() if elasticity is None else elasticity.groups
+        self._groups = RankGroups() if elasticity is None else elasticity.groups
         num_servers = experiment.strategy.num_servers
-        strategy = Strategy(_idle, server=_idle if num_servers else None, num_servers=num_servers)
+        strategy = Strategy(_idle_program, server=_idle_program if num_servers else None, num_servers=num_servers)
         # Only the real ranks have the kernels; they report a codec's time as the bytes that the memory moves in it.
         device = experiment.codec_device
         rate = experiment.scenario.codec_rate if device is None else device.memory_bandwidth
         scenario = experiment.scenario.model_copy(update={"trace": "off", "checkpoint": None, "codec_rate": rate})
         idle = replace(experiment, scenario=scenario, strategy=strategy, resumed=None)
-        super().__init__(idle, make_node=lambda _, rank: StandIn(self, rank))
+        super().__init__(idle, make_node=lambda _, rank: MirrorNode(self, rank))
         self._listener: OnNotice = lambda _rank, _notice, _due: None
-        self.restarts.start_known_at = None  # only the real coordinator restarts a run
+        self.restarts.absence_known_at = None  # only the real coordinator restarts a run
         self.faults.takes_workers_back = experiment.server_takes_workers_back  # the idle strategy does not say so
         self.finished: set[int] = set()
 
@@ -150,8 +150,8 @@ class SimulatedCluster(Simulation):
         if not at:
             self._listener = on_notice
         self.begin()
-        for time, rank, step in self._begun:
-            self.env.at(min(time, at), partial(self.faults.begin_step, rank, step))
+        for time, rank, step in self._step_faults:
+            self.env.call_at(min(time, at), partial(self.faults.begin_step, rank, step))
         if at:
             self.advance(at)
             self._listener = on_notice
@@ -163,28 +163,28 @@ class SimulatedCluster(Simulation):
             if node.is_up:
                 self.cluster.transport.restart(node.rank)
             if not node.is_up:
-                self.notify(node.rank, emulation.Crash(node.fate, node.is_returning))
+                self.notify(node.rank, emulation.CrashRank(node.fate, node.is_returning))
             elif node.thaw is not None:
-                self.notify(node.rank, emulation.Freeze(returns=True))
-        self.cluster.partitions.look_again()
+                self.notify(node.rank, emulation.FreezeRank(returns=True))
+        self.cluster.partitions.restart_timeouts()
 
     def begin_step(self, rank: int, step: int) -> None:
         """Trigger the faults that are due when a rank begins this step."""
-        self._begun.append((float(self.env.now), rank, step))
+        self._step_faults.append((float(self.env.now), rank, step))
         self.faults.begin_step(rank, step)
 
     def run_until_up(self, now: float, num: int, among: Collection[int], limit: float) -> float:
         """Run on from `now` until `num` of these ranks are up; return that time, infinite if `limit` passes [s]."""
         self._listener, end = lambda _rank, _notice, _due: None, now + limit
         while now <= end:
-            then = self.advance(now)
-            if len(self._groups.whole(set(among) - self.down)) >= num:
+            next_time = self.advance(now)
+            if len(self._groups.in_complete_groups(set(among) - self.down_ranks)) >= num:
                 return now
-            now = then
+            now = next_time
         return math.inf
 
     @property
-    def down(self) -> frozenset[int]:
+    def down_ranks(self) -> frozenset[int]:
         """The ranks that have crashed or are frozen."""
         return frozenset(node.rank for node in self.nodes if not node.is_up or node.thaw is not None)
 
@@ -196,8 +196,8 @@ class SimulatedCluster(Simulation):
 
     def receive(self, rank: int, notice: emulation.Notice, at: float) -> None:
         """Schedule a rank's action at time `at` [s], or at the time of the last event if that is later."""
-        node = cast(StandIn, self.nodes[rank])
-        self.env.at(at, lambda: node.repeat(notice) if node.is_up else None)
+        node = cast(MirrorNode, self.nodes[rank])
+        self.env.call_at(at, lambda: node.mirror(notice) if node.is_up else None)
         self.advance(at)  # immediately, so that no later notice of the rank can precede it
 
     def finish(self, rank: int) -> None:
@@ -212,4 +212,4 @@ class SimulatedCluster(Simulation):
         """Notify a rank of a message, and of the messages that overtook it."""
         super().deliver(dst, message)
         while self.nodes[dst].mailbox.take(message.src, message.tag) is not None:
-            self.notify(dst, emulation.Arrived(message.src, message.tag == _GROUP))
+            self.notify(dst, emulation.FrameArrived(message.src, message.tag == _GROUP))

@@ -15,9 +15,9 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from psgdsim.real.launchers.namespaces import TUN
-from psgdsim.real.worker.lag import Lag
+from psgdsim.real.worker.lag import LagMonitor
 
-GRACE: Final = 1e-3
+LATENESS_TOLERANCE: Final = 1e-3
 """A packet delayed by less than this counts as on time [s]."""
 
 _TUNSETIFF = 0x400454CA
@@ -46,7 +46,7 @@ class DelayLine:
         fcntl.ioctl(self._device, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _PLAIN_PACKETS))
         self._packets: list[tuple[float, int, bytes]] = []  # a heap, ordered by due time
         self._numbers = itertools.count()
-        self._lag, self._is_open = Lag(on_late), True
+        self._lag, self._is_open = LagMonitor(on_late), True
         self._thread = threading.Thread(target=self._serve, name="delay line", daemon=True)
 
     def start(self) -> None:
@@ -58,14 +58,14 @@ class DelayLine:
         while self._is_open:
             wait = packets[0][0] - time.perf_counter() if packets else _LONGEST_WAIT
             if select.select([self._device], [], [], min(max(0.0, wait), _LONGEST_WAIT))[0]:
-                self._take()
+                self._read_packets()
             now = time.perf_counter()
-            if packets and now - packets[0][0] > GRACE:
-                self._lag.note("packets", now - packets[0][0], now - start)
+            if packets and now - packets[0][0] > LATENESS_TOLERANCE:
+                self._lag.record_delay("packets", now - packets[0][0], now - start)
             while packets and packets[0][0] <= now:
                 os.write(self._device, heapq.heappop(packets)[2])
 
-    def _take(self) -> None:
+    def _read_packets(self) -> None:
         with contextlib.suppress(BlockingIOError):
             while packet := os.read(self._device, _MAX_PACKET):
                 if (latency := self._latencies.get(packet[_ADDRESSES])) is not None:

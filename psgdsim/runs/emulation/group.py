@@ -12,16 +12,18 @@ from psgdsim.base.diagnostics import Diagnostic
 from psgdsim.base.log import logger
 from psgdsim.real.control import emulation, messages
 from psgdsim.real.coordinator.group import ProcessGroup
-from psgdsim.real.coordinator.launching import Commands
+from psgdsim.real.coordinator.launching import LaunchCommands
 from psgdsim.real.coordinator.members import Member
-from psgdsim.real.coordinator.membership import Layout
-from psgdsim.real.net.tcp import Listener
+from psgdsim.real.coordinator.membership import ProcessLayout
+from psgdsim.real.net.tcp import TcpListener
 from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.runs.emulation.faults import FaultInjector
-from psgdsim.runs.emulation.kernel_links import COORDINATOR, KernelLinks
-from psgdsim.runs.emulation.pacer import Pacer
+from psgdsim.runs.emulation.kernel_links import COORDINATOR_ADDRESS, KernelLinks
+from psgdsim.runs.emulation.pacer import RealTimePacer
 
-ADVICE: Final = "its seconds are too long: ask for fewer ranks, a smaller model, slower links or a longer compute time"
+TOO_SLOW_ADVICE: Final = (
+    "its seconds are too long: ask for fewer ranks, a smaller model, slower links or a longer compute time"
+)
 
 
 class EmulatedGroup(ProcessGroup):
@@ -29,28 +31,28 @@ class EmulatedGroup(ProcessGroup):
 
     supervisor: FaultInjector
 
-    def __init__(self, cluster: SimulatedCluster, layout: Layout, **options: Any) -> None:
-        self._cluster, self._pacer = cluster, Pacer(cluster, self._deliver, self._follow_links)
+    def __init__(self, cluster: SimulatedCluster, layout: ProcessLayout, **options: Any) -> None:
+        self._cluster, self._pacer = cluster, RealTimePacer(cluster, self._deliver, self._sync_bandwidths)
         self._links: KernelLinks | None = None
-        self._closing = contextlib.ExitStack()
+        self._exit_stack = contextlib.ExitStack()
         self._has_started = self._is_behind = False
         super().__init__(layout, **options)
-        self.membership.on_join, self.membership.on_send = self._attach, self._follow_clocks
+        self.membership.on_join, self.membership.on_send = self._attach, self._sync_clock
 
     def _make_supervisor(self, on_heartbeat: Callable[[Member], None]) -> FaultInjector:
         return FaultInjector(self._cluster, self._pacer, self.membership, self.processes, self._proxies, on_heartbeat)
 
     # --- the network of the kernel ----------------------------------------------------------------------------
 
-    async def start(self, commands: Commands, on_wait: Callable[[int], None] = lambda _: None) -> None:
+    async def start(self, commands: LaunchCommands, on_wait: Callable[[int], None] = lambda _: None) -> None:
         """Create the kernel's links if the scenario uses them, and start the processes."""
         if self._layout.settings.emulate == "kernel":
             loop = asyncio.get_running_loop()
 
             def on_late(text: str) -> None:
-                loop.call_soon_threadsafe(self._fall_behind, "the links were", text)
+                loop.call_soon_threadsafe(self._warn_too_slow, "the links were", text)
 
-            self._links = KernelLinks(self._cluster.cluster.topology, self._layout.num_ranks, self._closing, on_late)
+            self._links = KernelLinks(self._cluster.cluster.topology, self._layout.num_ranks, self._exit_stack, on_late)
             self.processes.variables = self._links.variables
             if self._cluster.cluster.topology.multicast == "native":
                 self.membership.warnings.append(
@@ -62,32 +64,32 @@ class EmulatedGroup(ProcessGroup):
         await super().start(commands, on_wait)
 
     async def _choose_host(self) -> str:
-        return await super()._choose_host() if self._links is None else COORDINATOR
+        return await super()._choose_host() if self._links is None else COORDINATOR_ADDRESS
 
-    def _listen(self, host: str) -> Listener:
+    def _listen(self, host: str) -> TcpListener:
         with contextlib.nullcontext() if self._links is None else self._links.router.entered():
             return super()._listen(host)
 
-    def _follow_links(self) -> None:
+    def _sync_bandwidths(self) -> None:
         if self._links is not None:
             self._links.set_bandwidths(self._cluster.bandwidths())
 
     async def stop(self, *, timeout: float, is_restart: bool = False) -> None:
         """End all processes, and take the links down."""
         self._pacer.hold()
-        with self._closing:
+        with self._exit_stack:
             await super().stop(timeout=timeout, is_restart=is_restart)
 
     # --- time -------------------------------------------------------------------------------------------------
 
-    def _follow_clocks(self, message: messages.Message) -> None:
+    def _sync_clock(self, message: messages.ControlMessage) -> None:
         """Start or stop the cluster's clock when a message does so to the ranks' clocks."""
-        if isinstance(message, messages.Start) and not self._has_started:
+        if isinstance(message, messages.StartTraining) and not self._has_started:
             self._has_started = True
             self._pacer.start(message.time)
-        elif isinstance(message, messages.Evaluate | messages.Collect | messages.Abort):
+        elif isinstance(message, messages.EvalRequest | messages.CollectResults | messages.AbortRun):
             self._pacer.hold()
-        elif isinstance(message, messages.Resume) and self._has_started:
+        elif isinstance(message, messages.ResumeAfterBarrier) and self._has_started:
             self._pacer.release(message.pause)
 
     def _attach(self, member: Member) -> None:
@@ -95,18 +97,18 @@ class EmulatedGroup(ProcessGroup):
         member.channel.on_notice = partial(self._handle_notice, member)
 
     def _handle_notice(self, member: Member, notice: emulation.Notice, at: float) -> None:
-        if isinstance(notice, emulation.Behind):
-            self._fall_behind(f"{member.name} was", notice.text)
+        if isinstance(notice, emulation.LagWarning):
+            self._warn_too_slow(f"{member.name} was", notice.text)
         elif member not in self.supervisor.killed:
             self._pacer.receive(member.rank, notice, at)
 
     def _deliver(self, rank: int, notice: emulation.Notice, due: float) -> None:
         self.supervisor.deliver(rank, notice, due)
 
-    def _fall_behind(self, who: str, text: str) -> None:
+    def _warn_too_slow(self, who: str, text: str) -> None:
         if not self._is_behind:
             self._is_behind = True
             logger.info(Diagnostic("emulation-too-slow", f"this machine does not keep up: {who} {text}"))
             self.membership.warnings.append(
-                Diagnostic("emulation-too-slow", f"this machine was too slow for the scenario, so {ADVICE}")
+                Diagnostic("emulation-too-slow", f"this machine was too slow for the scenario, so {TOO_SLOW_ADVICE}")
             )

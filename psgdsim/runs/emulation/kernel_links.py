@@ -16,13 +16,13 @@ from itertools import permutations
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.wording import for_caller
-from psgdsim.core.network_model import FRAME
-from psgdsim.real.launchers.namespaces import NAMESPACE_VARIABLE, Namespace
+from psgdsim.base.wording import cli_or_python
+from psgdsim.core.network_model import ETHERNET_OVERHEAD
+from psgdsim.real.launchers.namespaces import NAMESPACE_VARIABLE, NetworkNamespace
 from psgdsim.runs.emulation.delay_line import DelayLine
 from psgdsim.topologies.base import Topology
 
-COORDINATOR: Final = "198.18.0.1"
+COORDINATOR_ADDRESS: Final = "198.18.0.1"
 """The router's address, from the benchmarking range (RFC 2544); traffic to it crosses no emulated link."""
 
 MTU: Final = 9000
@@ -45,7 +45,7 @@ Routes = Mapping[tuple[int, int], Sequence[int]]
 
 def address_of(number: int) -> IPv4Address:
     """Return the address of a rank, or of the relay."""
-    return IPv4Address(COORDINATOR) + 1 + number
+    return IPv4Address(COORDINATOR_ADDRESS) + 1 + number
 
 
 def routes_of(topology: Topology, num_ranks: int) -> Routes:
@@ -64,36 +64,36 @@ def routes_of(topology: Topology, num_ranks: int) -> Routes:
             twice = topology.links[max(route, key=route.count)].name
             raise ScenarioError(
                 f"topology: expected routes that cross a link once; got {twice} twice: "
-                f"use {for_caller('--emulate user', 'real.emulate=user')}"
+                f"use {cli_or_python('--emulate user', 'real.emulate=user')}"
             )
     return routes
 
 
-def routing(topology: Topology, routes: Routes) -> Iterator[str]:
+def routing_commands(topology: Topology, routes: Routes) -> Iterator[str]:
     """Yield the `ip` commands that send packets along their routes; the main table then delivers them."""
     tables: dict[tuple[int, str], int] = {}
     for (src, dst), route in routes.items():
         hops = [(f"in{link}", f"out{link}") for link in route]
         if topology.latency(route) > 0:
             hops.append((_DELAY, _DELAY))
-        came_by = f"rank{src}"
+        in_device = f"rank{src}"
         for entrance, exit_ in hops:
-            if (src, came_by) not in tables:
-                tables[src, came_by] = _FIRST_TABLE + len(tables)
-                yield f"rule add priority 1 from {address_of(src)} iif {came_by} table {tables[src, came_by]}"
-            yield f"route add {address_of(dst)} dev {entrance} table {tables[src, came_by]}"
-            came_by = exit_
+            if (src, in_device) not in tables:
+                tables[src, in_device] = _FIRST_TABLE + len(tables)
+                yield f"rule add priority 1 from {address_of(src)} iif {in_device} table {tables[src, in_device]}"
+            yield f"route add {address_of(dst)} dev {entrance} table {tables[src, in_device]}"
+            in_device = exit_
 
 
-def queue(bandwidth: float) -> str:
+def qdisc_spec(bandwidth: float) -> str:
     """Return the queueing discipline of a link, as `tc` takes it."""
     if bandwidth in {0, math.inf}:
         return f"bfifo limit {QUEUE_NBYTES if bandwidth else 0}"
-    burst = round(MTU + 2 * FRAME + BURST * bandwidth / 8)
+    burst = round(MTU + 2 * ETHERNET_OVERHEAD + BURST * bandwidth / 8)
     return f"tbf rate {max(8, round(bandwidth))}bit burst {burst} limit {QUEUE_NBYTES}"
 
 
-def _cable(name: str, peer: str) -> str:
+def _veth_command(name: str, peer: str) -> str:
     return f"link add {name} {_DEVICE} type veth peer name {peer} {_DEVICE}"
 
 
@@ -108,8 +108,8 @@ class KernelLinks:
         self, topology: Topology, num_ranks: int, closing: contextlib.ExitStack, on_late: Callable[[str], None]
     ) -> None:
         routes = routes_of(topology, num_ranks)
-        self.router, *self._homes = (
-            closing.enter_context(contextlib.closing(Namespace())) for _ in range(num_ranks + 2)
+        self.router, *self._namespaces = (
+            closing.enter_context(contextlib.closing(NetworkNamespace())) for _ in range(num_ranks + 2)
         )
         self._bandwidths = {link: math.inf for route in routes.values() for link in route}
         self.router.set("ipv4/ip_forward", 1)
@@ -118,32 +118,36 @@ class KernelLinks:
         latencies = {(address_of(src), address_of(dst)): topology.latency(way) for (src, dst), way in routes.items()}
         with self.router.entered():
             line = closing.enter_context(contextlib.closing(DelayLine(_DELAY, latencies, on_late)))
-        self.router.run("ip", [*self._devices(), *routing(topology, routes)])
-        for number, home in enumerate(self._homes):
-            own = f"address add {address_of(number)} dev eth0"
-            home.run("ip", ["link set lo up", "link set eth0 arp off up", own, "route add default dev eth0"])
+        self.router.run("ip", [*self._device_commands(), *routing_commands(topology, routes)])
+        for number, namespace in enumerate(self._namespaces):
+            add_address = f"address add {address_of(number)} dev eth0"
+            namespace.run(
+                "ip", ["link set lo up", "link set eth0 arp off up", add_address, "route add default dev eth0"]
+            )
         self.set_bandwidths([link.bandwidth for link in topology.links])
         line.start()
 
-    def _devices(self) -> Iterator[str]:
+    def _device_commands(self) -> Iterator[str]:
         yield "link set lo up"
-        yield f"address add {COORDINATOR} dev lo"
+        yield f"address add {COORDINATOR_ADDRESS} dev lo"
         yield f"link set {_DELAY} mtu {MTU} txqueuelen 10000 up"
         for link in self._bandwidths:
-            yield _cable(f"in{link}", f"out{link}")
+            yield _veth_command(f"in{link}", f"out{link}")
             yield from (f"link set {end}{link} arp off up" for end in ("in", "out"))
-        for number, home in enumerate(self._homes):
-            yield f"{_cable(f'rank{number}', 'eth0')} netns {home.path}"
+        for number, namespace in enumerate(self._namespaces):
+            yield f"{_veth_command(f'rank{number}', 'eth0')} netns {namespace.path}"
             yield f"link set rank{number} arp off up"
             yield f"route add {address_of(number)} dev rank{number}"
 
     def variables(self, number: int) -> dict[str, str]:
         """Return the environment variables that put a process into its namespace."""
-        return {NAMESPACE_VARIABLE: self._homes[number].path}
+        return {NAMESPACE_VARIABLE: self._namespaces[number].path}
 
     def set_bandwidths(self, bandwidths: Sequence[float]) -> None:
         """Set each link's bandwidth [bit/s]; a link with bandwidth 0 drops all packets."""
         changed = {link: bandwidths[link] for link, before in self._bandwidths.items() if bandwidths[link] != before}
         if changed:
             self._bandwidths |= changed
-            self.router.run("tc", (f"qdisc replace dev in{link} root {queue(rate)}" for link, rate in changed.items()))
+            self.router.run(
+                "tc", (f"qdisc replace dev in{link} root {qdisc_spec(rate)}" for link, rate in changed.items())
+            )

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.wording import for_caller, for_simulation
+from psgdsim.base.wording import cli_or_python, sim_mode_advice
 from psgdsim.real.launchers import namespaces
-from psgdsim.scenario.disturbances.faults import Kill
+from psgdsim.scenario.disturbances.faults import KillEffect
 from psgdsim.scenario.schema import Scenario
 
 MAX_KERNEL_RANKS: Final = 64
@@ -25,10 +25,12 @@ def check(scenario: Scenario, *, has_hosts: bool, alternative: str = "") -> None
     strategy = scenario.strategy.build()
     for i, fault in enumerate(spec.build() for spec in scenario.faults):
         returns = (
-            fault.is_temporary and fault.may_lose_ranks and (fault.effect(Kill) or strategy.recovery.survives_loss)
+            fault.is_temporary
+            and fault.may_lose_ranks
+            and (fault.effect(KillEffect) or strategy.recovery.survives_loss)
         )
-        keeping = scenario.checkpoint
-        is_restarted = keeping is not None and keeping.restart and not strategy.recovery.survives_loss
+        checkpoint = scenario.checkpoint
+        is_restarted = checkpoint is not None and checkpoint.restart and not strategy.recovery.survives_loss
         if (
             returns
             and not is_restarted
@@ -38,11 +40,11 @@ def check(scenario: Scenario, *, has_hosts: bool, alternative: str = "") -> None
             raise ScenarioError(
                 f"faults.{i}: in real mode only workers of servers that survive their loss can come back, and those of "
                 "synchronous strategies with on_peer_loss drop or wait; got strategy "
-                f"{scenario.strategy.kind!r}: set checkpoint, use {for_simulation()}, "
+                f"{scenario.strategy.kind!r}: set checkpoint, use {sim_mode_advice()}, "
                 "or leave out restart_after and mttr"
             )
     if scenario.real.emulate == "kernel":
-        _check_kernel(scenario, alternative or for_caller("--emulate user", "real.emulate=user"))
+        _check_kernel(scenario, alternative or cli_or_python("--emulate user", "real.emulate=user"))
 
 
 def _check_kernel(scenario: Scenario, alternative: str) -> None:
@@ -54,5 +56,5 @@ def _check_kernel(scenario: Scenario, alternative: str) -> None:
     if scenario.num_ranks > MAX_KERNEL_RANKS:
         expected = f"expected at most {MAX_KERNEL_RANKS} ranks on the kernel's links"
         raise ScenarioError(f"world_size: {expected}; got {scenario.num_ranks}: {instead}")
-    if missing := namespaces.missing():
+    if missing := namespaces.missing_requirement():
         raise ScenarioError(f"real.emulate: kernel needs {missing}: {instead}")

@@ -8,15 +8,15 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from psgdsim.real.clock import Clock
+from psgdsim.real.clock import TrainingClock
 from psgdsim.real.control.emulation import Notice
 from psgdsim.runs.emulation.cluster import OnNotice, SimulatedCluster
 
-TIMER_GRAIN: Final = 1.2e-3
+TIMER_RESOLUTION: Final = 1.2e-3
 """The maximum lateness of an asyncio timer, whose timeouts are rounded to whole milliseconds [s]."""
 
 
-class Pacer:
+class RealTimePacer:
     """Advance a cluster's simulated clock in real time.
 
     Times passed in and out are on the monotonic clock, which all processes of a machine share.
@@ -24,12 +24,12 @@ class Pacer:
     Args:
         cluster: the model.
         on_notice: receives the model's notices for the ranks.
-        look: called whenever the model may have changed.
+        on_change: called whenever the model may have changed.
     """
 
-    def __init__(self, cluster: SimulatedCluster, on_notice: OnNotice, look: Callable[[], None]) -> None:
-        self._cluster, self._on_notice, self._look = cluster, on_notice, look
-        self._clock = Clock()
+    def __init__(self, cluster: SimulatedCluster, on_notice: OnNotice, on_change: Callable[[], None]) -> None:
+        self._cluster, self._on_notice, self._on_change = cluster, on_notice, on_change
+        self._clock = TrainingClock()
         self._timer: asyncio.Handle | None = None
         self._is_held = True
 
@@ -73,8 +73,8 @@ class Pacer:
             self._timer = asyncio.get_running_loop().call_later(seconds, self._advance)
 
     def _advance(self) -> None:
-        then = self._cluster.advance(self.now)
-        self._look()
-        if 0 < (left := then - self.now) < TIMER_GRAIN:
+        next_time = self._cluster.advance(self.now)
+        self._on_change()
+        if 0 < (left := next_time - self.now) < TIMER_RESOLUTION:
             time.sleep(left)  # notices carry their time, so they lose nothing by waiting
-        self._wake_after(max(0.0, then - self.now - TIMER_GRAIN))
+        self._wake_after(max(0.0, next_time - self.now - TIMER_RESOLUTION))

@@ -14,15 +14,15 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.types import Params
 from psgdsim.real.launchers import cuda_packages, devices
-from psgdsim.runs.gpu_check.trials import WORLD_SIZE, Trained, Trial, train
+from psgdsim.runs.gpu_check.trials import WORLD_SIZE, GpuTrial, TrainedParams, train
 
 TOLERANCE: Final = 1e-3
 """The largest difference from the CPU that rounding explains, relative to the largest parameter."""
 
-MAX_AT_ONCE: Final = 4
+MAX_PARALLEL_TRIALS: Final = 4
 
 
-class Verdict(NamedTuple):
+class GpuCheckResult(NamedTuple):
     """The result of one check.
 
     Attributes:
@@ -43,44 +43,46 @@ class Verdict(NamedTuple):
         return self.status in ("differs", "fails")
 
 
-def check_packages() -> Verdict:
+def check_packages() -> GpuCheckResult:
     """Check that no CUDA packages have overwritten each other."""
-    clashing = cuda_packages.clashing()
+    clashing = cuda_packages.clashing_packages()
     if not clashing:
-        return Verdict("CUDA packages", "works", "none overwrites another")
-    advice = f"run `{cuda_packages.repair(clashing)}`"
-    return Verdict("CUDA packages", "fails", cuda_packages.describe_clash(clashing), advice)
+        return GpuCheckResult("CUDA packages", "works", "none overwrites another")
+    advice = f"run `{cuda_packages.repair_command(clashing)}`"
+    return GpuCheckResult("CUDA packages", "fails", cuda_packages.describe_clash(clashing), advice)
 
 
-def trials_on(device: str, engine: str) -> list[Trial]:
+def trials_on(device: str, engine: str) -> list[GpuTrial]:
     """Return the trials of both libraries: simulated, in real mode, and with an engine; then the collectives."""
-    ways = dict.fromkeys([("sim", "tcp"), ("real", "tcp"), ("real", engine)])
-    models = [Trial(library, mode, device, each) for mode, each in ways for library in ("jax", "PyTorch")]
-    return [*models, Trial("collectives", "real", device, engine)]
+    setups = dict.fromkeys([("sim", "tcp"), ("real", "tcp"), ("real", engine)])
+    models = [GpuTrial(library, mode, device, backend) for mode, backend in setups for library in ("jax", "PyTorch")]
+    return [*models, GpuTrial("collectives", "real", device, engine)]
 
 
-def check_trials(trials: list[Trial], num_gpus: int) -> Iterator[Verdict]:
+def check_trials(trials: list[GpuTrial], num_gpus: int) -> Iterator[GpuCheckResult]:
     """Run trials side by side, and yield their verdicts in order.
 
     A simulation on the CPU is the reference for all of a library's trials, because real mode has the same bits there.
     """
-    skipped = {trial: verdict for trial in trials if (verdict := _skipped(trial, num_gpus))}
+    skipped = {trial: verdict for trial in trials if (verdict := _skip_result(trial, num_gpus))}
     with tempfile.TemporaryDirectory(prefix="psgdsim-") as folder:
-        pool = ThreadPoolExecutor(min(MAX_AT_ONCE, num_cores()))
+        pool = ThreadPoolExecutor(min(MAX_PARALLEL_TRIALS, num_cores()))
         try:
-            wanted = [each for trial in trials if trial not in skipped for each in (_reference(trial), trial)]
-            runs = {each: pool.submit(train, each, Path(folder, "-".join(each))) for each in dict.fromkeys(wanted)}
+            wanted = [needed for trial in trials if trial not in skipped for needed in (_reference_trial(trial), trial)]
+            runs = {
+                needed: pool.submit(train, needed, Path(folder, "-".join(needed))) for needed in dict.fromkeys(wanted)
+            }
             for trial in trials:
-                yield skipped.get(trial) or _verdict(trial, runs[trial], runs[_reference(trial)])
+                yield skipped.get(trial) or _trial_result(trial, runs[trial], runs[_reference_trial(trial)])
         finally:
             pool.shutdown(cancel_futures=True)
 
 
-def _reference(trial: Trial) -> Trial:
-    return Trial(trial.library, "sim", "cpu") if trial.trains else trial
+def _reference_trial(trial: GpuTrial) -> GpuTrial:
+    return GpuTrial(trial.library, "sim", "cpu") if trial.trains else trial
 
 
-def _name(trial: Trial) -> str:
+def _trial_name(trial: GpuTrial) -> str:
     if not trial.trains:
         return f"all collectives on {trial.engine}"
     mode = "simulation" if trial.mode == "sim" else "real mode"
@@ -88,49 +90,57 @@ def _name(trial: Trial) -> str:
     return f"{trial.library}, {mode}{suffix}"
 
 
-def _skipped(trial: Trial, num_gpus: int) -> Verdict | None:
+def _skip_result(trial: GpuTrial, num_gpus: int) -> GpuCheckResult | None:
     needs_torch = trial.library == "PyTorch" or trial.engine != "tcp"
     if needs_torch and importlib.util.find_spec("torch") is None:
-        return Verdict(_name(trial), "skipped", "PyTorch is not installed", devices.advice_for_torch())
+        return GpuCheckResult(_trial_name(trial), "skipped", "PyTorch is not installed", devices.advice_for_torch())
     if trial.engine == "nccl" and num_gpus < WORLD_SIZE:
-        return Verdict(_name(trial), "skipped", f"NCCL needs a GPU for each of {WORLD_SIZE} ranks; there is {num_gpus}")
+        return GpuCheckResult(
+            _trial_name(trial), "skipped", f"NCCL needs a GPU for each of {WORLD_SIZE} ranks; there is {num_gpus}"
+        )
     return None
 
 
-def _verdict(trial: Trial, run: Future[Trained], reference: Future[Trained]) -> Verdict:
+def _trial_result(trial: GpuTrial, run: Future[TrainedParams], reference: Future[TrainedParams]) -> GpuCheckResult:
     try:
         expected = reference.result() if trial.trains else None
     except PsgdsimError as error:
-        return Verdict(_name(trial), "fails", f"even on the CPU: {error}", "install psgdsim in a new environment")
+        return GpuCheckResult(
+            _trial_name(trial), "fails", f"even on the CPU: {error}", "install psgdsim in a new environment"
+        )
     try:
         return compare(trial, run.result(), expected)
     except PsgdsimError as error:
-        return Verdict(_name(trial), "fails", str(error), _advice(trial, str(error)))
+        return GpuCheckResult(_trial_name(trial), "fails", str(error), _advice(trial, str(error)))
 
 
-def compare(trial: Trial, found: Trained, expected: Trained | None) -> Verdict:
+def compare(trial: GpuTrial, actual: TrainedParams, expected: TrainedParams | None) -> GpuCheckResult:
     """Return the verdict on a trial that has completed; one without a reference has checked its own results."""
-    if trial.device != "cpu" and "cpu" in found.devices:
-        return Verdict(_name(trial), "fails", "it has computed on the CPU", _advice(trial, "jax cannot use"))
-    where = ", ".join(found.devices)
+    if trial.device != "cpu" and "cpu" in actual.devices:
+        return GpuCheckResult(
+            _trial_name(trial), "fails", "it has computed on the CPU", _advice(trial, "jax cannot use")
+        )
+    where = ", ".join(actual.devices)
     if expected is None:
-        return Verdict(_name(trial), "works", f"on {where}, exact at odd lengths")
-    difference = _difference(found.params, expected.params)
+        return GpuCheckResult(_trial_name(trial), "works", f"on {where}, exact at odd lengths")
+    difference = _relative_difference(actual.params, expected.params)
     if difference <= TOLERANCE:
-        return Verdict(_name(trial), "works", f"on {where}, within {difference:.1g} of the CPU")
+        return GpuCheckResult(_trial_name(trial), "works", f"on {where}, within {difference:.1g} of the CPU")
     advice = f"expected at most {TOLERANCE:g}; do not trust such runs, and try another GPU or driver"
-    return Verdict(_name(trial), "differs", f"by {difference:.2g} from the CPU, on {where}", advice)
+    return GpuCheckResult(_trial_name(trial), "differs", f"by {difference:.2g} from the CPU, on {where}", advice)
 
 
-def _difference(params: Params, expected: Params) -> float:
+def _relative_difference(params: Params, expected: Params) -> float:
     """Return the largest difference relative to the largest expected parameter; NaN if a parameter is."""
-    one, other = (np.concatenate([np.ravel(leaf) for leaf in jax.tree.leaves(each)]) for each in (params, expected))
-    return float(np.abs(one - other).max() / np.abs(other).max())
+    actual, reference = (
+        np.concatenate([np.ravel(leaf) for leaf in jax.tree.leaves(tree)]) for tree in (params, expected)
+    )
+    return float(np.abs(actual - reference).max() / np.abs(reference).max())
 
 
-def _advice(trial: Trial, cause: str) -> str:
+def _advice(trial: GpuTrial, cause: str) -> str:
     """Return the likeliest fix for a trial that has failed."""
-    if cuda_packages.clashing():
+    if cuda_packages.clashing_packages():
         return "repair the CUDA packages first"
     if "jax cannot use" in cause:
         return devices.advice_for_jax()

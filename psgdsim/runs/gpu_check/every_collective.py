@@ -10,7 +10,7 @@ from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax, jnp, np
 from psgdsim.base.types import Array, Payload
 from psgdsim.core import collectives
-from psgdsim.core.collectives.base import offsets
+from psgdsim.core.collectives.base import chunk_offsets
 from psgdsim.core.collectives.direct import gather_stacked, swap_stacked
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
@@ -20,11 +20,11 @@ LENGTHS: Final = (1, 7, 4099)
 """Odd, so that the ranks' parts are unequal or empty, and begin at addresses that are not aligned."""
 
 
-class _Case(NamedTuple):
+class _CollectiveCase(NamedTuple):
     """A collective, with one rank's contribution and its right result."""
 
     collective: Callable[..., Awaitable[Any]]
-    given: Payload
+    contribution: Payload
     expected: Payload
 
 
@@ -37,31 +37,31 @@ def every_collective() -> Strategy:
         for step in task.steps():
             for length in LENGTHS:
                 for case in _cases(node.rank, node.world_size, length):
-                    await _try(node, case, length)
+                    await _check_case(node, case, length)
             if not await node.checkpoint(step, [state.params]):
                 return
 
     return Strategy(worker)
 
 
-def _cases(rank: int, world_size: int, length: int) -> list[_Case]:
+def _cases(rank: int, world_size: int, length: int) -> list[_CollectiveCase]:
     """Return a rank's cases; their numbers are small integers, whose sums are exact in any order."""
     matrices = np.arange(world_size * world_size * length, dtype=np.float32).reshape(world_size, world_size, length)
     vectors = matrices[:, -1]
-    own, total = vectors[rank], vectors.sum(axis=0)
-    start, stop = offsets(length, world_size)[rank : rank + 2]
+    local, total = vectors[rank], vectors.sum(axis=0)
+    start, stop = chunk_offsets(length, world_size)[rank : rank + 2]
     payloads = [_payload(vector) for vector in vectors]
     return [
-        *(_Case(all_reduce, own, total) for all_reduce in _all_reduces(world_size)),
-        _Case(collectives.ring_reduce_scatter, own, total[start:stop]),
-        _Case(collectives.halving_reduce_scatter, own, total[start:stop]),
-        _Case(collectives.reduce, own, total if rank == 0 else None),
-        _Case(collectives.ring_all_gather, payloads[rank], payloads),
-        _Case(collectives.all_gather, payloads[rank], payloads),
-        _Case(collectives.broadcast, payloads[rank], payloads[0]),
-        _Case(collectives.scatter_broadcast, own, vectors[0]),
-        _Case(gather_stacked, payloads[rank], _payload(vectors)),
-        _Case(swap_stacked, _payload(matrices[rank]), _payload(matrices[:, rank])),
+        *(_CollectiveCase(all_reduce, local, total) for all_reduce in _all_reduces(world_size)),
+        _CollectiveCase(collectives.ring_reduce_scatter, local, total[start:stop]),
+        _CollectiveCase(collectives.halving_reduce_scatter, local, total[start:stop]),
+        _CollectiveCase(collectives.reduce, local, total if rank == 0 else None),
+        _CollectiveCase(collectives.ring_all_gather, payloads[rank], payloads),
+        _CollectiveCase(collectives.all_gather, payloads[rank], payloads),
+        _CollectiveCase(collectives.broadcast, payloads[rank], payloads[0]),
+        _CollectiveCase(collectives.scatter_broadcast, local, vectors[0]),
+        _CollectiveCase(gather_stacked, payloads[rank], _payload(vectors)),
+        _CollectiveCase(swap_stacked, _payload(matrices[rank]), _payload(matrices[:, rank])),
     ]
 
 
@@ -92,9 +92,9 @@ def _are_equal(result: Payload, expected: Payload) -> bool:
     return bool(jax.tree.all(jax.tree.map(jnp.array_equal, result, expected)))
 
 
-async def _try(node: Node, case: _Case, length: int) -> None:
+async def _check_case(node: Node, case: _CollectiveCase, length: int) -> None:
     name = getattr(case.collective, "func", case.collective).__name__
-    given = await node.compute(Kernel("to device", _on_device), case.given)
-    result = await case.collective(node, given, tag=name)
+    contribution = await node.compute(Kernel("to device", _on_device), case.contribution)
+    result = await case.collective(node, contribution, tag=name)
     if not await node.compute(Kernel(f"check {name}", _are_equal), result, case.expected):
         raise ProgramError(f"{name} gives a wrong result for a length of {length}")

@@ -31,11 +31,11 @@ _COLLECTIVES_PLUGIN: Final = f"{__package__}.every_collective"
 _FULL_PRECISION: Final = {"JAX_DEFAULT_MATMUL_PRECISION": "highest", "NVIDIA_TF32_OVERRIDE": "0"}
 """TF32 has three digits, and would hide a small error."""
 
-_SCENARIO: Final = "scenario.yaml"
-_RUN: Final = "run"
+_SCENARIO_FILE: Final = "scenario.yaml"
+_RUN_FOLDER: Final = "run"
 
 
-class Trial(NamedTuple):
+class GpuTrial(NamedTuple):
     """A short run.
 
     Attributes:
@@ -57,10 +57,10 @@ class Trial(NamedTuple):
 
     def scenario(self) -> dict[str, Any]:
         """Return the content of the trial's scenario file."""
-        of_jax = {"model": {"kind": "cnn", "kernel_size": 3, "hidden": [32], "activation": "tanh"}}
-        of_torch = {"model": {"kind": f"{_PLUGIN}.on_{self.device}"}, "plugins": [_PLUGIN]}
-        of_collectives = {"strategy": {"kind": "every_collective"}, "plugins": [_COLLECTIVES_PLUGIN], "max_steps": 1}
-        parts: dict[str, Any] = {"jax": of_jax, "PyTorch": of_torch, "collectives": of_jax | of_collectives}
+        jax_keys = {"model": {"kind": "cnn", "kernel_size": 3, "hidden": [32], "activation": "tanh"}}
+        torch_keys = {"model": {"kind": f"{_PLUGIN}.on_{self.device}"}, "plugins": [_PLUGIN]}
+        ops_keys = {"strategy": {"kind": "every_collective"}, "plugins": [_COLLECTIVES_PLUGIN], "max_steps": 1}
+        parts: dict[str, Any] = {"jax": jax_keys, "PyTorch": torch_keys, "collectives": jax_keys | ops_keys}
         return {
             "name": "gpu-check",
             "world_size": WORLD_SIZE,
@@ -75,33 +75,33 @@ class Trial(NamedTuple):
         }
 
 
-class Trained(NamedTuple):
+class TrainedParams(NamedTuple):
     """The final parameters of a trial, and the devices that have computed them."""
 
     params: Params
     devices: list[str]
 
 
-def train(trial: Trial, folder: Path) -> Trained:
+def train(trial: GpuTrial, folder: Path) -> TrainedParams:
     """Run a trial with its files in a new folder.
 
     Raises:
         PsgdsimError: the trial has failed, crashed or hung; the message has the cause.
     """
     folder.mkdir()
-    (folder / _SCENARIO).write_text(json.dumps(trial.scenario()), encoding="utf-8")
+    (folder / _SCENARIO_FILE).write_text(json.dumps(trial.scenario()), encoding="utf-8")
     variables = _FULL_PRECISION | (environments(["cpu"], 1)[0] if trial.device == "cpu" else {})
     log = folder / "output.txt"
     with log.open("wb") as output:  # a pipe would stay open as long as any rank lives
         streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-        code = _wait(start_module(__name__, trial.mode, folder, variables=variables, **streams))
+        code = _wait_or_kill(start_module(__name__, trial.mode, folder, variables=variables, **streams))
     if code:
-        raise PsgdsimError(_cause(code, log.read_text(encoding="utf-8", errors="replace")))
-    run = load_run(folder / _RUN)
-    return Trained(run.params, sorted(set(run.summary["devices"])))
+        raise PsgdsimError(_failure_cause(code, log.read_text(encoding="utf-8", errors="replace")))
+    run = load_run(folder / _RUN_FOLDER)
+    return TrainedParams(run.params, sorted(set(run.summary["devices"])))
 
 
-def _wait(process: subprocess.Popen[str]) -> int:
+def _wait_or_kill(process: subprocess.Popen[str]) -> int:
     """Return the exit code of a process, which is killed if it hangs; its ranks end with it."""
     try:
         return process.wait(TIMEOUT)
@@ -112,10 +112,10 @@ def _wait(process: subprocess.Popen[str]) -> int:
         process.wait()
 
 
-def _cause(code: int, output: str) -> str:
+def _failure_cause(code: int, output: str) -> str:
     """Return the last line of a failed run's output, with the signal that has killed it, if any."""
     lines = [line.strip() for line in output.splitlines() if line.strip()]
-    death = [f"killed by {signals.name_of(-code)}"] if code < 0 else []
+    death = [f"killed by {signals.signal_name(-code)}"] if code < 0 else []
     return "; ".join([*death, *lines[-1:]]) or f"exit code {code}"
 
 
@@ -125,7 +125,7 @@ def _main(mode: Any, folder: Path) -> None:
     end_with_parent()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # or the check would wait for it after Ctrl-C
     try:
-        run(folder / _SCENARIO, mode=mode, out=folder / _RUN, quiet=True)
+        run(folder / _SCENARIO_FILE, mode=mode, out=folder / _RUN_FOLDER, quiet=True)
     except PsgdsimError as error:
         sys.exit(str(error).partition("\n")[0])
 

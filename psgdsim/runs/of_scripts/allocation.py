@@ -8,9 +8,9 @@ from typing import Final
 from psgdsim.base.errors import ScenarioError
 from psgdsim.real.launchers import ssh
 from psgdsim.real.launchers.external import is_in_step, tasks_per_node
-from psgdsim.scenario.cluster.hosts import Host, expand
+from psgdsim.scenario.cluster.hosts import Host, expand_hostlist
 
-_OF_TASKS: Final = (
+_TASK_VARIABLES: Final = (
     "SLURM_NTASKS_PER_NODE",
     "SLURM_NTASKS_PER_GPU",
     "SLURM_GPUS",
@@ -20,17 +20,25 @@ _OF_TASKS: Final = (
 )
 """The variables from which `srun` would take settings that are meant for one step of all tasks."""
 
-_ONE_TASK: Final = ("--nodes=1", "--ntasks=1", "--overlap", "--whole", "--cpu-bind=none", "--mpi=none", "--export=ALL")
+_SINGLE_TASK_FLAGS: Final = (
+    "--nodes=1",
+    "--ntasks=1",
+    "--overlap",
+    "--whole",
+    "--cpu-bind=none",
+    "--mpi=none",
+    "--export=ALL",
+)
 """Each agent is a step that sees all of the job's cores and GPUs on its node, as `torchrun` does."""
 
 
-def places_in(variables: Mapping[str, str], world_size: int) -> list[Host] | None:
+def rank_hosts(variables: Mapping[str, str], world_size: int) -> list[Host] | None:
     """Return the node of each rank; None outside an allocation, within one of its steps, or on its only node.
 
     Raises:
         ScenarioError: there are several nodes, and their tasks are too few.
     """
-    names = expand(variables.get("SLURM_JOB_NODELIST", ""))
+    names = expand_hostlist(variables.get("SLURM_JOB_NODELIST", ""))
     if not names or is_in_step(variables) or names == [variables.get("SLURMD_NODENAME")]:
         return None
     counts = tasks_per_node(variables.get("SLURM_TASKS_PER_NODE", ""))
@@ -44,7 +52,16 @@ def places_in(variables: Mapping[str, str], world_size: int) -> list[Host] | Non
     return [Host(name=name) for name, count in zip(names, counts, strict=False) for _ in range(count)][:world_size]
 
 
-def by_srun(host: Host, module: str) -> list[str]:
+def srun_command(host: Host, module: str) -> list[str]:
     """Return the command that runs a module on a node."""
-    without = [word for name in _OF_TASKS for word in ("-u", name)]
-    return ["env", *without, "srun", *_ONE_TASK, f"--nodelist={host.name}", "sh", "-c", ssh.shell_script(host, module)]
+    unset = [word for name in _TASK_VARIABLES for word in ("-u", name)]
+    return [
+        "env",
+        *unset,
+        "srun",
+        *_SINGLE_TASK_FLAGS,
+        f"--nodelist={host.name}",
+        "sh",
+        "-c",
+        ssh.shell_script(host, module),
+    ]

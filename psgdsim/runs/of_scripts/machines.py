@@ -10,7 +10,7 @@ from psgdsim.base.system.interfaces import LOOPBACK_INTERFACE
 from psgdsim.real.launchers.survey import Survey
 from psgdsim.scenario.cluster.hosts import Host
 
-LOOPBACK: Final = {
+LOOPBACK_VARIABLES: Final = {
     "MASTER_ADDR": "127.0.0.1",
     "GLOO_SOCKET_IFNAME": LOOPBACK_INTERFACE,
     "NCCL_SOCKET_IFNAME": LOOPBACK_INTERFACE,
@@ -18,7 +18,9 @@ LOOPBACK: Final = {
 """The variables that keep all connections within one machine."""
 
 
-def place_variables(node: int, num_nodes: int, local_rank: int, per_node: int, given: Container[str]) -> dict[str, str]:
+def torchrun_variables(
+    node: int, num_nodes: int, local_rank: int, per_node: int, preset: Container[str]
+) -> dict[str, str]:
     """Return the node variables that `torchrun` would set; `preset` names the variables already set."""
     numbers = {
         "GROUP_RANK": node,
@@ -26,7 +28,7 @@ def place_variables(node: int, num_nodes: int, local_rank: int, per_node: int, g
         "LOCAL_RANK": local_rank,
         "LOCAL_WORLD_SIZE": per_node,
     }
-    if per_node > 1 and "OMP_NUM_THREADS" not in given:
+    if per_node > 1 and "OMP_NUM_THREADS" not in preset:
         numbers["OMP_NUM_THREADS"] = 1
     return {name: str(value) for name, value in numbers.items()}
 
@@ -44,12 +46,12 @@ def rank_variables(places: Sequence[Host], surveys: Mapping[str, Survey], networ
     for node, (name, survey) in enumerate(surveys.items()):
         residents = [rank for rank, host in enumerate(places) if host.name == name]
         for local_rank, rank in enumerate(residents):
-            place = place_variables(node, len(surveys), local_rank, len(residents), survey.kept)
-            variables[rank] = place | networks[name] | _devices(survey.gpus, local_rank) | survey.kept
+            place = torchrun_variables(node, len(surveys), local_rank, len(residents), survey.kept)
+            variables[rank] = place | networks[name] | _gpu_variables(survey.gpus, local_rank) | survey.kept
     return [variables[rank] for rank in range(len(places))]
 
 
-def _devices(gpus: Sequence[str], local_rank: int) -> dict[str, str]:
+def _gpu_variables(gpus: Sequence[str], local_rank: int) -> dict[str, str]:
     """Show a rank all GPUs of its machine's list, because a script picks its own by `LOCAL_RANK`."""
     if not gpus:
         return {}
@@ -63,28 +65,38 @@ def _devices(gpus: Sequence[str], local_rank: int) -> dict[str, str]:
 def network_variables(surveys: Mapping[str, Survey], network: str) -> dict[str, dict[str, str]]:
     """Return each machine's variables: the rendezvous address (on the first machine) and gloo's interface."""
     if len(surveys) == 1:
-        return {name: dict(LOOPBACK) for name in surveys}
-    callers = [each.caller for each in surveys.values()]
-    addresses = {name: _address(name, each, network, callers) for name, each in surveys.items()}
+        return {name: dict(LOOPBACK_VARIABLES) for name in surveys}
+    callers = [survey.caller for survey in surveys.values()]
+    addresses = {name: _choose_address(name, survey, network, callers) for name, survey in surveys.items()}
     first = next(iter(surveys))
     if network and network not in (addresses[first], surveys[first].interfaces[addresses[first]]):
-        raise PsgdsimError(f"real.host: expected {_choices(first, surveys[first])}, or its address; got {network!r}")
+        raise PsgdsimError(
+            f"real.host: expected {_describe_interfaces(first, surveys[first])}, or its address; got {network!r}"
+        )
     return {
-        name: {"MASTER_ADDR": addresses[first], "GLOO_SOCKET_IFNAME": each.interfaces[addresses[name]]}
-        for name, each in surveys.items()
+        name: {"MASTER_ADDR": addresses[first], "GLOO_SOCKET_IFNAME": survey.interfaces[addresses[name]]}
+        for name, survey in surveys.items()
     }
 
 
-def _address(name: str, own: Survey, network: str, callers: Sequence[str]) -> str:
+def _choose_address(name: str, survey: Survey, network: str, callers: Sequence[str]) -> str:
     """Return a machine's address: the user's choice, else ssh's, the host name's, or the only address."""
-    by_interface = {interface: address for address, interface in own.interfaces.items()}
-    chosen = [network, own.kept.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]]
-    only = list(own.interfaces) if len(own.interfaces) == 1 else []
-    for address in [*(by_interface.get(each, each) for each in chosen), own.called, *callers, own.named, *only]:
-        if address in own.interfaces:
+    by_interface = {interface: address for address, interface in survey.interfaces.items()}
+    chosen = [network, survey.kept.get("GLOO_SOCKET_IFNAME", "").partition(",")[0]]
+    only = list(survey.interfaces) if len(survey.interfaces) == 1 else []
+    for address in [
+        *(by_interface.get(choice, choice) for choice in chosen),
+        survey.called,
+        *callers,
+        survey.named,
+        *only,
+    ]:
+        if address in survey.interfaces:
             return address
-    raise PsgdsimError(f"real.host: required, to tell how the machines reach each other: {_choices(name, own)}")
+    raise PsgdsimError(
+        f"real.host: required, to tell how the machines reach each other: {_describe_interfaces(name, survey)}"
+    )
 
 
-def _choices(name: str, own: Survey) -> str:
-    return f"an interface of {name} ({', '.join(own.interfaces.values()) or 'it has only the loopback'})"
+def _describe_interfaces(name: str, survey: Survey) -> str:
+    return f"an interface of {name} ({', '.join(survey.interfaces.values()) or 'it has only the loopback'})"

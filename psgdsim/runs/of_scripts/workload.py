@@ -11,38 +11,38 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.diagnostics import Diagnostic, no_effect
-from psgdsim.base.errors import PsgdsimError, ScenarioError, listed
+from psgdsim.base.errors import PsgdsimError, ScenarioError, format_list
 from psgdsim.base.system.platforms import require_unix
-from psgdsim.base.wording import for_caller, for_simulation, setting_advice
+from psgdsim.base.wording import cli_or_python, setting_advice, sim_mode_advice
 from psgdsim.core.trace import Outcome
 from psgdsim.runs.emulation import limits
-from psgdsim.runs.folder import Start
+from psgdsim.runs.folder import RunStart
 from psgdsim.runs.of_scripts import clock
-from psgdsim.runs.of_scripts.ending import Enough
-from psgdsim.runs.of_scripts.notes import notes_on
-from psgdsim.runs.of_scripts.outcome import summary_of, timed_outcome
+from psgdsim.runs.of_scripts.ending import StopCondition
+from psgdsim.runs.of_scripts.notes import run_notes
+from psgdsim.runs.of_scripts.outcome import summary_entries, timed_outcome
 from psgdsim.runs.of_scripts.placement import place_ranks
 from psgdsim.runs.results.identity import settings_of
-from psgdsim.runs.results.live import Live
+from psgdsim.runs.results.live import LiveResultsWriter
 from psgdsim.runs.results.summary import summarize
 from psgdsim.runs.workload import ActiveRun, Mode, Workload
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import RealMode
 from psgdsim.scenario.reading import script_files
-from psgdsim.scenario.script import of_execution, script_of
+from psgdsim.scenario.script import execution_settings, script_of
 from psgdsim.scenario.stored import scenario_data
 from psgdsim.scripts import record as records
 from psgdsim.scripts import tables
-from psgdsim.scripts.messages import Engine, Job
-from psgdsim.scripts.record import Record
-from psgdsim.scripts.recording import Recording, check_memory
+from psgdsim.scripts.messages import ScriptEngine, ScriptJob
+from psgdsim.scripts.record import ScriptRecord
+from psgdsim.scripts.recording import ScriptRecorder, check_memory
 
-SHOWN_EVERY: Final = 1.0
+PROGRESS_INTERVAL: Final = 1.0
 """The time between two reports of the script's progress [s]."""
 
-SAVED_EVERY: Final = 60.0
+SAVE_INTERVAL: Final = 60.0
 """The time between two saves of the record so far [s]."""
 
 
@@ -55,7 +55,7 @@ _STOP_RULES: Final = ("max_steps", "target", "target_accuracy")
 class _RecordResult(NamedTuple):
     """A record (if any), the error that ended the recording, the run that supplied the record, and warnings."""
 
-    record: Record | None
+    record: ScriptRecord | None
     error: Exception | None = None
     source: str = ""
     notes: tuple[Diagnostic, ...] = ()
@@ -93,9 +93,9 @@ class ScriptWorkload(Workload):
         self.check()
         return f"{self._script.name}, which was not run", []
 
-    def build(self, _start: Start, /) -> Experiment:
+    def build(self, _start: RunStart, /) -> Experiment:
         """Return an experiment with placeholder parts."""
-        return clock.without_steps(self.scenario)
+        return clock.placeholder_experiment(self.scenario)
 
     def mode_warnings(self) -> Iterator[Diagnostic]:
         """Name the keys of `real` that only a strategy follows."""
@@ -105,30 +105,30 @@ class ScriptWorkload(Workload):
 
     def train(self, run: ActiveRun) -> Outcome:
         """Take an earlier record or run the script, and time the steps that the record has."""
-        result = _earlier_record(self.scenario, run.start) or _new_record(
+        result = _earlier_record(self.scenario, run.start) or _record_script(
             self.scenario, self.mode, run.machines, run.live
         )
         if result.record is None:
             return Outcome(0.0, [], [], [], result.error)
-        run.live.enter("simulating" if self.mode == "sim" else "counting bytes")
+        run.live.enter_stage("simulating" if self.mode == "sim" else "counting bytes")
         try:
-            _save(result.record, run.live.run_folder)  # first, because recording took long
+            _save_record(result.record, run.live.run_folder)  # first, because recording took long
             return self._time_record(run, result.record, result)
         except PsgdsimError as error:
             return Outcome(0.0, [], [], [], result.error or error)
 
-    def _time_record(self, run: ActiveRun, record: Record, result: _RecordResult) -> Outcome:
+    def _time_record(self, run: ActiveRun, record: ScriptRecord, result: _RecordResult) -> Outcome:
         timed, end = timed_outcome(self.scenario, record, self.mode, run.progress)
         outcome = timed.outcome
         outcome.error = result.error or outcome.error
         outcome.values_from = result.source
         if outcome.error is None:
-            outcome.warnings[:0] = [*result.notes, *notes_on(self.scenario, record, timed, self.mode)]
-        self._summary_entries = summary_of(self.scenario, record, timed, end)
+            outcome.warnings[:0] = [*result.notes, *run_notes(self.scenario, record, timed, self.mode)]
+        self._summary_entries = summary_entries(self.scenario, record, timed, end)
         run.experiment = timed.experiment
         return outcome
 
-    def conclude(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
+    def finalize(self, run: ActiveRun, outcome: Outcome, wall: float) -> dict[str, Any]:
         """Summarize the run, with the record's values instead of the placeholder model's."""
         summary = summarize(run.experiment, self.mode, replace(outcome, evals=[]), wall)
         del summary["data"]
@@ -138,13 +138,13 @@ class ScriptWorkload(Workload):
         """Time the run's record; raise `ScenarioError` if the script would now compute other or further steps."""
         record = records.read(folder)
         stored = scenario_data(folder)
-        before, after = _of_execution(stored), _of_execution(self.scenario.model_dump(mode="json"))
+        before, after = _comparable_settings(stored), _comparable_settings(self.scenario.model_dump(mode="json"))
         keys = [key for key in before if before[key] != after[key]]
         if (self.scenario.max_steps or 0) > record.num_steps and self.scenario.max_steps != stored["max_steps"]:
             keys.append("max_steps")
         if keys:
             reason = "this change needs a new run, because the script must be executed again"
-            raise ScenarioError(f"{listed(keys)}: {reason}")
+            raise ScenarioError(f"{format_list(keys)}: {reason}")
         timed, _ = timed_outcome(self.scenario, record, "sim", None)
         return timed.experiment, timed.outcome
 
@@ -155,13 +155,15 @@ class ScriptWorkload(Workload):
     def value_settings(self) -> dict[str, Any]:
         """Return the settings of the script's execution, and the stop rules."""
         settings = settings_of(self.scenario)
-        return of_execution(self.scenario.model_dump(mode="json")) | {name: settings.get(name) for name in _STOP_RULES}
+        return execution_settings(self.scenario.model_dump(mode="json")) | {
+            name: settings.get(name) for name in _STOP_RULES
+        }
 
 
-def _of_execution(data: Mapping[str, Any]) -> dict[str, Any]:
+def _comparable_settings(data: Mapping[str, Any]) -> dict[str, Any]:
     """Return the execution settings without folders (spelled in many ways) and the seed (also for timing)."""
     path = Path(data["script"]["path"] or "").name
-    return of_execution(data) | {"script.path": path, "script.record": None, "seed": None}
+    return execution_settings(data) | {"script.path": path, "script.record": None, "seed": None}
 
 
 def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:
@@ -169,9 +171,9 @@ def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:
     script = script_of(resolved)
     if script.record is not None or not script.values:
         key = "record" if script.values else "values"
-        raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {for_simulation()}")
-    real, hosts = resolved.real, for_caller("--hosts FILE", "hosts=")
-    kernel = for_caller("--emulate kernel", setting_advice("real.emulate", "kernel"))
+        raise ScenarioError(f"script.{key}: real mode runs the script, with values: use {sim_mode_advice()}")
+    real, hosts = resolved.real, cli_or_python("--hosts FILE", "hosts=")
+    kernel = cli_or_python("--emulate kernel", setting_advice("real.emulate", "kernel"))
     refused = {
         "real.processes": (real.processes == "manual", f"psgdsim starts a script's ranks itself: use {hosts}"),
         "real.emulate": (real.emulate == "user", f"a script's messages can only be delayed on links: use {kernel}"),
@@ -179,75 +181,79 @@ def _check_real_mode(resolved: Scenario, *, has_hosts: bool) -> None:
         "real.restarts": (real.restarts, "a script's ranks are not started again: leave it out"),
         "real.record": (real.record, "a script cannot be replayed: leave it out; script.record times a run again"),
         "real.collectives": (real.collectives != "tcp", "a script chooses its own back end: leave it out"),
-        "faults": (resolved.faults, f"real mode cannot apply them to a script: use {for_simulation()}"),
-        "changes": (resolved.changes, f"real mode cannot apply them to a script: use {for_simulation()}"),
+        "faults": (resolved.faults, f"real mode cannot apply them to a script: use {sim_mode_advice()}"),
+        "changes": (resolved.changes, f"real mode cannot apply them to a script: use {sim_mode_advice()}"),
     }
     for key, (is_set, reason) in refused.items():
         if is_set:
             raise ScenarioError(f"{key}: {reason}")
     if real.emulate == "kernel":
-        limits.check(resolved, has_hosts=has_hosts, alternative=for_simulation())
+        limits.check(resolved, has_hosts=has_hosts, alternative=sim_mode_advice())
 
 
-def _earlier_record(resolved: Scenario, start: Start) -> _RecordResult | None:
+def _earlier_record(resolved: Scenario, start: RunStart) -> _RecordResult | None:
     """Return the record that the scenario names, or that another run of its sweep has made."""
     if (path := script_of(resolved).record) is not None:
         return _RecordResult(records.read(Path(path)), source=path)
-    if (source := start.head_start.source) is not None:
+    if (source := start.reused_run.source) is not None:
         with suppress(ScenarioError):  # it is damaged
             return _RecordResult(records.read(source), source=source.name)
     return None
 
 
-def _new_record(resolved: Scenario, mode: Mode, machines: Hosts | None, live: Live) -> _RecordResult:
+def _record_script(
+    resolved: Scenario, mode: Mode, machines: HostsFile | None, live: LiveResultsWriter
+) -> _RecordResult:
     script = script_of(resolved)
-    engine: Engine = "own"
+    engine: ScriptEngine = "own"
     if mode != "real":
         engine = "gloo" if script.values else "fake"
-    job = Job(script.name, script.path is None, script.args, engine, resolved.max_steps, resolved.seed)
-    follow = _Follower(resolved, mode, live)
-    live.enter(f"running {script.name}")
+    job = ScriptJob(script.name, script.path is None, script.args, engine, resolved.max_steps, resolved.seed)
+    monitor = _RecordingMonitor(resolved, mode, live)
+    live.enter_stage(f"running {script.name}")
     notes: list[Diagnostic] = []
     recording = None
     try:
         with ExitStack() as closing:
             place_rank = place_ranks(resolved, mode, machines, closing, notes)
-            recording = Recording(job, resolved.world_size, place_rank, live.run_folder / "output", follow)
+            recording = ScriptRecorder(job, resolved.world_size, place_rank, live.run_folder / "output", monitor)
             recording.run()
     except PsgdsimError as error:
         return _RecordResult(recording.record if recording else None, error)
     return _RecordResult(recording.record, notes=tuple(notes))
 
 
-class _Follower:
+class _RecordingMonitor:
     """A callback that shows a script's progress, saves the record periodically, and decides when to stop."""
 
-    def __init__(self, resolved: Scenario, mode: Mode, live: Live) -> None:
+    def __init__(self, resolved: Scenario, mode: Mode, live: LiveResultsWriter) -> None:
         self._name = script_of(resolved).name
-        self._of_all = "" if resolved.max_steps is None else f"/{resolved.max_steps}"
+        self._total_suffix = "" if resolved.max_steps is None else f"/{resolved.max_steps}"
         self._live = live
-        self._is_enough = Enough(resolved, mode)
-        self._shown = 0.0
-        self._saved = time.monotonic()
+        self._should_stop = StopCondition(resolved, mode)
+        self._shown_at = 0.0
+        self._saved_at = time.monotonic()
 
-    def __call__(self, record: Record) -> bool:
+    def __call__(self, record: ScriptRecord) -> bool:
         now = time.monotonic()
-        if now > self._shown + SHOWN_EVERY:
-            self._shown = now
+        if now > self._shown_at + PROGRESS_INTERVAL:
+            self._shown_at = now
             self._show(record)
-        if now > self._saved + SAVED_EVERY and record.has_values:
-            self._saved = now
+        if now > self._saved_at + SAVE_INTERVAL and record.has_values:
+            self._saved_at = now
             with suppress(OSError):  # a full disk is reported with the results
                 records.write(record, self._live.run_folder)
-        return self._is_enough(record)
+        return self._should_stop(record)
 
-    def _show(self, record: Record) -> None:
+    def _show(self, record: ScriptRecord) -> None:
         loss = tables.mean_loss(record, [record.num_steps])
-        of_loss = "" if loss is None else f", loss {loss:.4f}"
-        self._live.enter(f"running {self._name}: step {record.num_steps}{self._of_all}{of_loss}", record.num_steps)
+        suffix = "" if loss is None else f", loss {loss:.4f}"
+        self._live.enter_stage(
+            f"running {self._name}: step {record.num_steps}{self._total_suffix}{suffix}", record.num_steps
+        )
 
 
-def _save(record: Record, folder: Path) -> None:
+def _save_record(record: ScriptRecord, folder: Path) -> None:
     try:
         records.write(record, folder)
     except OSError as error:

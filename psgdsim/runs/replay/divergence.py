@@ -14,12 +14,12 @@ class Divergence(PsgdsimError):
     """A replay's results or actions differ from those of the recorded run."""
 
 
-def difference(tree: Any, recorded: Sequence[int]) -> str | None:
+def hash_mismatch(tree: Any, recorded: Sequence[int]) -> str | None:
     """Describe the first array of a pytree whose hash differs from the recorded one; return None if all match."""
-    found = record_format.hashes(tree)
-    if found == recorded:
+    hashes = record_format.leaf_hashes(tree)
+    if hashes == recorded:
         return None
-    if len(found) != len(recorded):
-        return f"expected {len(recorded)} arrays; got {len(found)}"
-    rows = zip(trees.named_leaves(tree), recorded, found, strict=True)
+    if len(hashes) != len(recorded):
+        return f"expected {len(recorded)} arrays; got {len(hashes)}"
+    rows = zip(trees.named_leaves(tree), recorded, hashes, strict=True)
     return next(f"array {name}: expected crc32 {old:08x}; got {new:08x}" for (name, _), old, new in rows if old != new)

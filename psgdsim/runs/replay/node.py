@@ -16,33 +16,33 @@ from types import FrameType
 from typing import Any, Final
 
 from psgdsim.base import trees
-from psgdsim.base.errors import CodecError, PeerLost, ProgramError, PsgdsimError, RecvTimeout, told
+from psgdsim.base.errors import CodecError, PeerLost, ProgramError, PsgdsimError, RecvTimeout, format_error
 from psgdsim.core import run_checkpoints
 from psgdsim.core.node import ANY, Kernel, Message, Node, snapshot
-from psgdsim.core.views.protocol import Request
+from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.real import fingerprint
-from psgdsim.real.record_format import Call, Entry
-from psgdsim.runs.replay.divergence import Divergence, difference
-from psgdsim.runs.replay.post import Post
+from psgdsim.real.record_format import CallKind, RecordEntry
+from psgdsim.runs.replay.divergence import Divergence, hash_mismatch
+from psgdsim.runs.replay.post import MessageStore
 from psgdsim.scenario.experiment import Experiment
 
 MAX_CANCELS: Final = 100
 """The maximum number of attempts to cancel a coroutine that keeps awaiting."""
 
-_REBUILT: Final[dict[str, type[BaseException]]] = {
+_RECORDED_ERRORS: Final[dict[str, type[BaseException]]] = {
     kind.__name__: kind for kind in (CancelledError, PeerLost, RecvTimeout, CodecError, ProgramError)
 }
 """Exceptions that are rebuilt from the record. Others come from programs and kernels, which raise them again."""
 
 
 @dataclass
-class Pending:
+class AwaitedCall:
     """A call that waits for its entry; `detail` is its tag or its kernel."""
 
-    call: Call
+    call: CallKind
     detail: str = ""
 
-    def __await__(self) -> Generator[Pending, Entry, Entry]:
+    def __await__(self) -> Generator[AwaitedCall, RecordEntry, RecordEntry]:
         return (yield self)
 
     def __str__(self) -> str:
@@ -50,11 +50,11 @@ class Pending:
 
 
 @dataclass
-class Strand:
+class ReplayTask:
     """A `Job` for one coroutine: the program itself, or a coroutine that it spawned or gathers."""
 
     coroutine: Coroutine[Any, Any, Any]
-    pending: Pending
+    pending: AwaitedCall
     result: Any = None
     error: Exception | None = None
 
@@ -63,7 +63,7 @@ class Strand:
 
     async def wait(self) -> Any:
         """Return the coroutine's result, or raise its error."""
-        await _answered("wait", strands=[self])
+        await _await_entry("wait", tasks=[self])
         return self.result
 
     def close(self) -> None:
@@ -84,14 +84,14 @@ class Strand:
             coroutine = coroutine.cr_await
 
 
-async def _answered(call: Call, detail: str = "", strands: Sequence[Strand] = ()) -> Any:
-    """Wait for a call's entry; return its answer or raise its error, which may come from one of `strands`."""
-    entry = await Pending(call, detail)
+async def _await_entry(call: CallKind, detail: str = "", tasks: Sequence[ReplayTask] = ()) -> Any:
+    """Wait for a call's entry; return its answer or raise its error, which may come from one of `tasks`."""
+    entry = await AwaitedCall(call, detail)
     if entry.error is None:
         return entry.answer
     name, [text] = entry.error
-    alike = [strand.error for strand in strands if strand.error and type(strand.error).__name__ == name]
-    raise min(alike, key=lambda error: str(error) != text, default=PsgdsimError(text))
+    candidates = [task.error for task in tasks if task.error and type(task.error).__name__ == name]
+    raise min(candidates, key=lambda error: str(error) != text, default=PsgdsimError(text))
 
 
 class ReplayNode(Node):
@@ -102,10 +102,10 @@ class ReplayNode(Node):
         rank: the rank of the process.
         incarnation: the number of this process among those with the same rank.
         entries: the record of the process, after `begin`.
-        post: the in-flight messages of all ranks.
+        store: the in-flight messages of all ranks.
 
     Attributes:
-        upcoming: the next entry; None at the end of the record.
+        next_entry: the next entry; None at the end of the record.
         waiting: the coroutines that have not ended, by the number of the call in which they wait.
         step: the last finished step.
         models: the models last passed to `checkpoint`.
@@ -117,16 +117,16 @@ class ReplayNode(Node):
     """
 
     def __init__(
-        self, experiment: Experiment, rank: int, incarnation: int, entries: Iterator[Entry], post: Post
+        self, experiment: Experiment, rank: int, incarnation: int, entries: Iterator[RecordEntry], store: MessageStore
     ) -> None:
         self.rank = rank
         self.world_size = experiment.world_size
         self.num_servers = experiment.strategy.num_servers
         self.incarnation = incarnation
         self._entries = entries
-        self._post = post
-        self.upcoming = next(entries, None)
-        self.waiting: dict[int, Strand] = {}
+        self._messages = store
+        self.next_entry = next(entries, None)
+        self.waiting: dict[int, ReplayTask] = {}
         self.step = experiment.task.first_step - 1 if rank in experiment.counting_ranks else 0
         self.models: Sequence[Any] = ()
         self.state: Any = None
@@ -149,10 +149,10 @@ class ReplayNode(Node):
         return self._program.error
 
     @property
-    def missing(self) -> tuple[int, str]:
+    def awaited_message(self) -> tuple[int, str]:
         """The sender and the tag of the message that `advance` is waiting for."""
-        assert self.upcoming is not None
-        return self.upcoming.answer[0], self.waiting[self.upcoming.number].pending.detail
+        assert self.next_entry is not None
+        return self.next_entry.answer[0], self.waiting[self.next_entry.number].pending.detail
 
     # --- the record -------------------------------------------------------------------------------------------
 
@@ -162,60 +162,60 @@ class ReplayNode(Node):
         Raises:
             Divergence: the program's actions or results differ from the record.
         """
-        entry = self.upcoming
+        entry = self.next_entry
         assert entry is not None
         if entry.call == "end":
             self._end(entry)
             return True
-        strand = self.waiting.get(entry.number)
-        if strand is None or strand.pending.call != entry.call:
-            raise self._astray(entry.call, "no such call" if strand is None else strand.pending)
+        task = self.waiting.get(entry.number)
+        if task is None or task.pending.call != entry.call:
+            raise self._unexpected_call(entry.call, "no such call" if task is None else task.pending)
         if entry.call == "recv" and entry.error is None:
             src, group, checksum = entry.answer
-            message = self._post.take(src, self.rank, strand.pending.detail, group, checksum)
+            message = self._messages.take(src, self.rank, task.pending.detail, group, checksum)
             if message is None:
                 return False
             entry.answer = message
-        self.upcoming = next(self._entries, None)
+        self.next_entry = next(self._entries, None)
         self._resume(self.waiting.pop(entry.number), entry)
         if self._divergence is not None:  # even if the program has caught it
             raise self._divergence
         return True
 
-    def _resume(self, strand: Strand, entry: Entry) -> None:
+    def _resume(self, task: ReplayTask, entry: RecordEntry) -> None:
         """Run a coroutine until it waits again."""
         if entry.call == "start" and entry.error is not None:
-            strand.close()
+            task.close()
             return
         try:
-            if entry.error is not None and entry.error[0] in _REBUILT:
-                strand.pending = strand.coroutine.throw(_REBUILT[entry.error[0]](*entry.error[1]))
+            if entry.error is not None and entry.error[0] in _RECORDED_ERRORS:
+                task.pending = task.coroutine.throw(_RECORDED_ERRORS[entry.error[0]](*entry.error[1]))
             else:
-                strand.pending = strand.coroutine.send(None if entry.call == "start" else entry)
+                task.pending = task.coroutine.send(None if entry.call == "start" else entry)
         except StopIteration as end:
-            strand.result = end.value
+            task.result = end.value
         except CancelledError:
             return
         except Exception as error:
-            strand.error = self._error = error
+            task.error = self._error = error
         else:
-            self.waiting[next(self._numbers)] = strand
-            if not isinstance(strand.pending, Pending):
+            self.waiting[next(self._numbers)] = task
+            if not isinstance(task.pending, AwaitedCall):
                 raise ProgramError(f"{self.name} awaits something that is not its node's, and so is in no record")
 
-    def _end(self, entry: Entry) -> None:
-        if how := difference(self.models[0] if len(self.models) == 1 else self.models, entry.answer):
-            raise Divergence(f"the replay diverges in the final parameters of {self.name}, {how}")
-        self.upcoming, self.has_ended = None, True
+    def _end(self, entry: RecordEntry) -> None:
+        if mismatch := hash_mismatch(self.models[0] if len(self.models) == 1 else self.models, entry.answer):
+            raise Divergence(f"the replay diverges in the final parameters of {self.name}, {mismatch}")
+        self.next_entry, self.has_ended = None, True
 
-    def diverge(self, what: str) -> Divergence:
+    def diverge(self, detail: str) -> Divergence:
         """Return the error for a mismatch with the record; the first mismatch is kept."""
         where = f"{self.name}, step {self.step + 1}"
-        self._divergence = self._divergence or Divergence(f"the replay diverges at {where}: {what}")
+        self._divergence = self._divergence or Divergence(f"the replay diverges at {where}: {detail}")
         return self._divergence
 
-    def _astray(self, expected: str, got: object) -> Divergence:
-        failure = "" if self._error is None else f", after {told(self._error)}"
+    def _unexpected_call(self, expected: str, got: object) -> Divergence:
+        failure = "" if self._error is None else f", after {format_error(self._error)}"
         return self.diverge(f"the program takes another way: expected {expected}; got {got}{failure}")
 
     def close(self) -> None:
@@ -228,33 +228,33 @@ class ReplayNode(Node):
     @property
     def now(self) -> float:
         """The recorded time of this clock reading [s]."""
-        entry = self.upcoming
+        entry = self.next_entry
         if entry is None or entry.call != "now":
-            raise self._astray("nothing" if entry is None else entry.call, "now")
-        self.upcoming = next(self._entries, None)
+            raise self._unexpected_call("nothing" if entry is None else entry.call, "now")
+        self.next_entry = next(self._entries, None)
         return entry.time
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         """Run a kernel, unless it was cancelled, and compare its result if there are hashes."""
         if kernel.is_pure is not False:
             arguments = snapshot(arguments)
-        entry = await Pending("compute", kernel.name)
-        result = _call(kernel, arguments)
+        entry = await AwaitedCall("compute", kernel.name)
+        result = _call_kernel(kernel, arguments)
         if entry.error is not None:
-            raise self._astray(f"{entry.error[0]} of kernel {kernel.name!r}", "a result")
+            raise self._unexpected_call(f"{entry.error[0]} of kernel {kernel.name!r}", "a result")
         self.kernels[kernel.name] += 1
         if entry.answer is not None:
             self.num_hashed += 1
-            if how := difference(result, entry.answer):
-                what = "update" if kernel.kind == "update" else "call"
-                raise self.diverge(f"{what} {self.kernels[kernel.name]} of kernel {kernel.name!r}, {how}")
+            if mismatch := hash_mismatch(result, entry.answer):
+                detail = "update" if kernel.kind == "update" else "call"
+                raise self.diverge(f"{detail} {self.kernels[kernel.name]} of kernel {kernel.name!r}, {mismatch}")
         return result
 
     async def read(self, value: Any) -> Any:
         """Return the numbers behind a value."""
         value = snapshot(value)
-        await _answered("read")
-        return trees.numbers(value)
+        await _await_entry("read")
+        return trees.to_host(value)
 
     async def send(self, dst: int, payload: Any, *, tag: str) -> None:
         """Send to one rank."""
@@ -263,68 +263,72 @@ class ReplayNode(Node):
     async def multicast(self, dsts: Sequence[int], payload: Any, *, tag: str) -> None:
         """Send to several ranks; their records say whether it arrived."""
         with contextlib.suppress(CodecError):  # the error is in the record
-            self._post.put(self.rank, dsts, tag, payload)
-        await _answered("send", tag)
+            self._messages.put(self.rank, dsts, tag, payload)
+        await _await_entry("send", tag)
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:  # noqa: ARG002 - in the record
         """Return the message that the real run got here."""
-        message: Message = await _answered("recv", tag)
+        message: Message = await _await_entry("recv", tag)
         if src not in (ANY, message.src):
-            raise self._astray(f"recv from rank {message.src}", f"recv from rank {src}")
+            raise self._unexpected_call(f"recv from rank {message.src}", f"recv from rank {src}")
         self.num_messages += 1
         return message
 
     async def sleep(self, seconds: float) -> None:  # noqa: ARG002 - in the record
         """Yield to the coroutines that ran first in the real run."""
-        await _answered("sleep")
+        await _await_entry("sleep")
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
         """Run coroutines concurrently, in the recorded order."""
-        strands = [self.spawn(coroutine) for coroutine in coroutines]
-        await _answered("gather", strands=strands)
-        return [strand.result for strand in strands]
+        tasks = [self.spawn(coroutine) for coroutine in coroutines]
+        await _await_entry("gather", tasks=tasks)
+        return [task.result for task in tasks]
 
-    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Strand:
+    def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> ReplayTask:
         """Register a coroutine, which waits for its recorded start."""
-        strand = self.waiting[next(self._numbers)] = Strand(coroutine, Pending("start"))
-        return strand
+        task = self.waiting[next(self._numbers)] = ReplayTask(coroutine, AwaitedCall("start"))
+        return task
 
     def record(self, **values: Any) -> None:
         """Do nothing: the run folder already has the rows."""
 
     async def restore(self, state: Any) -> Any:
         """Return the state that the process started with."""
-        saved = await _answered("restore")
-        return state if saved is None else run_checkpoints.restored(run_checkpoints.loads("the record", saved), state)
+        saved = await _await_entry("restore")
+        return (
+            state
+            if saved is None
+            else run_checkpoints.to_program_state(run_checkpoints.loads("the record", saved), state)
+        )
 
     def saved_local(self) -> Any:
         """Return the local parameters that the process started with."""
-        entry = self.upcoming
+        entry = self.next_entry
         if entry is None or entry.call != "saved_local":
             return {}
-        self.upcoming = next(self._entries, None)
-        return run_checkpoints.restored(run_checkpoints.loads("the record", entry.answer), None)
+        self.next_entry = next(self._entries, None)
+        return run_checkpoints.to_program_state(run_checkpoints.loads("the record", entry.answer), None)
 
     async def checkpoint(self, step: int, models: Sequence[Any], state: Any = None) -> bool:
         """End a step; return whether the run continued."""
         self.step = step
         self.models, self.state = models, state
-        return bool(await _answered("checkpoint"))
+        return bool(await _await_entry("checkpoint"))
 
     async def is_last(self, step: int) -> bool:  # noqa: ARG002 - in the record
         """Return whether the time limit ended the run at this step."""
-        return bool(await _answered("is_last"))
+        return bool(await _await_entry("is_last"))
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: MembershipRequest) -> Any:
         """Return the coordinator's answer."""
-        return await _answered("consult", request.kind)
+        return await _await_entry("consult", request.kind)
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002 - the run has its rows
         """End a step."""
         self.step = step
 
 
-def _call(kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
+def _call_kernel(kernel: Kernel, arguments: tuple[Any, ...]) -> Any:
     """Call a kernel through the same code path as real mode."""
     if kernel.on_host is not None and fingerprint.is_on_host():
         result = kernel.on_host(*arguments)

@@ -10,7 +10,7 @@ from psgdsim.core import wire
 from psgdsim.core.node import Message
 
 
-class Post:
+class MessageStore:
     """Frames by sender, receiver and tag.
 
     Frames are matched by checksum, not by order: the real run may have lost some with a process, and a multicast may
@@ -39,11 +39,13 @@ class Post:
         frames.remove(frame)
         if not frames:
             del self._frames[src, dst, tag]
-        return _opened(frame)
+        return _unpack_message(frame)
 
     def unread(self, rank: int) -> list[Message]:
         """Return the messages that a rank has not received."""
-        return [_opened(frame) for (_, dst, _), frames in self._frames.items() if dst == rank for frame in frames]
+        return [
+            _unpack_message(frame) for (_, dst, _), frames in self._frames.items() if dst == rank for frame in frames
+        ]
 
 
 def _checksum(frame: bytes, group: int) -> int:
@@ -53,6 +55,6 @@ def _checksum(frame: bytes, group: int) -> int:
     return replace(header, group=group).compute_checksum(memoryview(frame)[wire.HEADER_NBYTES :])
 
 
-def _opened(frame: bytes) -> Message:
+def _unpack_message(frame: bytes) -> Message:
     header, payload = wire.unpack_frame(frame)
     return Message(header.src, header.tag, payload)

@@ -14,23 +14,23 @@ from typing import Any
 
 from psgdsim import scenario
 from psgdsim.base import trees
-from psgdsim.base.errors import PsgdsimError, ScenarioError, shown
-from psgdsim.base.wording import for_caller, setting_advice
+from psgdsim.base.errors import PsgdsimError, ScenarioError, format_value
+from psgdsim.base.wording import cli_or_python, setting_advice
 from psgdsim.base.xla.jit import use_cache_on_disk
-from psgdsim.compat.records import as_recorded
+from psgdsim.compat.records import task_for_record
 from psgdsim.core.node import Message
 from psgdsim.real import record_format
 from psgdsim.runs.replay.divergence import Divergence
 from psgdsim.runs.replay.node import ReplayNode
-from psgdsim.runs.replay.post import Post
-from psgdsim.runs.replay.views import Process, view
+from psgdsim.runs.replay.post import MessageStore
+from psgdsim.runs.replay.views import ProcessSnapshot, snapshot_process
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.summary import versions
 from psgdsim.scenario.experiment import Experiment, build
-from psgdsim.scenario.stored import old_overrides
+from psgdsim.scenario.stored import legacy_overrides
 
-Turn = tuple[float, int, ReplayNode]
+QueueItem = tuple[float, int, ReplayNode]
 """The time of a rank's next entry, the rank, and its process."""
 
 
@@ -61,7 +61,7 @@ class Replay:
     num_messages: int
     metrics: list[dict[str, float | None]]
     models: list[Any] = field(repr=False)
-    processes: list[Process] = field(repr=False)
+    processes: list[ProcessSnapshot] = field(repr=False)
     unread: dict[int, list[Message]] = field(repr=False)
 
 
@@ -79,22 +79,24 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
         PsgdsimError: there is no record, it is damaged or has no such step, or the replay differs from it.
     """
     run = load_run(folder)
-    experiment, post = _experiment(run), Post()
+    experiment, store = _recorded_experiment(run), MessageStore()
     _check_step(until, experiment.task.first_step, run)
-    with _nodes(run, experiment, post) as nodes:
+    with _open_nodes(run, experiment, store) as nodes:
         counting = nodes
         if experiment.strategy.recovery.elasticity is None:
             counting = [next(node for node in nodes if node.rank == experiment.counting_ranks[0])]
         is_complete = until is None and run.summary["status"] == "completed"
         try:
-            time, stuck = _play(nodes, lambda: until is not None and any(node.step >= until for node in counting))
+            time, stuck = _play_entries(
+                nodes, lambda: until is not None and any(node.step >= until for node in counting)
+            )
             first = max(counting, key=lambda node: (node.step, node.has_ended))
             if until is None or first.step < until:
-                _check_end(first, _why_stuck(stuck, nodes, post), run, until)
+                _check_end(first, _stuck_reason(stuck, nodes, store), run, until)
         except Divergence as error:
-            error.add_note(_advice(run, experiment))
+            error.add_note(_divergence_causes(run, experiment))
             raise
-        models = trees.numbers(list(first.models))
+        models = trees.to_host(list(first.models))
         return Replay(
             step=first.step,
             time=time,
@@ -105,23 +107,23 @@ def replay(folder: str | os.PathLike[str], *, until: int | None = None) -> Repla
             num_messages=sum(node.num_messages for node in nodes),
             metrics=[experiment.task.evaluate(model) for model in models],
             models=models,
-            processes=[view(node) for node in nodes],
-            unread={rank: post.unread(rank) for rank in range(experiment.num_ranks)},
+            processes=[snapshot_process(node) for node in nodes],
+            unread={rank: store.unread(rank) for rank in range(experiment.num_ranks)},
         )
 
 
-def _experiment(run: StoredRun) -> Experiment:
+def _recorded_experiment(run: StoredRun) -> Experiment:
     """Return the recorded experiment, starting at the first step of the record."""
     files = record_format.files(run.folder)
     if not files:
-        how = for_caller(
+        how = cli_or_python(
             "of `psgdsim run FILE --mode real --record`", 'with mode="real", overrides="real.record=order"'
         )
         raise ScenarioError(f"{run.folder}: no record; expected a run {how}")
     use_cache_on_disk()
     if (identity := read_identity(run.folder)) is not None:
         identity.import_plugins()
-    experiment = build(scenario.read(run.folder / "scenario.yaml", old_overrides(run.folder)), is_timed=False)
+    experiment = build(scenario.read(run.folder / "scenario.yaml", legacy_overrides(run.folder)), is_timed=False)
     is_elastic = experiment.strategy.recovery.elasticity is not None  # such a run may lack any rank
     first, incarnation = min(files) if is_elastic else (experiment.counting_ranks[0], 1)
     path = files.get((first, incarnation))
@@ -130,53 +132,55 @@ def _experiment(run: StoredRun) -> Experiment:
         raise PsgdsimError(f"{run.folder / record_format.FOLDER}: nothing of rank {first}, which leads the run")
     if begin.call != "begin" or begin.answer[0] != record_format.FORMAT:
         raise PsgdsimError(f"{path}: expected format {record_format.FORMAT}: use the psgdsim that wrote it")
-    return replace(experiment, task=as_recorded(replace(experiment.task, first_step=begin.answer[1]), begin.answer))
+    return replace(experiment, task=task_for_record(replace(experiment.task, first_step=begin.answer[1]), begin.answer))
 
 
 def _check_step(until: object, first: int, run: StoredRun) -> None:
     last = run.summary["steps"] if run.summary["status"] == "completed" else None
     if until is not None and not (isinstance(until, Integral) and first <= int(until) <= (last or int(until))):
-        raise ScenarioError(f"until: expected a step from {first} {f'to {last}' if last else 'on'}; got {shown(until)}")
+        raise ScenarioError(
+            f"until: expected a step from {first} {f'to {last}' if last else 'on'}; got {format_value(until)}"
+        )
 
 
 @contextlib.contextmanager
-def _nodes(run: StoredRun, experiment: Experiment, post: Post) -> Iterator[list[ReplayNode]]:
+def _open_nodes(run: StoredRun, experiment: Experiment, store: MessageStore) -> Iterator[list[ReplayNode]]:
     """Create a node for each process, and close their programs on exit."""
     nodes = []
     try:
         for (rank, incarnation), path in record_format.files(run.folder).items():
             entries = record_format.read(path)
             next(entries, None)  # `begin`
-            nodes.append(ReplayNode(experiment, rank, incarnation, entries, post))
+            nodes.append(ReplayNode(experiment, rank, incarnation, entries, store))
         yield nodes
     finally:
         for node in nodes:
             node.close()
 
 
-def _play(nodes: Sequence[ReplayNode], is_there: Callable[[], bool]) -> tuple[float, list[ReplayNode]]:
+def _play_entries(nodes: Sequence[ReplayNode], should_stop: Callable[[], bool]) -> tuple[float, list[ReplayNode]]:
     """Advance the node with the earliest entry until all are blocked or the stopping point is reached.
 
     Returns:
         The time [s], and the nodes that wait for an unsent message, the earliest first.
     """
-    lives = {rank: list(group) for rank, group in groupby(nodes, lambda node: node.rank)}
-    queue: list[Turn] = []
-    early = defaultdict[int, list[Turn]](list)  # keyed by the awaited rank; needed because clocks differ slightly
+    incarnations = {rank: list(group) for rank, group in groupby(nodes, lambda node: node.rank)}
+    queue: list[QueueItem] = []
+    early = defaultdict[int, list[QueueItem]](list)  # keyed by the awaited rank; needed because clocks differ slightly
 
     def enqueue(rank: int) -> None:
-        for node in lives[rank]:  # incarnations run in sequence
-            if node.upcoming is not None:
-                heapq.heappush(queue, (node.upcoming.time, rank, node))
+        for node in incarnations[rank]:  # incarnations run in sequence
+            if node.next_entry is not None:
+                heapq.heappush(queue, (node.next_entry.time, rank, node))
                 return
 
-    for rank in lives:
+    for rank in incarnations:
         enqueue(rank)
     now = 0.0
-    while queue and not is_there():
+    while queue and not should_stop():
         time, rank, node = turn = heapq.heappop(queue)
         if not node.advance():
-            early[node.missing[0]].append(turn)
+            early[node.awaited_message[0]].append(turn)
             continue
         now = max(now, time)
         enqueue(rank)
@@ -185,29 +189,29 @@ def _play(nodes: Sequence[ReplayNode], is_there: Callable[[], bool]) -> tuple[fl
     return now, [node for _, _, node in sorted(chain(*early.values()))]
 
 
-def _why_stuck(stuck: Sequence[ReplayNode], nodes: Sequence[ReplayNode], post: Post) -> str:
+def _stuck_reason(stuck: Sequence[ReplayNode], nodes: Sequence[ReplayNode], store: MessageStore) -> str:
     """Describe what the record lacks, if anything; raise `Divergence` if a message has the wrong checksum."""
-    whole = {node.rank for node in nodes if node.upcoming is not None or node.has_ended}
-    wanted = [(node, *node.missing) for node in stuck]
-    cut_short = [(node, src, tag) for node, src, tag in wanted if src not in whole]  # others may wait for these
+    intact = {node.rank for node in nodes if node.next_entry is not None or node.has_ended}
+    wanted = [(node, *node.awaited_message) for node in stuck]
+    cut_short = [(node, src, tag) for node, src, tag in wanted if src not in intact]  # others may wait for these
     for node, src, tag in () if cut_short else wanted:
-        if post.has_any(src, node.rank, tag):
+        if store.has_any(src, node.rank, tag):
             raise node.diverge(f"message {tag!r} from rank {src} has another checksum")
     return "".join(f": it lacks how rank {src} came to send {tag!r}" for _, src, tag in (cut_short or wanted)[:1])
 
 
-def _check_end(first: ReplayNode, lack: str, run: StoredRun, until: int | None) -> None:
+def _check_end(first: ReplayNode, stuck_reason: str, run: StoredRun, until: int | None) -> None:
     """Raise unless an exhausted replay has reached the expected step and the run's final parameters."""
     is_completed = run.summary["status"] == "completed"
-    if until is not None or (is_completed and (lack or not first.has_ended)):
+    if until is not None or (is_completed and (stuck_reason or not first.has_ended)):
         expected = f"expected step {until or run.summary['steps']}"
-        raise PsgdsimError(f"{run.folder}: {expected}; the record ends after step {first.step}{lack}")
-    found = trees.digest(trees.numbers(list(first.models)))
-    if is_completed and found != run.summary["params_sha256"]:
-        raise Divergence(f"the replay ends with params_sha256 {found}; the run with {run.summary['params_sha256']}")
+        raise PsgdsimError(f"{run.folder}: {expected}; the record ends after step {first.step}{stuck_reason}")
+    digest = trees.digest(trees.to_host(list(first.models)))
+    if is_completed and digest != run.summary["params_sha256"]:
+        raise Divergence(f"the replay ends with params_sha256 {digest}; the run with {run.summary['params_sha256']}")
 
 
-def _advice(run: StoredRun, experiment: Experiment) -> str:
+def _divergence_causes(run: StoredRun, experiment: Experiment) -> str:
     """Return the possible causes of a divergence."""
     then, now = run.summary.get("versions", {}), versions()
     lines = ["a replay needs the run's scenario, data and code, and a machine that rounds alike"]

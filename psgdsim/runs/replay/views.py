@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from psgdsim.base.errors import told
+from psgdsim.base.errors import format_error
 from psgdsim.core.node import snapshot
-from psgdsim.runs.replay.node import ReplayNode, Strand
+from psgdsim.runs.replay.node import ReplayNode, ReplayTask
 
 
-class Wait(NamedTuple):
+class WaitingCoroutine(NamedTuple):
     """A coroutine that waits.
 
     Attributes:
@@ -24,7 +24,7 @@ class Wait(NamedTuple):
     variables: dict[str, Any]
 
 
-class Process(NamedTuple):
+class ProcessSnapshot(NamedTuple):
     """One process of a run.
 
     Attributes:
@@ -41,25 +41,25 @@ class Process(NamedTuple):
     status: str
     step: int
     state: Any
-    waits: list[Wait]
+    waits: list[WaitingCoroutine]
 
 
-def view(node: ReplayNode) -> Process:
+def snapshot_process(node: ReplayNode) -> ProcessSnapshot:
     """Return a snapshot of a process."""
-    waits = [_wait(strand) for strand in node.waiting.values() if strand.pending.call != "start"]
-    return Process(node.rank, node.incarnation, _status(node), node.step, snapshot(node.state), waits)
+    waits = [_describe_wait(task) for task in node.waiting.values() if task.pending.call != "start"]
+    return ProcessSnapshot(node.rank, node.incarnation, _status(node), node.step, snapshot(node.state), waits)
 
 
 def _status(node: ReplayNode) -> str:
     if node.error is not None:
-        return f"failed: {told(node.error)}"
-    if node.upcoming is None:
+        return f"failed: {format_error(node.error)}"
+    if node.next_entry is None:
         return "ended" if node.has_ended else "record ends"
-    return "not started" if node.upcoming.number == 1 else "running"
+    return "not started" if node.next_entry.number == 1 else "running"
 
 
-def _wait(strand: Strand) -> Wait:
-    frames = list(strand.frames())
+def _describe_wait(task: ReplayTask) -> WaitingCoroutine:
+    frames = list(task.frames())
     place = "".join(f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}" for frame in frames[-1:])
     variables = {name: value for frame in frames for name, value in frame.f_locals.items()}
-    return Wait(str(strand.pending), place, variables)
+    return WaitingCoroutine(str(task.pending), place, variables)

@@ -30,16 +30,16 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base import trees
-from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.io.csv_files import plain_text, write_table
-from psgdsim.base.io.row_series import chained, sorted_table
+from psgdsim.base.io.atomic import write_atomically
+from psgdsim.base.io.csv_files import rows_to_csv, write_table
+from psgdsim.base.io.row_series import chain_rows, sorted_table
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import FILE as MEANING
-from psgdsim.base.meaning import Meaning, Stage
+from psgdsim.base.meaning import METADATA_FILE as MEANING
+from psgdsim.base.meaning import ModelMetadata, TrainingStage
 from psgdsim.core.columns import STEP_COLUMNS
-from psgdsim.core.trace import Event, LinkBin, LinkReport, Outcome
-from psgdsim.core.views.rules import listed
-from psgdsim.runs.chrome_trace import chrome_trace, json_pieces
+from psgdsim.core.trace import LinkBin, LinkReport, Outcome, TraceEvent
+from psgdsim.core.views.rules import format_rank_list
+from psgdsim.runs.chrome_trace import chrome_trace, json_chunks
 from psgdsim.runs.results import personal
 from psgdsim.runs.results.read import StoredRun as StoredRun
 from psgdsim.runs.results.read import load_run as load_run
@@ -48,7 +48,7 @@ from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows
 
 def write_text(path: Path, text: str) -> None:
     """Write a text file atomically."""
-    write_whole(path, lambda file: file.write(text.encode("utf-8")))
+    write_atomically(path, lambda file: file.write(text.encode("utf-8")))
 
 
 def write_outcome(
@@ -56,8 +56,8 @@ def write_outcome(
     summary: dict[str, Any],
     outcome: Outcome,
     log: Iterable[str],
-    written: Callable[[str], None] = lambda _: None,
-    meaning: Meaning | None = None,
+    on_written: Callable[[str], None] = lambda _: None,
+    meaning: ModelMetadata | None = None,
 ) -> dict[str, OSError]:
     """Write all results except `scenario.yaml`: small, valuable files first and `summary.json` last.
 
@@ -67,24 +67,24 @@ def write_outcome(
             mark the run as failed.
         outcome: the driver's result.
         log: the lines of `log.txt`.
-        written: called with the name of each file once it is written.
+        on_written: called with the name of each file once it is written.
         meaning: the model's metadata before the run.
 
     Returns:
         The error for each file that could not be written, by file name.
     """
     missing: dict[str, OSError] = {}
-    for name, write in _writers(summary, outcome, log, meaning or Meaning()).items():
+    for name, write in _writers(summary, outcome, log, meaning or ModelMetadata()).items():
         try:
             write(folder / name)
         except OSError as error:
             missing[name] = error
         else:
-            written(name)
+            on_written(name)
     if missing:
-        why = {name: error.strerror or str(error) for name, error in missing.items()}
-        summary.setdefault("error", {"type": "OSError", "message": f"could not be written: {', '.join(why)}"})
-        summary |= {"status": "failed", "missing": why}
+        reasons = {name: error.strerror or str(error) for name, error in missing.items()}
+        summary.setdefault("error", {"type": "OSError", "message": f"could not be written: {', '.join(reasons)}"})
+        summary |= {"status": "failed", "missing": reasons}
     try:
         write_text(folder / "summary.json", json.dumps(summary, indent=2, allow_nan=False, default=str) + "\n")
     except OSError as error:
@@ -93,39 +93,41 @@ def write_outcome(
 
 
 def _writers(
-    summary: dict[str, Any], outcome: Outcome, log: Iterable[str], before: Meaning
+    summary: dict[str, Any], outcome: Outcome, log: Iterable[str], before: ModelMetadata
 ) -> dict[str, Callable[[Path], None]]:
     """Return a writer for each file except the summary, in writing order."""
 
     def write_params(path: Path) -> None:
-        named = {name: trees.for_numpy(array) for name, array in named_params(outcome.models)}
-        write_whole(path, lambda file: np.savez(file, **named))
+        named = {name: trees.to_storable(array) for name, array in named_params(outcome.models)}
+        write_atomically(path, lambda file: np.savez(file, **named))
 
     def write_steps(path: Path) -> None:
-        columns, rows = sorted_table(chained([*outcome.earlier_rows, outcome.rows]), itemgetter("step", "rank"))
+        columns, rows = sorted_table(chain_rows([*outcome.earlier_rows, outcome.rows]), itemgetter("step", "rank"))
         write_table(path, list(dict.fromkeys([*STEP_COLUMNS, *columns])), rows)
 
     def write_timeline(path: Path) -> None:
         absences = () if outcome.membership is None else outcome.membership.absences(outcome.time)
-        views = [Event("change", f"without {listed(ranks)}", start, end, 0) for start, end, ranks in absences]
+        views = [
+            TraceEvent("change", f"without {format_rank_list(ranks)}", start, end, 0) for start, end, ranks in absences
+        ]
         trace = chrome_trace(outcome.reports, [*outcome.network_events, *views], summary["world_size"])
-        write_whole(path, lambda file: file.writelines(piece.encode() for piece in json_pieces(trace)))
+        write_atomically(path, lambda file: file.writelines(piece.encode() for piece in json_chunks(trace)))
 
     def write_log(path: Path) -> None:
-        write_whole(path, lambda file: file.writelines(f"{line}\n".encode() for line in log))
+        write_atomically(path, lambda file: file.writelines(f"{line}\n".encode() for line in log))
 
-    of_models = partial(eval_rows, outcome.evals)
-    of_workers = partial(worker_rows, outcome.evals, before.client_names)
-    meaning = before.after(Stage.of_run(summary))
+    model_evals = partial(eval_rows, outcome.evals)
+    per_worker = partial(worker_rows, outcome.evals, before.client_names)
+    meaning = before.after(TrainingStage.from_summary(summary))
     return {
         **({} if meaning.is_plain else {MEANING: lambda path: write_text(path, meaning.as_json())}),
         **({"params.npz": write_params} if outcome.models else {}),
         **({personal.FILE: lambda path: personal.write(path, outcome.personal)} if outcome.personal else {}),
-        "evals.csv": partial(_write_rows, EVAL_COLUMNS, of_models),
-        **({"worker_evals.csv": partial(_write_rows, WORKER_COLUMNS, of_workers)} if any(of_workers()) else {}),
-        "links.csv": lambda path: write_text(path, plain_text(LinkReport._fields, outcome.links)),
+        "evals.csv": partial(_write_rows, EVAL_COLUMNS, model_evals),
+        **({"worker_evals.csv": partial(_write_rows, WORKER_COLUMNS, per_worker)} if any(per_worker()) else {}),
+        "links.csv": lambda path: write_text(path, rows_to_csv(LinkReport._fields, outcome.links)),
         "steps.csv": write_steps,
-        "link_series.csv": lambda path: write_text(path, plain_text(LinkBin._fields, outcome.link_bins)),
+        "link_series.csv": lambda path: write_text(path, rows_to_csv(LinkBin._fields, outcome.link_bins)),
         "trace.json": write_timeline,
         "log.txt": write_log,
     }

@@ -10,14 +10,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.io.csv_files import plain_text
+from psgdsim.base.io.atomic import write_atomically
+from psgdsim.base.io.csv_files import rows_to_csv
 from psgdsim.base.system import files
 from psgdsim.base.system.locks import try_lock
-from psgdsim.runs.results.liveness import Heartbeat
+from psgdsim.runs.results.liveness import FileHeartbeat
 
 
-class GrowingFile:
+class AppendOnlyFile:
     """A new append-only file of whole lines. If the disk is full, lines are buffered until there is space.
 
     Flushed lines survive a crash of this process; the file is not synced to disk.
@@ -30,42 +30,42 @@ class GrowingFile:
         self.path = path
         self.error: int | None = None
         self._handle = os.open(path, files.WRITE_ONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
-        self._size, self._rest = 0, b""
+        self._size, self._buffer = 0, b""
 
     def add(self, text: str) -> None:
         """Add lines; they are in the file after the next `flush`."""
-        self._rest += text.encode("utf-8")
+        self._buffer += text.encode("utf-8")
 
     def flush(self) -> None:
         """Pass the buffered lines to the operating system."""
         try:
-            self.error = None if not self._rest or (self._may_grow() and self._append()) else errno.ENOSPC
+            self.error = None if not self._buffer or (self._has_disk_space() and self._append()) else errno.ENOSPC
         except OSError as error:
             self.error = error.errno
 
     def _append(self) -> bool:
         """Write all buffered lines or none; return whether they fitted."""
-        written = os.write(self._handle, self._rest)
-        if written < len(self._rest):
+        written = os.write(self._handle, self._buffer)
+        if written < len(self._buffer):
             os.ftruncate(self._handle, self._size)
             return False
-        self._size, self._rest = self._size + written, b""
+        self._size, self._buffer = self._size + written, b""
         return True
 
-    def _may_grow(self) -> bool:
+    def _has_disk_space(self) -> bool:
         """Whether the free space is unknown or at least the file's size; the final results need space too."""
         try:
             usage = shutil.disk_usage(self.path.parent)
         except OSError:
             return True
-        return not usage.total or self._size + len(self._rest) <= usage.free  # some FUSE mounts report only zeros
+        return not usage.total or self._size + len(self._buffer) <= usage.free  # some FUSE mounts report only zeros
 
     def close(self) -> None:
         """Close the file."""
         os.close(self._handle)
 
 
-class Note:
+class StatusFile:
     """A new short text file that is overwritten in place, which needs no new disk space and no sync.
 
     Other processes can check whether its writer is alive (see `liveness.is_alive`).
@@ -81,7 +81,7 @@ class Note:
         self.write(text)
         if draft != path:
             draft.replace(path)
-        self._heartbeat = Heartbeat(path)
+        self._heartbeat = FileHeartbeat(path)
 
     def write(self, text: str) -> None:
         """Replace the text, padded with spaces to the length of the previous one."""
@@ -97,30 +97,30 @@ class Note:
         os.close(self._handle)
 
 
-class GrowingTable(GrowingFile):
+class AppendOnlyTable(AppendOnlyFile):
     """A new CSV file to which rows are added."""
 
     def __init__(self, path: Path, columns: Sequence[str]) -> None:
         super().__init__(path)
         self._columns = list(columns)
-        self.add(plain_text(columns, []))
+        self.add(rows_to_csv(columns, []))
         self.flush()
 
     def add_rows(self, rows: Sequence[Mapping[str, Any]]) -> None:
         """Append rows, which may introduce new columns."""
         new = set[str]().union(*rows).difference(self._columns)
         if new:
-            self._widen([*self._columns, *sorted(new)])
-        text = plain_text((), ([row.get(name) for name in self._columns] for row in rows))
+            self._add_columns([*self._columns, *sorted(new)])
+        text = rows_to_csv((), ([row.get(name) for name in self._columns] for row in rows))
         self.add(text.partition("\n")[2])
 
-    def _widen(self, columns: list[str]) -> None:
+    def _add_columns(self, columns: list[str]) -> None:
         """Rewrite the file with empty cells for the new columns; leave it unchanged if the disk is full."""
-        rows = (self.path.read_bytes() + self._rest).partition(b"\n")[2]
+        rows = (self.path.read_bytes() + self._buffer).partition(b"\n")[2]
         end = b"," * (len(columns) - len(self._columns)) + b"\n"
-        text = plain_text(columns, []).encode("utf-8") + rows.replace(b"\n", end)
+        text = rows_to_csv(columns, []).encode("utf-8") + rows.replace(b"\n", end)
         self.close()  # Windows cannot replace an open file
         with contextlib.suppress(OSError):
-            write_whole(self.path, lambda file: file.write(text), is_lasting=False)
-            self._columns, self._size, self._rest = columns, len(text), b""
+            write_atomically(self.path, lambda file: file.write(text), is_durable=False)
+            self._columns, self._size, self._buffer = columns, len(text), b""
         self._handle = os.open(self.path, files.WRITE_ONLY | os.O_APPEND | os.O_CREAT, 0o600)

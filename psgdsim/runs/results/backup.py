@@ -17,39 +17,39 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.system import files
 from psgdsim.runs.results import identity
 
-BEFORE: Final = "before"
+BACKUP_FOLDER: Final = "before"
 """The earlier results, while the run is being resumed."""
 
 LAST_COMPLETED: Final = "last_completed"
 """The results of a completed run whose extension was stopped, until an extension completes."""
 
-FAILED: Final = "failed_resume"
+FAILED_FOLDER: Final = "failed_resume"
 """The results of an attempt that did not replace the earlier ones."""
 
 SUMMARY: Final = "summary.json"
 
 SCENARIO: Final = "scenario.yaml"
 
-SETTINGS: Final = (SCENARIO, identity.AS_WRITTEN, identity.FILE)
+SETTINGS_FILES: Final = (SCENARIO, identity.AS_WRITTEN, identity.FILE)
 """The files that describe an attempt; `scenario.yaml` marks its existence, so is written last and removed first."""
 
-RESULTS: Final = (
+RESULT_FILES: Final = (
     *(SUMMARY, "live", "steps.csv", "evals.csv", "worker_evals.csv", "links.csv", "link_series.csv", "trace.json"),
-    *("params.npz", "personal.npz", "meaning.json", *SETTINGS, "log.txt", "output", "record", "sweep.json"),
+    *("params.npz", "personal.npz", "meaning.json", *SETTINGS_FILES, "log.txt", "output", "record", "sweep.json"),
 )
 """The files that one attempt writes. Other files in a run folder may belong to the user and are left alone.
 
 The summary and `live/` are moved out first and moved back last, so a reader never finds a run that lacks files.
 """
 
-_MARK: Final = ".psgdsim"
+_BACKUP_MARKER: Final = ".psgdsim"
 """A marker file that distinguishes psgdsim's `before/` from a user's folder of that name."""
 
-_MOVING: Final = ".psgdsim-moving"
+_MOVING_MARKER: Final = ".psgdsim-moving"
 """A marker file in `before/` while the files of one attempt are split between it and the run folder."""
 
 
-def set_aside(folder: Path) -> None:
+def back_up_results(folder: Path) -> None:
     """Move the results of a run, but not its checkpoints, to `before/`.
 
     If an earlier resume was killed, the existing backup is kept, and so are the stop rules that it had set.
@@ -57,69 +57,73 @@ def set_aside(folder: Path) -> None:
     Raises:
         PsgdsimError: the user has a folder of this name, or a file cannot be moved; nothing has changed then.
     """
-    kept = folder / BEFORE
-    if kept.exists():
-        if (folder / SUMMARY).exists() or not _is_backup(kept):
-            raise PsgdsimError(f"{kept}: resume keeps the earlier results under this name; rename it")
-        _clear(folder, spared=SETTINGS)
+    backup = folder / BACKUP_FOLDER
+    if backup.exists():
+        if (folder / SUMMARY).exists() or not _is_backup(backup):
+            raise PsgdsimError(f"{backup}: resume keeps the earlier results under this name; rename it")
+        _clear(folder, spared=SETTINGS_FILES)
         return
-    kept.mkdir()
-    (kept / _MOVING).touch()
+    backup.mkdir()
+    (backup / _MOVING_MARKER).touch()
     try:
-        _move(folder, kept, RESULTS)
+        _move(folder, backup, RESULT_FILES)
     except PermissionError as error:
         _restore(folder)
         raise PsgdsimError(f"{error.filename}: resume cannot replace it: {error.strerror}") from None
-    (kept / _MOVING).rename(kept / _MARK)
+    (backup / _MOVING_MARKER).rename(backup / _BACKUP_MARKER)
 
 
 def continue_output(folder: Path) -> None:
     """Start the ranks' output files with the output from before the run was resumed."""
     with suppress(FileNotFoundError):
-        shutil.copytree(folder / BEFORE / "output", folder / "output", dirs_exist_ok=True)
+        shutil.copytree(folder / BACKUP_FOLDER / "output", folder / "output", dirs_exist_ok=True)
 
 
 def recover(folder: Path) -> None:
     """Undo or complete the moves of a process that was killed just before or just after it resumed a run."""
-    kept = folder / BEFORE
-    if (kept / _MOVING).exists():
+    backup = folder / BACKUP_FOLDER
+    if (backup / _MOVING_MARKER).exists():
         _restore(folder)
-    elif (folder / SUMMARY).exists() and (kept / _MARK).exists():
-        settle(folder)
-    elif _is_backup(kept) and not ((folder / SUMMARY).exists() or (folder / SCENARIO).exists()):
+    elif (folder / SUMMARY).exists() and (backup / _BACKUP_MARKER).exists():
+        commit_or_restore(folder)
+    elif _is_backup(backup) and not ((folder / SUMMARY).exists() or (folder / SCENARIO).exists()):
         _restore(folder)
     with suppress(OSError):
-        kept.rmdir()  # it is empty before it gets its marker, and after it has lost it
+        backup.rmdir()  # it is empty before it gets its marker, and after it has lost it
 
 
-def _is_backup(kept: Path) -> bool:
-    return (kept / _MARK).exists() or (kept / SCENARIO).exists()  # release bba5c55 wrote no marker
+def _is_backup(backup: Path) -> bool:
+    return (backup / _BACKUP_MARKER).exists() or (backup / SCENARIO).exists()  # release bba5c55 wrote no marker
 
 
-def settle(folder: Path) -> Path:
+def commit_or_restore(folder: Path) -> Path:
     """Decide whether a finished attempt replaces the earlier results; return the folder of the attempt's results."""
-    kept = folder / BEFORE
-    old, new = read_summary(kept), read_summary(folder)
+    backup = folder / BACKUP_FOLDER
+    old, new = read_summary(backup), read_summary(folder)
     if not new and not (folder / "live").exists():  # the attempt was rejected
         _restore(folder)
-    elif old and _is_setback(old, new):
-        _remove(folder / FAILED)
-        (folder / FAILED).mkdir(exist_ok=True)
-        _move(folder, folder / FAILED, RESULTS)
+    elif old and _loses_progress(old, new):
+        _remove(folder / FAILED_FOLDER)
+        (folder / FAILED_FOLDER).mkdir(exist_ok=True)
+        _move(folder, folder / FAILED_FOLDER, RESULT_FILES)
         _restore(folder)
-        return folder / FAILED
+        return folder / FAILED_FOLDER
     elif new.get("status") == "completed":
-        for name in (LAST_COMPLETED, FAILED, BEFORE):  # `recover` repeats this as long as `before/` exists
+        for name in (
+            LAST_COMPLETED,
+            FAILED_FOLDER,
+            BACKUP_FOLDER,
+        ):  # `recover` repeats this as long as `before/` exists
             _remove(folder / name)
     else:
         if old.get("status") == "completed":
             (folder / LAST_COMPLETED).mkdir(exist_ok=True)
-            _move(kept, folder / LAST_COMPLETED, RESULTS[::-1])
-        _remove(kept)
+            _move(backup, folder / LAST_COMPLETED, RESULT_FILES[::-1])
+        _remove(backup)
     return folder
 
 
-def _is_setback(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
+def _loses_progress(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
     """Whether replacing the old results with the new ones would lose progress."""
     if not new or (old["status"], new["status"]) == ("completed", "failed"):
         return True
@@ -136,12 +140,12 @@ def read_summary(folder: Path) -> dict[str, Any]:
 
 
 def _restore(folder: Path) -> None:
-    kept = folder / BEFORE
-    if not (kept / _MOVING).exists():
+    backup = folder / BACKUP_FOLDER
+    if not (backup / _MOVING_MARKER).exists():
         _clear(folder)
-        (kept / _MOVING).touch()
-    _move(kept, folder, RESULTS[::-1])
-    _remove(kept)
+        (backup / _MOVING_MARKER).touch()
+    _move(backup, folder, RESULT_FILES[::-1])
+    _remove(backup)
 
 
 def _move(source: Path, target: Path, names: tuple[str, ...]) -> None:
@@ -155,12 +159,12 @@ def _remove(folder: Path) -> None:
     """Remove a folder of results, unless the user has files in it, too."""
     with suppress(OSError):
         _clear(folder)
-        files.remove(folder / _MARK)
-        files.remove(folder / _MOVING)
+        files.remove(folder / _BACKUP_MARKER)
+        files.remove(folder / _MOVING_MARKER)
         folder.rmdir()
 
 
 def _clear(folder: Path, spared: tuple[str, ...] = ()) -> None:
-    for name in RESULTS:
+    for name in RESULT_FILES:
         if name not in spared:
             files.remove(folder / name)

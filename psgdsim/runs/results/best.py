@@ -15,25 +15,25 @@ from psgdsim.base.io import checkpoint
 from psgdsim.base.log import logger
 from psgdsim.base.types import Params
 from psgdsim.core import run_checkpoints
-from psgdsim.core.metrics.base import Best
+from psgdsim.core.metrics.base import BestEvaluation
 
 FILE: Final = Path(run_checkpoints.FOLDER, "best.safetensors")
 
 
-class BestModel:
+class BestModelWriter:
     """The writer of a run folder's best model."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / FILE
-        self._best: Best | None = None
+        self._best: BestEvaluation | None = None
         try:
             if self._path.exists():
-                self._best = Best(**json.loads(checkpoint.skim(self._path).metadata["best"]))
+                self._best = BestEvaluation(**json.loads(checkpoint.read_lazily(self._path).metadata["best"]))
         except (CheckpointError, KeyError, TypeError, ValueError) as error:
             logger.info(f"{self._path}: the earlier best model cannot be read, and will be replaced: {error}")
         self._is_resumed = self._best is not None
 
-    def offer(self, best: Best, params: Params) -> None:
+    def save_if_better(self, best: BestEvaluation, params: Params) -> None:
         """Save a model if it beats the saved one; if that fails, warn and continue."""
         if not best.beats(self._best):
             return

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.extras import install_command
-from psgdsim.base.io.atomic import write_whole
-from psgdsim.base.io.csv_files import unguarded
+from psgdsim.base.io.atomic import write_atomically
+from psgdsim.base.io.csv_files import unescape_formula
 
 if TYPE_CHECKING:
     import pandas as pd
 
-NAMES: Final = {"time": "time_s", "start": "start_s", "end": "end_s", "nbytes": "bytes"}
+RENAMED_COLUMNS: Final = {"time": "time_s", "start": "start_s", "end": "end_s", "nbytes": "bytes"}
 """New names for the columns whose names lack a unit."""
 
-TYPES: Final = {"error": "string", "test_accuracy": "double", "test_loss": "double", "train_loss": "double"}
+COLUMN_TYPES: Final = {"error": "string", "test_accuracy": "double", "test_loss": "double", "train_loss": "double"}
 """The pyarrow types of the sweep columns that may be empty in every row."""
 
 
@@ -29,8 +29,8 @@ def data_frame(table: Mapping[str, Any] | Iterable[Mapping[str, Any]]) -> pd.Dat
     Raises:
         PsgdsimError: pandas is not installed.
     """
-    frame = _pandas().DataFrame(table)
-    names = {old: new for old, new in NAMES.items() if new not in frame}  # a strategy may record `nbytes`
+    frame = _import_pandas().DataFrame(table)
+    names = {old: new for old, new in RENAMED_COLUMNS.items() if new not in frame}  # a strategy may record `nbytes`
     return frame.rename(columns=names)
 
 
@@ -40,10 +40,10 @@ def read_frame(file: io.StringIO, texts: Mapping[str, Any] | None = None) -> pd.
     Raises:
         PsgdsimError: pandas is not installed.
     """
-    return _pandas().read_csv(file).assign(**(texts or {})).rename(columns=NAMES)
+    return _import_pandas().read_csv(file).assign(**(texts or {})).rename(columns=RENAMED_COLUMNS)
 
 
-def _pandas() -> Any:
+def _import_pandas() -> Any:
     try:
         import pandas as pd
     except ModuleNotFoundError:
@@ -63,7 +63,7 @@ def write_parquet(path: Path, text: str, texts: Iterable[str] = ()) -> None:
         with suppress(FileNotFoundError):
             path.unlink()
         return
-    types = {name: pa.type_for_alias(alias) for name, alias in TYPES.items()} | dict.fromkeys(texts, pa.string())
+    types = {name: pa.type_for_alias(alias) for name, alias in COLUMN_TYPES.items()} | dict.fromkeys(texts, pa.string())
     table = csv.read_csv(
         io.BytesIO(text.encode("utf-8")),
         parse_options=csv.ParseOptions(newlines_in_values=True),
@@ -71,6 +71,6 @@ def write_parquet(path: Path, text: str, texts: Iterable[str] = ()) -> None:
     )
     for i, column in enumerate(table.columns):
         if column.type == pa.string():  # Parquet needs no escaping of spreadsheet formulas
-            cells = [cell and unguarded(cell) for cell in column.to_pylist()]
+            cells = [cell and unescape_formula(cell) for cell in column.to_pylist()]
             table = table.set_column(i, table.field(i), pa.array(cells, pa.string()))
-    write_whole(path, lambda file: parquet.write_table(table, file))
+    write_atomically(path, lambda file: parquet.write_table(table, file))

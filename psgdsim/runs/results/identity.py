@@ -19,9 +19,9 @@ from pydantic import BaseModel
 
 from psgdsim._version import __version__
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.log import warn
-from psgdsim.base.registry import Part
+from psgdsim.base.registry import RegisteredPart
 from psgdsim.compat.summaries import FIRST_VERSION
 from psgdsim.real.launchers.torchrun import job_of
 from psgdsim.scenario import Scenario
@@ -29,12 +29,12 @@ from psgdsim.scenario.file_digests import (
     content_hash,
     has_changed,
 )
-from psgdsim.scenario.parts.families import BY_NAME, import_plugin
+from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin
 from psgdsim.scenario.parts.local_code import code_digest, is_local
-from psgdsim.scenario.reading.inputs import PLUGIN, input_files, plugin_folders
-from psgdsim.scenario.reading.objects import homes, objects_of
+from psgdsim.scenario.reading.inputs import PLUGIN_PREFIX, input_files, plugin_folders
+from psgdsim.scenario.reading.objects import object_modules, objects_of
 from psgdsim.scenario.reading.own_parts import local_parts
-from psgdsim.scenario.schema import NO_EFFECT
+from psgdsim.scenario.schema import NO_EFFECT_KEYS
 from psgdsim.scenario.spec import PARTITION, DataSpec, PartSpec, parameters_model
 
 FILE: Final = "fingerprint.json"
@@ -42,18 +42,18 @@ FILE: Final = "fingerprint.json"
 AS_WRITTEN: Final = "as_written.yaml"
 """The scenario with its overrides and includes, but without any default filled in."""
 
-OBJECT: Final = "the object given as "
+OBJECT_PREFIX: Final = "the object given as "
 """The prefix of the input name of a Python object; `model` or `data` follows."""
 
-LOCAL_PART: Final = "the code of "
+LOCAL_PART_PREFIX: Final = "the code of "
 """The prefix of the input name of a part from a notebook cell or a script; the part's family and name follow."""
 
-CODE: Final = (PLUGIN, OBJECT, LOCAL_PART)
+CODE_PREFIXES: Final = (PLUGIN_PREFIX, OBJECT_PREFIX, LOCAL_PART_PREFIX)
 """The name prefixes of the inputs that are code rather than data."""
 
 
 @dataclass(frozen=True)
-class Identity:
+class RunIdentity:
     """Everything that the results of a run depend on.
 
     Attributes:
@@ -89,7 +89,7 @@ class Identity:
     def write(self, folder: Path) -> None:
         """Write `fingerprint.json` to a run folder."""
         text = json.dumps({"fingerprint": self.fingerprint, **asdict(self)}, indent=2) + "\n"
-        write_whole(folder / FILE, lambda file: file.write(text.encode("utf-8")))
+        write_atomically(folder / FILE, lambda file: file.write(text.encode("utf-8")))
 
     def import_plugins(self) -> None:
         """Import the run's plugins, including those next to its scenario file; warn if a local part differs."""
@@ -113,45 +113,47 @@ class Identity:
 
     def _missing_parts(self) -> list[str]:
         return [
-            f"the run's {name.removeprefix(LOCAL_PART)} was defined in a notebook cell or a script; "
+            f"the run's {name.removeprefix(LOCAL_PART_PREFIX)} was defined in a notebook cell or a script; "
             "expected that code to have run in this process"
             for name, part in self._local_parts().items()
             if part is None
         ]
 
-    def _local_parts(self) -> dict[str, Part | None]:
+    def _local_parts(self) -> dict[str, RegisteredPart | None]:
         """Return the part that is now registered for each of the run's local parts, by input name."""
-        found = {}
+        parts = {}
         for name in self.inputs:
-            family, _, quoted = name.removeprefix(LOCAL_PART).rpartition(" ")
-            if name.startswith(LOCAL_PART) and family in BY_NAME:
-                found[name] = BY_NAME[family].get(quoted.strip("'"))
-        return found
+            family, _, quoted = name.removeprefix(LOCAL_PART_PREFIX).rpartition(" ")
+            if name.startswith(LOCAL_PART_PREFIX) and family in FAMILY_BY_NAME:
+                parts[name] = FAMILY_BY_NAME[family].get(quoted.strip("'"))
+        return parts
 
     def _import_modules(self) -> None:
         listed = self.settings.get("plugins", ())
         for module in listed:
-            import_plugin(module, Path(self.plugin_folders.get(module, "")), has_objects=module in homes(self.settings))
+            import_plugin(
+                module, Path(self.plugin_folders.get(module, "")), has_objects=module in object_modules(self.settings)
+            )
         for module, folder in self.plugin_folders.items():
             if module not in listed:
                 with suppress(PsgdsimError):  # the user may have registered its parts in another way
                     import_plugin(module, Path(folder), has_objects=True)
 
 
-def identify(scenario: Scenario, mode: str) -> Identity:
+def identify(scenario: Scenario, mode: str) -> RunIdentity:
     """Return the identity of a run that is about to start; this reads all its inputs."""
     inputs = {name: content_hash(files) for name, files in input_files(scenario).items()}
-    inputs |= {f"{OBJECT}{key}": given.digest for key, given in objects_of(scenario).items()}
-    inputs |= {f"{LOCAL_PART}{part.family} {part.name!r}": code_digest(part) for part in local_parts(scenario)}
+    inputs |= {f"{OBJECT_PREFIX}{key}": obj.digest for key, obj in objects_of(scenario).items()}
+    inputs |= {f"{LOCAL_PART_PREFIX}{part.family} {part.name!r}": code_digest(part) for part in local_parts(scenario)}
     job = job_of(os.environ)
-    return Identity(settings_of(scenario), inputs, mode, plugin_folders=plugin_folders(scenario), job=job)
+    return RunIdentity(settings_of(scenario), inputs, mode, plugin_folders=plugin_folders(scenario), job=job)
 
 
-def read_identity(folder: Path) -> Identity | None:
+def read_identity(folder: Path) -> RunIdentity | None:
     """Return the identity of the run in a folder, or None if it has none (releases before 7c463f5)."""
     try:
-        found = {"version": FIRST_VERSION, "job": {}, **json.loads((folder / FILE).read_bytes())}
-        return Identity(**{each.name: found[each.name] for each in fields(Identity)})
+        stored = {"version": FIRST_VERSION, "job": {}, **json.loads((folder / FILE).read_bytes())}
+        return RunIdentity(**{spec.name: stored[spec.name] for spec in fields(RunIdentity)})
     except (OSError, ValueError, LookupError, TypeError):
         return None
 
@@ -170,15 +172,15 @@ def device_kinds(devices: Iterable[str]) -> str:
 
 def settings_of(scenario: Scenario) -> dict[str, Any]:
     """Return a scenario as plain data, without its defaults and the keys that have no effect."""
-    found = _without_defaults(scenario, scenario.model_dump(mode="json"))
-    return {key: value for key, value in found.items() if key not in NO_EFFECT}
+    settings = _without_defaults(scenario, scenario.model_dump(mode="json"))
+    return {key: value for key, value in settings.items() if key not in NO_EFFECT_KEYS}
 
 
 def _without_defaults(value: Any, data: Any) -> Any:
     """Return `data`, the plain form of `value`, without the keys that are at their defaults."""
     if isinstance(value, PartSpec):
-        given = {**value.parameters, **({PARTITION: value.partition} if isinstance(value, DataSpec) else {})}
-        return {"kind": value.kind, **_changed_fields(parameters_model(value.part), given, data)}
+        parameters = {**value.parameters, **({PARTITION: value.partition} if isinstance(value, DataSpec) else {})}
+        return {"kind": value.kind, **_changed_fields(parameters_model(value.part), parameters, data)}
     if isinstance(value, BaseModel) and isinstance(data, dict):
         return _changed_fields(type(value), dict(value), data)
     if isinstance(value, list | tuple) and isinstance(data, list):

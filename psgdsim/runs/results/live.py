@@ -21,27 +21,34 @@ from typing import Any, Final
 from psgdsim.base.errors import CheckpointError
 from psgdsim.base.io.row_file import HeldRowFile
 from psgdsim.base.log import logger
-from psgdsim.base.meaning import Meaning
+from psgdsim.base.meaning import ModelMetadata
 from psgdsim.base.system.files import remove
-from psgdsim.base.system.pid import this_process
+from psgdsim.base.system.pid import describe_process
 from psgdsim.base.types import Params
 from psgdsim.core import run_checkpoints
 from psgdsim.core.columns import STEP_COLUMNS
-from psgdsim.core.metrics.base import Best
+from psgdsim.core.metrics.base import BestEvaluation
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.trace import Findings
-from psgdsim.runs.results.append import GrowingFile, GrowingTable, Note
-from psgdsim.runs.results.best import BestModel
-from psgdsim.runs.results.summary import EVAL_COLUMNS, WORKER_COLUMNS, eval_rows, final_metrics, finite, worker_rows
+from psgdsim.core.trace import PartialResults
+from psgdsim.runs.results.append import AppendOnlyFile, AppendOnlyTable, StatusFile
+from psgdsim.runs.results.best import BestModelWriter
+from psgdsim.runs.results.summary import (
+    EVAL_COLUMNS,
+    WORKER_COLUMNS,
+    eval_rows,
+    final_metrics,
+    replace_nonfinite,
+    worker_rows,
+)
 from psgdsim.runs.results.time_left import TimeLeftEstimator
 
-SHARE: Final = 0.005
+WRITE_TIME_SHARE: Final = 0.005
 """The fraction of a run's time budgeted for writing: half of the 1 % limit, as a write may be slower than planned."""
 
-INTERVAL: Final = 1.0
+WRITE_INTERVAL: Final = 1.0
 """The minimum interval between two writes [s]."""
 
-FIRST_SECONDS: Final = 0.002
+INITIAL_BUDGET: Final = 0.002
 """The initial time budget for writing, which even the shortest run gets [s]."""
 
 ROW_SECONDS: Final = 5e-5
@@ -50,11 +57,11 @@ ROW_SECONDS: Final = 5e-5
 MAX_DENSE_STEPS: Final = 20_000
 """Beyond this step, each doubling of the steps halves the share that is written, so the table stays quick to read."""
 
-MAX_EVALS: Final = 10_000
+MAX_EVALS_PER_WRITE: Final = 10_000
 """The most rows of evaluations in one write; a long run that resumes catches up between its heartbeats."""
 
 
-class Live:
+class LiveResultsWriter:
     """Writes `live/` during a run, and forwards messages to the user.
 
     Args:
@@ -65,8 +72,8 @@ class Live:
 
     Attributes:
         on_status: called with the content of `status.json` whenever there are new results.
-        extras: returns further entries of `status.json`.
-        spared: steps whose checkpoints are never removed and do not count towards `num_checkpoints`.
+        extra_status: returns further entries of `status.json`.
+        protected_steps: steps whose checkpoints are never removed and do not count towards `num_checkpoints`.
         best: the best model that has been saved.
         row_file: the file of rows that checkpoints refer to.
         lines: all log lines so far.
@@ -81,24 +88,24 @@ class Live:
         num_checkpoints: int = 1,
     ) -> None:
         self.on_status: Callable[[Mapping[str, Any]], None] = lambda _: None
-        self.extras: Callable[[], Mapping[str, Any]] = dict
-        self.spared: set[int] = set()
-        self.meaning = Meaning()
-        self.best = BestModel(folder)
+        self.extra_status: Callable[[], Mapping[str, Any]] = dict
+        self.protected_steps: set[int] = set()
+        self.meaning = ModelMetadata()
+        self.best = BestModelWriter(folder)
         self.lines: list[str] = []
         self.seconds = 0.0
         state = {
             "machine": socket.gethostname(),
-            "process": this_process(),
+            "process": describe_process(),
             "steps": 0,
             "time_s": 0.0,
             "bytes": {"total": 0},
             "final": final_metrics([]),
         }
-        self._folder, self._facts = folder / "live", {"status": "running", **facts, **state}
-        self._stage, self._num_checkpoints = stage, num_checkpoints
-        self._begin = monotonic()
-        self._next = self._begin + INTERVAL
+        self._folder, self._entries = folder / "live", {"status": "running", **facts, **state}
+        self._on_stage, self._num_checkpoints = stage, num_checkpoints
+        self._start_time = monotonic()
+        self._next_write = self._start_time + WRITE_INTERVAL
         self._row_seconds, self._num_rows = 100 * ROW_SECONDS, 100
         self._num_evals = 0
         self._time_left = TimeLeftEstimator()
@@ -106,13 +113,13 @@ class Live:
         self._has_warned = False
         self._has_restarted = False
         self._folder.mkdir()
-        self._files: dict[str, GrowingFile] = {"log.txt": GrowingFile(self._folder / "log.txt")}
+        self._files: dict[str, AppendOnlyFile] = {"log.txt": AppendOnlyFile(self._folder / "log.txt")}
         self._steps, self._evals = self._new_tables()
-        self._status = Note(self._folder / "status.json", self._status_text())
+        self._status_file = StatusFile(self._folder / "status.json", self._status_text())
 
-    def _new_tables(self) -> tuple[GrowingTable, GrowingTable]:
+    def _new_tables(self) -> tuple[AppendOnlyTable, AppendOnlyTable]:
         columns = {"steps.csv": STEP_COLUMNS, "evals.csv": EVAL_COLUMNS}
-        steps, evals = (GrowingTable(self._folder / name, names) for name, names in columns.items())
+        steps, evals = (AppendOnlyTable(self._folder / name, names) for name, names in columns.items())
         self._files |= {"steps.csv": steps, "evals.csv": evals}
         return steps, evals
 
@@ -129,12 +136,12 @@ class Live:
     # --- during the run ---------------------------------------------------------------------------------------
 
     @property
-    def _allowance(self) -> float:
+    def _budget_left(self) -> float:
         """The remaining time budget for writing [s]."""
-        return FIRST_SECONDS + SHARE * (monotonic() - self._begin) - self.seconds
+        return INITIAL_BUDGET + WRITE_TIME_SHARE * (monotonic() - self._start_time) - self.seconds
 
     @contextmanager
-    def _counted(self) -> Iterator[None]:
+    def _timed_write(self) -> Iterator[None]:
         """Count the duration of a block as time spent writing."""
         begin = monotonic()
         yield
@@ -143,92 +150,92 @@ class Live:
     def add_line(self, line: str) -> None:
         """Log a line; flush it immediately unless the time budget is used up."""
         self.lines.append(line)
-        with self._counted():
+        with self._timed_write():
             file = self._files["log.txt"]
             file.add(f"{line}\n")
-            if self._allowance > 0:
+            if self._budget_left > 0:
                 file.flush()
 
-    def enter(self, stage: str, steps: int | None = None) -> None:
+    def enter_stage(self, stage: str, steps: int | None = None) -> None:
         """Report the run's current stage, and the steps of a stage that has no other findings."""
         if steps is None:
             self._time_left = TimeLeftEstimator()
-            self._facts["left_s"] = None
+            self._entries["left_s"] = None
         else:
-            self._advance({"steps": steps})
-        self._facts["stage"] = stage
+            self._update_progress({"steps": steps})
+        self._entries["stage"] = stage
         self._write_status()
         self._warn_if_unwritten()
-        if self._stage is not None:
-            self._stage(stage)
+        if self._on_stage is not None:
+            self._on_stage(stage)
 
-    def _advance(self, progress: Mapping[str, Any]) -> None:
-        self._facts |= progress
-        self._facts["left_s"] = self._time_left.update(self._facts, monotonic())
+    def _update_progress(self, progress: Mapping[str, Any]) -> None:
+        self._entries |= progress
+        self._entries["left_s"] = self._time_left.update(self._entries, monotonic())
 
     @property
     def is_due(self) -> bool:
         """Whether it is time to write something."""
-        return monotonic() >= self._next
+        return monotonic() >= self._next_write
 
-    def write(self, findings: Findings) -> None:
+    def write(self, findings: PartialResults) -> None:
         """Write the results that are new since the last call."""
         evals, num_rows = findings.evals(), findings.num_rows()  # may compute, which does not count as writing
-        with self._counted():
-            new = evals[self._num_evals : self._num_evals + MAX_EVALS]
+        with self._timed_write():
+            new = evals[self._num_evals : self._num_evals + MAX_EVALS_PER_WRITE]
             self._write_evals(new)
             self._num_evals = min(len(evals), self._num_evals + len(new))
             self._write_steps(findings, num_rows)
             for file in self._files.values():
                 file.flush()
-            self._advance(findings.state())
+            self._update_progress(findings.state())
             if evals:
-                self._facts["final"] = final_metrics(evals)
+                self._entries["final"] = final_metrics(evals)
             self._write_status()
         self._warn_if_unwritten()
-        self.on_status(self._facts)
-        self._next = monotonic() + INTERVAL
+        self.on_status(self._entries)
+        self._next_write = monotonic() + WRITE_INTERVAL
 
     def _write_evals(self, evals: Sequence[dict[str, Any]]) -> None:
         self._evals.add_rows(list(eval_rows(evals)))
         if rows := list(worker_rows(evals, self.meaning.client_names if evals else ())):
             table = self._files.get("worker_evals.csv")
-            if not isinstance(table, GrowingTable):
-                table = self._files["worker_evals.csv"] = GrowingTable(
+            if not isinstance(table, AppendOnlyTable):
+                table = self._files["worker_evals.csv"] = AppendOnlyTable(
                     self._folder / "worker_evals.csv", WORKER_COLUMNS
                 )
             table.add_rows(rows)
 
-    def _write_steps(self, findings: Findings, num: int) -> None:
+    def _write_steps(self, findings: PartialResults, num: int) -> None:
         """Write the rows of as many steps as the time budget allows."""
-        affordable = self._allowance * self._num_rows / self._row_seconds
+        affordable = self._budget_left * self._num_rows / self._row_seconds
         if affordable < 1:
             return
         begin, every = monotonic(), 1
-        while num > every * affordable or self._facts["steps"] > every * MAX_DENSE_STEPS:
+        while num > every * affordable or self._entries["steps"] > every * MAX_DENSE_STEPS:
             every *= 2
         rows = list(findings.rows(every))
         self._steps.add_rows(rows)
         self._num_rows += len(rows)
         self._row_seconds += monotonic() - begin
         if rows:
-            self._facts["rows_of_every"] = max(every, self._facts.get("rows_of_every", 1))
+            self._entries["rows_of_every"] = max(every, self._entries.get("rows_of_every", 1))
 
     def save(self, state: RunState) -> None:
         """Save a checkpoint; if that fails, warn and continue."""
         try:
-            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.spared, self.row_file)
-            self.spared.discard(state.step)
+            run_checkpoints.save(self._folder.parent, state, self._num_checkpoints, self.protected_steps, self.row_file)
+            self.protected_steps.discard(state.step)
             if self._has_restarted:  # or `resume` would prefer a checkpoint of the abandoned attempt
-                run_checkpoints.remove_after(self._folder.parent, state.step, self.spared)
+                run_checkpoints.remove_after(self._folder.parent, state.step, self.protected_steps)
         except CheckpointError as error:
             logger.info(f"{error}; the run continues")
 
-    def keep_best(self, best: Best, params: Params) -> None:
+    def keep_best(self, best: BestEvaluation, params: Params) -> None:
         """Save a model if it is the best one so far."""
-        self.best.offer(best, params)
+        self.best.save_if_better(best, params)
 
-    def begin_again(self) -> None:
+    def discard_results(self) -> None:
         """Discard all steps and evaluations because the run restarts from the beginning."""
         self._has_restarted = True
         self.best.discard()
@@ -242,20 +249,20 @@ class Live:
         self._steps, self._evals = self._new_tables()
 
     def _status_text(self) -> str:
-        wall = self._facts.get("wall_s", 0.0) + monotonic() - self._begin
-        return json.dumps(finite({**self._facts, **self.extras(), "wall_s": wall}), indent=2) + "\n"
+        wall = self._entries.get("wall_s", 0.0) + monotonic() - self._start_time
+        return json.dumps(replace_nonfinite({**self._entries, **self.extra_status(), "wall_s": wall}), indent=2) + "\n"
 
     def _write_status(self) -> None:
-        self._status.write(self._status_text())
+        self._status_file.write(self._status_text())
 
     def _warn_if_unwritten(self) -> None:
         error = next((file.error for file in self._files.values() if file.error), None)
         if error is None or self._has_warned:
             return
         self._has_warned = True
-        why = f"cannot write live results: {os.strerror(error)}"
-        why = "no disk space for live results" if error == errno.ENOSPC else why
-        logger.info(f"{self._folder.parent}: {why}; the run continues")
+        reason = f"cannot write live results: {os.strerror(error)}"
+        reason = "no disk space for live results" if error == errno.ENOSPC else reason
+        logger.info(f"{self._folder.parent}: {reason}; the run continues")
 
     # --- the end of the run -----------------------------------------------------------------------------------
 
@@ -275,9 +282,9 @@ class Live:
         run_checkpoints.remove_unused_rows(self.run_folder)
         has_summary = (self._folder.parent / "summary.json").exists()
         if not has_summary:
-            self._facts["status"] = "failed"
+            self._entries["status"] = "failed"
             self._write_status()
-        self._status.close()
+        self._status_file.close()
         if has_summary and not self._files:
             shutil.rmtree(self._folder, ignore_errors=True)  # without the lock, `resume` may be removing it too
 

@@ -19,14 +19,14 @@ from typing import Any, Final
 from psgdsim.base.system.locks import try_lock
 from psgdsim.base.system.pid import is_running
 
-BEAT: Final = 2.0
+HEARTBEAT_INTERVAL: Final = 2.0
 """The interval between heartbeats [s]."""
 
-SILENCE: Final = 60.0
+HEARTBEAT_TIMEOUT: Final = 60.0
 """The heartbeat timeout [s]; generous because clocks differ between machines and file system clients cache."""
 
 
-class Heartbeat:
+class FileHeartbeat:
     """A thread that touches a file until it is stopped."""
 
     def __init__(self, path: Path) -> None:
@@ -35,7 +35,7 @@ class Heartbeat:
         self._thread.start()
 
     def _beat(self) -> None:
-        while not self._stopped.wait(BEAT):
+        while not self._stopped.wait(HEARTBEAT_INTERVAL):
             with suppress(OSError):
                 os.utime(self._path)
 
@@ -57,17 +57,17 @@ def is_alive(path: Path) -> bool:
 
 def seems_alive(path: Path, *, has_locks: bool) -> bool:
     """Whether the process that a file names is alive although this machine sees no lock on the file."""
-    writer = _writer(path)
+    writer = _read_writer(path)
     if writer is None:
         return False
     if writer.get("machine", socket.gethostname()) == socket.gethostname():
         known = False if has_locks else is_running(writer)
         if known is not None:
             return known
-    return time.time() - _touched(path) < SILENCE
+    return time.time() - _modified_time(path) < HEARTBEAT_TIMEOUT
 
 
-def await_silence(path: Path, *, has_locks: bool | None = None) -> bool:
+def confirm_dead(path: Path, *, has_locks: bool | None = None) -> bool:
     """Wait for a process's heartbeat or for the timeout; return whether the process is dead.
 
     `has_locks` says whether the file system has locks, if the caller has already tried to lock the file.
@@ -77,27 +77,27 @@ def await_silence(path: Path, *, has_locks: bool | None = None) -> bool:
             has_locks = try_lock(file, is_shared=True)
         if has_locks is False:
             return False
-    first, end = _touched(path), time.monotonic() + SILENCE
+    first, end = _modified_time(path), time.monotonic() + HEARTBEAT_TIMEOUT
     while seems_alive(path, has_locks=bool(has_locks)) and time.monotonic() < end:
-        if _touched(path) != first:
+        if _modified_time(path) != first:
             return False
-        time.sleep(BEAT / 10)
+        time.sleep(HEARTBEAT_INTERVAL / 10)
     return True
 
 
-def _writer(path: Path) -> Mapping[str, Any] | None:
+def _read_writer(path: Path) -> Mapping[str, Any] | None:
     """Return the description of the process in a file, or None if it has none."""
     try:
         text = path.read_bytes()
     except OSError:
         return None
     with suppress(ValueError, AttributeError):
-        found = json.loads(text)
-        return {**found, **(found.get("process") or {})} if found else {}
+        content = json.loads(text)
+        return {**content, **(content.get("process") or {})} if content else {}
     return {"machine": None} if text.startswith(b"{") else None  # it is being written
 
 
-def _touched(path: Path) -> float:
+def _modified_time(path: Path) -> float:
     try:
         with path.open("rb") as file:  # opening forces an NFS client to revalidate its cache
             return os.fstat(file.fileno()).st_mtime

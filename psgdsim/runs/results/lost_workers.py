@@ -9,47 +9,49 @@ from itertools import accumulate
 from typing import Any, Final
 
 from psgdsim.core.trace import Outcome
-from psgdsim.core.views.downtimes import Downtime
-from psgdsim.core.views.history import History
+from psgdsim.core.views.downtimes import WorkerDowntime
+from psgdsim.core.views.history import ViewHistory
 from psgdsim.scenario.experiment import Experiment
 
-KEY: Final = "lost_workers"
+SUMMARY_KEY: Final = "lost_workers"
 
-Entry = dict[str, Any]
+LossEntry = dict[str, Any]
 
 
-def lost_workers(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, list[Entry]]:
+def lost_workers(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str, list[LossEntry]]:
     """Return the summary's entry for a run of this many steps; nothing if it has survived no loss."""
     if not experiment.strategy.recovery.tolerates_loss:
         return {}
     if outcome.membership is None:
-        entries = list(_from_downtimes(experiment, outcome, steps))
+        entries = list(_entries_from_downtimes(experiment, outcome, steps))
     else:
-        entries = list(_from_views(experiment, outcome.membership, is_completed=outcome.error is None))
-    return {KEY: entries} if entries else {}
+        entries = list(_entries_from_views(experiment, outcome.membership, is_completed=outcome.error is None))
+    return {SUMMARY_KEY: entries} if entries else {}
 
 
-def times_entry(downtime: Downtime) -> Entry:
+def times_entry(downtime: WorkerDowntime) -> LossEntry:
     """Return the part of an entry that `downtimes_of` reads."""
     back = downtime.end if math.isfinite(downtime.end) else None
     return {"ranks": [downtime.rank], "lost_at_s": downtime.start, "back_at_s": back}
 
 
-def downtimes_of(summary: Mapping[str, Any]) -> list[Downtime]:
+def downtimes_of(summary: Mapping[str, Any]) -> list[WorkerDowntime]:
     """Return the downtimes in a summary; an elastic run has views instead."""
     return [
-        Downtime(entry["ranks"][0], entry["lost_at_s"], math.inf if entry["back_at_s"] is None else entry["back_at_s"])
-        for entry in summary.get(KEY, ())
+        WorkerDowntime(
+            entry["ranks"][0], entry["lost_at_s"], math.inf if entry["back_at_s"] is None else entry["back_at_s"]
+        )
+        for entry in summary.get(SUMMARY_KEY, ())
         if "lost_at_s" in entry
     ]
 
 
-def _entry(ranks: Sequence[int], before: int, last: int, *, is_back: bool) -> Entry:
+def _entry(ranks: Sequence[int], before: int, last: int, *, is_back: bool) -> LossEntry:
     """Describe ranks that have missed the rounds after `before`, up to `last`."""
     return {"ranks": list(ranks), "after_round": before, "missed_rounds": max(0, last - before), "is_back": is_back}
 
 
-def _from_views(experiment: Experiment, history: History, *, is_completed: bool) -> Iterator[Entry]:
+def _entries_from_views(experiment: Experiment, history: ViewHistory, *, is_completed: bool) -> Iterator[LossEntry]:
     gaps = history.gaps()
     steps = {step for gap in gaps for step in (gap.before, gap.last)}
     last_step = history.last_commit if is_completed else experiment.task.schedule.last_step
@@ -71,7 +73,7 @@ def _rounds_until(experiment: Experiment, steps: Collection[int], last_step: flo
     return rounds
 
 
-def _from_downtimes(experiment: Experiment, outcome: Outcome, steps: int) -> Iterator[Entry]:
+def _entries_from_downtimes(experiment: Experiment, outcome: Outcome, steps: int) -> Iterator[LossEntry]:
     downtimes = [downtime for downtime in outcome.downtimes if downtime.rank < experiment.world_size]
     if not downtimes:
         return

@@ -13,7 +13,7 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
-Basis = Literal["steady", "disturbed", "short"]
+StepTimeBasis = Literal["steady", "disturbed", "short"]
 """The source of a step time: the steady state, the mean with faults or changes, or the mean of less than a round."""
 
 
@@ -23,7 +23,7 @@ def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str,
         return {}
     from psgdsim.sim.step_time import utilisation
 
-    basis: Basis = "disturbed"
+    basis: StepTimeBasis = "disturbed"
     seconds = None
     if not (experiment.faults or experiment.changes or experiment.times_checkpoints):
         seconds = _steady_seconds(experiment, outcome, steps)
@@ -35,7 +35,7 @@ def mean_step(experiment: Experiment, outcome: Outcome, steps: int) -> dict[str,
 
 def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> float | None:
     """Return the mean step time [s] over whole rounds, after a pipeline or TCP's window has filled."""
-    from psgdsim.sim.step_time import opening_rounds
+    from psgdsim.sim.step_time import slow_start_rounds
 
     strategy = experiment.strategy
     period = strategy.steps.period
@@ -43,7 +43,7 @@ def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> flo
     repeats_from = strategy.steps.repeats_from
     first, usable = (period, steps - 1) if repeats_from is None else (repeats_from - 1, steps)
     ends = {row["step"]: row["time"] for row in outcome.reports[experiment.timed_ranks(outcome.reports)[0]].rows}
-    opened = first + opening_rounds(experiment) * period
+    opened = first + slow_start_rounds(experiment) * period
     has_opened = first < opened <= usable - period and opened in ends
     if not (strategy.is_lock_step and (has_rounds or has_opened)):
         return outcome.time / steps
@@ -54,10 +54,10 @@ def _steady_seconds(experiment: Experiment, outcome: Outcome, steps: int) -> flo
     if first < last and first in ends and last in ends:
         return float(ends[last] - ends[first]) / (last - first)
     # Below a round, the further steps could take many times as long as the run.
-    return _of_longer_run(experiment) if repeats_from is None and steps >= period else None
+    return _time_longer_run(experiment) if repeats_from is None and steps >= period else None
 
 
-def _of_longer_run(experiment: Experiment) -> float | None:
+def _time_longer_run(experiment: Experiment) -> float | None:
     from psgdsim.sim.step_time import StepTimer
 
     with suppress(PsgdsimError):  # also a signal, which must not cost the finished run its results

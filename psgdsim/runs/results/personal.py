@@ -10,45 +10,47 @@ from pathlib import Path
 from typing import Any, Final
 
 from psgdsim.base import trees
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 from psgdsim.base.lazy import np
-from psgdsim.base.types import WORKER_STATE, Personal
+from psgdsim.base.types import WORKER_STATE, PersonalParams
 
 FILE: Final = "personal.npz"
 
-_LOCAL: Final = "local/"
-_STATE: Final = "state/"
+_LOCAL_PREFIX: Final = "local/"
+_STATE_PREFIX: Final = "state/"
 
 
-def parameters_of(personal: Personal) -> Personal:
+def local_parameters(personal: PersonalParams) -> PersonalParams:
     """Return the local parameters of the clients that have any."""
-    return {client: own for client, kept in personal.items() if (own := _without_state(kept))}
+    return {client: params for client, saved in personal.items() if (params := _without_state(saved))}
 
 
-def _without_state(kept: dict[str, Any]) -> dict[str, Any]:
-    return {name: array for name, array in kept.items() if name != WORKER_STATE}
+def _without_state(saved: dict[str, Any]) -> dict[str, Any]:
+    return {name: array for name, array in saved.items() if name != WORKER_STATE}
 
 
-def write(path: Path, personal: Personal) -> None:
+def write(path: Path, personal: PersonalParams) -> None:
     """Write the clients' local parameters and states."""
-    local = parameters_of(personal)
+    local = local_parameters(personal)
     clients = sorted(local)
     arrays: dict[str, Any] = {"clients": np.array(clients)}
     for name in local[clients[0]] if clients else ():
-        arrays[_LOCAL + name] = trees.for_numpy(np.stack([local[client][name] for client in clients]))
-    arrays |= {f"{_STATE}{client}": kept[WORKER_STATE] for client, kept in personal.items() if WORKER_STATE in kept}
-    write_whole(path, lambda file: np.savez(file, **arrays))
+        arrays[_LOCAL_PREFIX + name] = trees.to_storable(np.stack([local[client][name] for client in clients]))
+    arrays |= {
+        f"{_STATE_PREFIX}{client}": saved[WORKER_STATE] for client, saved in personal.items() if WORKER_STATE in saved
+    }
+    write_atomically(path, lambda file: np.savez(file, **arrays))
 
 
-def read(path: Path) -> Personal:
+def read(path: Path) -> PersonalParams:
     """Read the clients' local parameters and states."""
     with np.load(path, allow_pickle=False) as archive:
         clients = archive["clients"].tolist()
         stacked, states = (
             {name.removeprefix(prefix): archive[name] for name in archive if name.startswith(prefix)}
-            for prefix in (_LOCAL, _STATE)
+            for prefix in (_LOCAL_PREFIX, _STATE_PREFIX)
         )
-    stacked = {name: trees.from_numpy(array) for name, array in stacked.items()}
+    stacked = {name: trees.from_storable(array) for name, array in stacked.items()}
     personal = {client: {name: rows[i] for name, rows in stacked.items()} for i, client in enumerate(clients)}
     for client, state in states.items():
         personal.setdefault(int(client), {})[WORKER_STATE] = state

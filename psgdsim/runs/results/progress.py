@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base.lazy import np
 from psgdsim.compat.summaries import former_is_lock_step, former_num_models, former_samples
-from psgdsim.core.columns import NO_METRICS
+from psgdsim.core.columns import NON_METRIC_COLUMNS
 from psgdsim.scenario.stored import scenario_data
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ CALIBRATIONS: Final = "calibrations.txt"
 
 def step_metrics(run: StoredRun) -> list[str]:
     """Return the columns of `steps.csv` that can be averaged over ranks."""
-    return [name for name, column in run.steps.items() if column.dtype.kind in "iuf" and name not in NO_METRICS]
+    return [name for name, column in run.steps.items() if column.dtype.kind in "iuf" and name not in NON_METRIC_COLUMNS]
 
 
 def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: int) -> int:
@@ -34,12 +34,12 @@ def count_samples(experiment: Experiment, outcome: Outcome, steps: int, models: 
     """
     counted = _reported_samples(outcome)
     saved = experiment.resumed
-    if saved is not None and not outcome.engine and not _has_counts(saved.ranks, outcome, experiment.world_size):
+    if saved is not None and not outcome.engine and not _has_sample_counts(saved.ranks, outcome, experiment.world_size):
         counted = round(counted * steps / max(1, steps - saved.step))  # extrapolate to the earlier steps
     if _has_unused_gradients(experiment, outcome):
         return min(counted, steps * experiment.task.global_rows * models)
     if any(report.rows and report.rows[-1].get("dropped") for report in outcome.reports):
-        return _without_dropped(experiment, counted, steps)
+        return _cap_to_used_samples(experiment, counted, steps)
     return round(counted / experiment.redundancy)
 
 
@@ -49,7 +49,7 @@ def _reported_samples(outcome: Outcome) -> int:
     total = float(outcome.lost_samples)
     total += sum(row.get("samples", 0) * shares.get(row["rank"], 1) for row in outcome.lost_rows)
     for report in outcome.reports:
-        total += report.samples * shares[report.rank] if report.rank in shares else _until(report, outcome.time)
+        total += report.samples * shares[report.rank] if report.rank in shares else _samples_until(report, outcome.time)
     return round(total)
 
 
@@ -70,7 +70,7 @@ def _used_shares(outcome: Outcome) -> dict[int, float]:
     return {worker: used / received for worker, (received, used) in work.items() if received}
 
 
-def _without_dropped(experiment: Experiment, counted: int, steps: int) -> int:
+def _cap_to_used_samples(experiment: Experiment, counted: int, steps: int) -> int:
     """Limit the counted samples to those of a server's updates, the last of which may reach beyond its step."""
     declared = experiment.strategy.steps
     if declared.has_epochs or declared.num_updates is None:
@@ -92,13 +92,13 @@ def _has_unused_gradients(experiment: Experiment, outcome: Outcome) -> bool:
     return experiment.redundancy > 1 and not strategy.is_lock_step  # slow workers abandon their copies
 
 
-def _until(report: RankReport, time: float) -> float:
+def _samples_until(report: RankReport, time: float) -> float:
     """Return a rank's sample count at `time` [s], interpolated at its mean rate if it computed for longer."""
     end = report.rows[-1]["time"] - report.rows[-1]["transfer_s"] if report.rows else 0.0
     return report.samples * time / end if end > time else report.samples
 
 
-def _has_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> bool:
+def _has_sample_counts(ranks: Mapping[int, Any], outcome: Outcome, world_size: int) -> bool:
     """Whether the workers in a real run's checkpoint have counted their samples; the first releases did not."""
     if outcome.membership is not None:
         return True
@@ -171,14 +171,14 @@ def step_means(run: StoredRun, name: str, places: np.ndarray, num_steps: int) ->
     """
     values = run.steps[name].astype(float)
     is_known = np.isfinite(values)
-    of_workers = is_known & (run.steps["rank"] < run.summary["world_size"])
-    counts = of_workers if of_workers.any() else is_known
-    sums, nums = (np.bincount(places[counts], each, num_steps + 1) for each in (values[counts], None))
+    is_worker = is_known & (run.steps["rank"] < run.summary["world_size"])
+    counts = is_worker if is_worker.any() else is_known
+    sums, nums = (np.bincount(places[counts], weights, num_steps + 1) for weights in (values[counts], None))
     with np.errstate(invalid="ignore"):  # 0 / 0 for steps without values
         return sums[:-1] / nums[:-1]
 
 
-def sent_until(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
+def cumulative_bytes(run: StoredRun, steps: np.ndarray, times: np.ndarray) -> np.ndarray:
     """Return the bytes that all ranks had sent by the given model steps; arguments as in `model_steps`."""
     rows = run.steps
     order = np.lexsort([rows["time"], rows["rank"]])

@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterable
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.diagnostics import Diagnostic, with_code
-from psgdsim.base.errors import listed
-from psgdsim.base.wording import for_caller
+from psgdsim.base.errors import format_list
+from psgdsim.base.wording import cli_or_python
 from psgdsim.compat.summaries import EARLY_RELEASE, is_of_early_release
 from psgdsim.runs.results.identity import read_identity
 from psgdsim.runs.results.read import StoredRun
@@ -18,17 +18,17 @@ from psgdsim.runs.results.remarks import read_remarks
 
 def provenance_warnings(runs: Collection[StoredRun]) -> list[Diagnostic]:
     """Return the warnings that must accompany any table or plot of the runs."""
-    return with_code("outdated-run", [version_mix(runs), lateness(runs)])
+    return with_code("outdated-run", [mixed_versions_warning(runs), slow_emulation_warning(runs)])
 
 
-def lateness(runs: Iterable[StoredRun]) -> Diagnostic | None:
+def slow_emulation_warning(runs: Iterable[StoredRun]) -> Diagnostic | None:
     """Return a warning if some runs were emulated on a machine that fell behind, otherwise None."""
     names = [run.folder.name for run in runs if read_remarks(run.summary, "emulation-too-slow")]
     if not names:
         return None
     return Diagnostic(
         "emulation-too-slow",
-        f"the times of {listed(names, 3)} are too long, because the machine was too slow for the emulation",
+        f"the times of {format_list(names, 3)} are too long, because the machine was too slow for the emulation",
     )
 
 
@@ -40,25 +40,25 @@ def has_modelled_bytes(run: StoredRun) -> bool:
 def versions_of(run: StoredRun) -> list[str]:
     """Return the distinct psgdsim versions that began and ended a run; empty if unknown."""
     identity = read_identity(run.folder)
-    found = [identity and identity.version, run.summary.get("versions", {}).get("psgdsim")]
-    return list(dict.fromkeys(version for version in found if version))
+    versions = [identity and identity.version, run.summary.get("versions", {}).get("psgdsim")]
+    return list(dict.fromkeys(version for version in versions if version))
 
 
 def is_outdated(run: StoredRun) -> bool:
     """Whether any part of a run was computed before the last correction of results."""
-    return any(is_before(version, LAST_CORRECTION) for version in versions_of(run))
+    return any(is_older_version(version, LAST_CORRECTION) for version in versions_of(run))
 
 
-def is_before(version: str, other: str) -> bool:
+def is_older_version(version: str, other: str) -> bool:
     """Whether a version of psgdsim is earlier than another."""
-    return _numbers(version) < _numbers(other)
+    return _version_numbers(version) < _version_numbers(other)
 
 
-def _numbers(version: str) -> list[int]:
+def _version_numbers(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", version)]
 
 
-def _label(run: StoredRun) -> str:
+def _version_label(run: StoredRun) -> str:
     if is_of_early_release(run.summary):
         return EARLY_RELEASE
     return " resumed with ".join(versions_of(run))
@@ -66,11 +66,11 @@ def _label(run: StoredRun) -> str:
 
 def count_versions(runs: Iterable[StoredRun]) -> str:
     """Return the number of runs of each version, such as `0.1.0 (2 runs), 0.2.0 (1 run)`."""
-    counts = Counter(filter(None, map(_label, runs)))
+    counts = Counter(filter(None, map(_version_label, runs)))
     return ", ".join(f"{label} ({num} run{'s' if num > 1 else ''})" for label, num in sorted(counts.items()))
 
 
-def version_mix(runs: Iterable[StoredRun]) -> str | None:
+def mixed_versions_warning(runs: Iterable[StoredRun]) -> str | None:
     """Return a warning if the runs come from several psgdsim versions, otherwise None."""
     known = [(run, versions) for run in runs if (versions := versions_of(run))]
     if len({(version, is_of_early_release(run.summary)) for run, versions in known for version in versions}) < 2:
@@ -78,5 +78,5 @@ def version_mix(runs: Iterable[StoredRun]) -> str | None:
     mix = f"the runs mix versions of psgdsim: {count_versions(run for run, _ in known)}"
     if not any(is_outdated(run) for run, _ in known):
         return mix
-    sweep = for_caller("sweep --recompute-old", "sweep(..., recompute_old=True)")
+    sweep = cli_or_python("sweep --recompute-old", "sweep(..., recompute_old=True)")
     return f"{mix}; results were corrected up to {LAST_CORRECTION}, and {sweep} recomputes earlier runs"

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from psgdsim.base import trees
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.io import checkpoint
 from psgdsim.base.io.csv_files import read_table
 from psgdsim.base.lazy import np
 from psgdsim.base.log import warn
-from psgdsim.base.types import WORKER_STATE, Personal
-from psgdsim.base.wording import for_caller
+from psgdsim.base.types import WORKER_STATE, PersonalParams
+from psgdsim.base.wording import cli_or_python
 from psgdsim.runs.results import backup, best, personal
 from psgdsim.runs.results.frames import data_frame
 from psgdsim.runs.results.liveness import is_alive
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from psgdsim.models.base import Model
     from psgdsim.scenario import Scenario
-    from psgdsim.scenario.reading.objects import Data, Objects
+    from psgdsim.scenario.reading.objects import Data, UserObjects
 
 TABLES: Final = ("steps", "evals", "worker_evals", "links", "link_series")
 
@@ -42,7 +42,7 @@ class MissingKey(PsgdsimError, KeyError):
     __str__ = Exception.__str__
 
 
-class _PartOfSummary(dict[str, Any]):
+class _PartialSummary(dict[str, Any]):
     """The summary of an unfinished run; looking up a missing key raises an error that explains why."""
 
     def __missing__(self, key: str) -> Any:
@@ -64,7 +64,7 @@ class StoredRun:
     folder: Path
     summary: dict[str, Any]
     error: Exception | None = None
-    _objects: Objects = field(default_factory=dict, compare=False)
+    _objects: UserObjects = field(default_factory=dict, compare=False)
 
     def __getstate__(self) -> dict[str, Any]:
         """Leave out the model and the data, which a process pool could not send back."""
@@ -95,29 +95,29 @@ class StoredRun:
     @cached_property
     def steps(self) -> dict[str, np.ndarray]:
         """The columns of `steps.csv`, one row per rank and step."""
-        return self._table("steps.csv")
+        return self._read_table("steps.csv")
 
     @cached_property
     def evals(self) -> dict[str, np.ndarray]:
         """The columns of `evals.csv`, one row per evaluation and model."""
-        return self._table("evals.csv")
+        return self._read_table("evals.csv")
 
     @cached_property
     def worker_evals(self) -> dict[str, np.ndarray]:
         """The columns of `worker_evals.csv`, one row per evaluation, model and worker; needs `evaluate.per_worker`."""
         if not any(name.endswith("_worst_tenth") for name in self.summary.get("metrics", ())):
             raise MissingFile(f"{self.folder}: no values per worker; expected a run with evaluate.per_worker: true")
-        return self._table("worker_evals.csv")
+        return self._read_table("worker_evals.csv")
 
     @cached_property
     def links(self) -> dict[str, np.ndarray]:
         """The columns of `links.csv`, one row per link of the simulated network."""
-        return self._table("links.csv")
+        return self._read_table("links.csv")
 
     @cached_property
     def link_series(self) -> dict[str, np.ndarray]:
         """The columns of `link_series.csv`: what each link did over time, one row per span of time and link."""
-        return self._table("link_series.csv")
+        return self._read_table("link_series.csv")
 
     @cached_property
     def params(self) -> dict[str, np.ndarray]:
@@ -125,9 +125,9 @@ class StoredRun:
         self._warn_if_resumed("params.npz")
         try:
             with np.load(self.folder / "params.npz", allow_pickle=False) as archive:
-                return {name: trees.from_numpy(array) for name, array in archive.items()}
+                return {name: trees.from_storable(array) for name, array in archive.items()}
         except FileNotFoundError:
-            raise self._missing("params.npz") from None
+            raise self._missing_file_error("params.npz") from None
 
     @cached_property
     def best_params(self) -> dict[str, np.ndarray]:
@@ -139,10 +139,10 @@ class StoredRun:
     @cached_property
     def clients(self) -> dict[str, int]:
         """The rank of each client by its name in the data's `group`; empty unless each group stays on one rank."""
-        from psgdsim.runs.results.trained import kept_meaning
+        from psgdsim.runs.results.trained import stored_metadata
 
-        kept = kept_meaning(self.folder)
-        return {} if kept is None else kept.ranks
+        metadata = stored_metadata(self.folder)
+        return {} if metadata is None else metadata.ranks
 
     def client_params(self, client: int | str) -> dict[str, np.ndarray]:
         """Return a client's personal model by name: `params`, with its own values of `strategy.local_parameters`.
@@ -153,8 +153,8 @@ class StoredRun:
         Raises:
             PsgdsimError: there is no such client, or the run has no personal models.
         """
-        rank = self._rank(client)
-        local = personal.parameters_of(self._kept("strategy.local_parameters"))
+        rank = self._client_rank(client)
+        local = personal.local_parameters(self._require_personal("strategy.local_parameters"))
         if not local:
             raise PsgdsimError(f"{self.folder}: expected a run with strategy.local_parameters; see client_state")
         if rank not in local:
@@ -175,16 +175,16 @@ class StoredRun:
         """
         from psgdsim.models.pytorch.worker_state import unpacked
 
-        rank = self._rank(client)
-        kept = self._kept("a federated strategy, whose train function fills worker.state").get(rank, {})
-        return unpacked(kept[WORKER_STATE]) if WORKER_STATE in kept else {}
+        rank = self._client_rank(client)
+        saved = self._require_personal("a federated strategy, whose train function fills worker.state").get(rank, {})
+        return unpacked(saved[WORKER_STATE]) if WORKER_STATE in saved else {}
 
-    def _rank(self, client: int | str) -> int:
+    def _client_rank(self, client: int | str) -> int:
         """Return the rank of a client that is given by rank or by name."""
         if isinstance(client, str) and client in self.clients:
             return self.clients[client]
         if client not in range(num := self.summary["world_size"]):
-            names = f", which is no name either; {nearest(str(client), self.clients)}" if self.clients else ""
+            names = f", which is no name either; {name_hint(str(client), self.clients)}" if self.clients else ""
             raise PsgdsimError(f"{self.folder}: client: expected a rank of 0 to {num - 1}; got {client!r}{names}")
         if self.clients.get(str(client), client) != client:
             warn(
@@ -193,7 +193,7 @@ class StoredRun:
             )
         return int(client)
 
-    def _kept(self, needed: str) -> Personal:
+    def _require_personal(self, needed: str) -> PersonalParams:
         """Return the content of `personal.npz`; `needed` names the required setting if the file is missing."""
         try:
             return self._personal
@@ -202,7 +202,7 @@ class StoredRun:
             raise MissingFile(f"{self.folder / personal.FILE}: no such file; expected {expected}") from None
 
     @cached_property
-    def _personal(self) -> Personal:
+    def _personal(self) -> PersonalParams:
         return personal.read(self.folder / personal.FILE)
 
     def module(self, *, model: Model | None = None, data: Data | None = None, client: int | str | None = None) -> Any:
@@ -223,10 +223,10 @@ class StoredRun:
             >>> import psgdsim
             >>> net = psgdsim.load_run("runs/net").module()  # doctest: +SKIP
         """
-        from psgdsim.runs.results.trained import module_of
+        from psgdsim.runs.results.trained import rebuild_module
 
         params = self.params if client is None else self.client_params(client)
-        return module_of(self.folder, params, objects_for(self, model, data))
+        return rebuild_module(self.folder, params, objects_for(self, model, data))
 
     def to_pandas(self) -> dict[str, pd.DataFrame]:
         """Return the available tables as data frames, by name: `steps`, `evals`, `links` and so on.
@@ -248,7 +248,7 @@ class StoredRun:
                 frames[name] = data_frame(getattr(self, name))
         return frames
 
-    def _table(self, name: str) -> dict[str, np.ndarray]:
+    def _read_table(self, name: str) -> dict[str, np.ndarray]:
         """Read the final table, or else the partial one in `live/`."""
         self._warn_if_resumed(name)
         for _ in range(2):  # the run may end meanwhile
@@ -260,11 +260,11 @@ class StoredRun:
                 continue
             order = np.lexsort([table[key] for key in ("worker", "model", "rank", "step") if key in table])
             return {key: column[order] for key, column in table.items()}
-        raise self._missing(name)
+        raise self._missing_file_error(name)
 
     def _warn_if_resumed(self, name: str) -> None:
         """Warn that a file is newer than `summary`, which stays as it was read."""
-        if isinstance(self.summary, _PartOfSummary):  # its tables are expected to grow
+        if isinstance(self.summary, _PartialSummary):  # its tables are expected to grow
             return
         then, now = self.summary.get("steps"), backup.read_summary(self.folder).get("steps")
         if now not in (then, None):
@@ -274,22 +274,22 @@ class StoredRun:
                 f"but {name} at step {now}; use the result of resume, or psgdsim.load_run",
             )
 
-    def _missing(self, name: str) -> MissingFile:
+    def _missing_file_error(self, name: str) -> MissingFile:
         status = self.summary.get("status", "ended")
-        why = {
+        reasons = {
             "running": "the run is still running",
             "killed": "the run was killed before its end",
             "stopped": "the run was stopped",
         }
-        return MissingFile(f"{self.folder / name}: no such file: {why.get(status, f'the run has {status}')}")
+        return MissingFile(f"{self.folder / name}: no such file: {reasons.get(status, f'the run has {status}')}")
 
 
-def objects_for(run: object, model: Model | None, data: Data | None) -> Objects:
+def objects_for(run: object, model: Model | None, data: Data | None) -> UserObjects:
     """Return the model and data objects of a call; a `StoredRun` supplies its objects as defaults."""
-    from psgdsim.scenario.reading.objects import given_objects
+    from psgdsim.scenario.reading.objects import wrap_objects
 
     held = run._objects if isinstance(run, StoredRun) else {}  # noqa: SLF001 - of this module
-    return {key: replace(given) for key, given in held.items()} | given_objects(model, data)  # a copy is hashed anew
+    return {key: replace(obj) for key, obj in held.items()} | wrap_objects(model, data)  # a copy is hashed anew
 
 
 def load_run(folder: str | os.PathLike[str]) -> StoredRun:
@@ -314,10 +314,12 @@ def load_run(folder: str | os.PathLike[str]) -> StoredRun:
             if name != "summary.json" and (path / "summary.json").exists():  # it has just ended
                 continue
             summary["status"] = "killed"
-        return StoredRun(path, summary if name == "summary.json" else _PartOfSummary(summary))
-    one_run = for_caller("its runs", "its runs, such as psgdsim.load_sweep(folder).runs[0]")
-    of_sweep = f"; it is a sweep: name one of {one_run}, or repeat the sweep to continue it"
-    hint = of_sweep if any((path / each / "sweep.csv").exists() for each in ("", "real")) else ""
-    if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BEFORE)):
-        hint = f"; if a run was killed as it started, {for_caller('`psgdsim resume`', 'psgdsim.resume')} continues it"
+        return StoredRun(path, summary if name == "summary.json" else _PartialSummary(summary))
+    one_run = cli_or_python("its runs", "its runs, such as psgdsim.load_sweep(folder).runs[0]")
+    sweep_hint = f"; it is a sweep: name one of {one_run}, or repeat the sweep to continue it"
+    hint = sweep_hint if any((path / subfolder / "sweep.csv").exists() for subfolder in ("", "real")) else ""
+    if any((place / backup.SCENARIO).exists() for place in (path, path / backup.BACKUP_FOLDER)):
+        hint = (
+            f"; if a run was killed as it started, {cli_or_python('`psgdsim resume`', 'psgdsim.resume')} continues it"
+        )
     raise PsgdsimError(damage or f"{path}: no run here: expected a folder with summary.json{hint}")

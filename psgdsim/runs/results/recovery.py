@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.atomic import drafts
+from psgdsim.base.io.atomic import leftover_temp_files
 from psgdsim.base.log import logger
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import backup, liveness
@@ -22,31 +22,31 @@ def reopen(folder: Path) -> StoredRun:
     Raises:
         PsgdsimError: the folder contains no run, or the run is still running.
     """
-    _await_end(folder)
+    _require_not_running(folder)
     backup.recover(folder)
-    run = find(folder)
+    run = load_partial_run(folder)
     if run.summary["status"] == "running":  # the writer's clock is ahead
         run.summary["status"] = "killed"
     if run.summary["status"] == "completed" and (folder / "live").exists():
-        if (keeping := scenario_data(folder).get("checkpoint")) is not None:
+        if (checkpoint := scenario_data(folder).get("checkpoint")) is not None:
             suspects = run_checkpoints.saved_steps(folder)
-            run_checkpoints.prune_whole(folder, run.summary["steps"], keeping["keep"], suspects)
+            run_checkpoints.prune_intact(folder, run.summary["steps"], checkpoint["keep"], suspects)
         shutil.rmtree(folder / "live")
     return run
 
 
-def find(folder: Path) -> StoredRun:
+def load_partial_run(folder: Path) -> StoredRun:
     """Open a run like `load_run`, even if the run has only its settings and no status."""
     try:
         return load_run(folder)
     except PsgdsimError:
-        began = read_identity(folder)
-        if began is None or (folder / backup.SUMMARY).exists() or not (folder / backup.SCENARIO).exists():
+        identity = read_identity(folder)
+        if identity is None or (folder / backup.SUMMARY).exists() or not (folder / backup.SCENARIO).exists():
             raise
-    return StoredRun(folder, {"status": "killed", "mode": began.mode, "steps": 0, "time_s": 0.0})
+    return StoredRun(folder, {"status": "killed", "mode": identity.mode, "steps": 0, "time_s": 0.0})
 
 
-def _await_end(folder: Path) -> None:
+def _require_not_running(folder: Path) -> None:
     """Wait for the heartbeat of a run that appears active, and raise if one arrives."""
     status = folder / "live" / "status.json"
     summary = load_run(folder).summary if liveness.is_alive(status) else {}
@@ -54,24 +54,24 @@ def _await_end(folder: Path) -> None:
         return
     machine = summary.get("machine")
     if machine not in (None, socket.gethostname()):
-        logger.info(f"{folder}: waiting up to {liveness.SILENCE:g} s for a heartbeat from {machine}")
-    if not liveness.await_silence(status):
+        logger.info(f"{folder}: waiting up to {liveness.HEARTBEAT_TIMEOUT:g} s for a heartbeat from {machine}")
+    if not liveness.confirm_dead(status):
         raise PsgdsimError(f"{folder}: the run is still running")
 
 
 def is_unused(folder: Path) -> bool:
     """Whether a folder is empty, apart from the files of a run that was killed before it had its `scenario.yaml`."""
-    names = {path.name for path in set(folder.iterdir()).difference(_own_drafts(folder))}
-    is_ours = names.issubset(backup.SETTINGS) and read_identity(folder) is not None
+    names = {path.name for path in set(folder.iterdir()).difference(_draft_files(folder))}
+    is_ours = names.issubset(backup.SETTINGS_FILES) and read_identity(folder) is not None
     return not names or (is_ours and backup.SCENARIO not in names)
 
 
 def remove_drafts(folder: Path) -> None:
     """Remove the partly written files that a killed run has left."""
-    for path in _own_drafts(folder):
+    for path in _draft_files(folder):
         path.unlink(missing_ok=True)
 
 
-def _own_drafts(folder: Path) -> list[Path]:
-    results = [path for path, name in drafts(folder).items() if name in backup.RESULTS]
-    return [*results, *drafts(folder / run_checkpoints.FOLDER)]
+def _draft_files(folder: Path) -> list[Path]:
+    results = [path for path, name in leftover_temp_files(folder).items() if name in backup.RESULT_FILES]
+    return [*results, *leftover_temp_files(folder / run_checkpoints.FOLDER)]

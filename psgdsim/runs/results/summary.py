@@ -12,26 +12,26 @@ from typing import Any, Final, Literal
 
 from psgdsim._version import __version__
 from psgdsim.base import trees
-from psgdsim.base.errors import Interrupted, notes_of
+from psgdsim.base.errors import Interrupted, error_notes
 from psgdsim.compat.summaries import FORMER_ENGINES
-from psgdsim.core.metrics.base import PROBLEM, WORKERS, values_of
+from psgdsim.core.metrics.base import ERROR_KEY, WORKERS_KEY, metric_values
 from psgdsim.core.trace import Outcome
-from psgdsim.data.report import describe
+from psgdsim.data.report import describe_dataset
 from psgdsim.runs.results.lost_workers import lost_workers
 from psgdsim.runs.results.mean_step import mean_step
 from psgdsim.runs.results.progress import count_samples, used_gradients
 from psgdsim.runs.results.remarks import remark_entries
-from psgdsim.runs.results.traffic import traffic
+from psgdsim.runs.results.traffic import traffic_entries
 from psgdsim.scenario.building.device_memory import device_memory
 from psgdsim.scenario.experiment import Experiment, limit_key
 
-Status = Literal["running", "completed", "stopped", "failed", "killed"]
+RunStatus = Literal["running", "completed", "stopped", "failed", "killed"]
 """A run's status: running, or ended by the scenario, by the user, by an error, or killed before it could report."""
 
 EVAL_COLUMNS: Final = ("time", "step", "model", "train_loss", "test_loss", "test_accuracy")
 WORKER_COLUMNS: Final = ("time", "step", "model", "worker", "samples")
-CLIENT: Final = "client"
-FINAL: Final = ("train_loss", "test_loss", "test_accuracy")
+CLIENT_COLUMN: Final = "client"
+FINAL_METRICS: Final = ("train_loss", "test_loss", "test_accuracy")
 
 MAX_LOSS: Final = 700.0
 """The cap on the loss when computing perplexity, which would otherwise overflow."""
@@ -40,7 +40,7 @@ MAX_LINKS: Final = 20
 """The number of links, the busiest first, that the summary lists."""
 
 
-def facts(
+def initial_entries(
     experiment: Experiment, mode: str, steps: int = 0, staleness: Mapping[float, float] | None = None
 ) -> dict[str, Any]:
     """Return the summary entries that are known before a run starts.
@@ -65,19 +65,19 @@ def facts(
         **({"num_models": num_models} if num_models > 1 else {}),
         **({"updates_per_step": num_updates} if num_updates != 1 else {}),
         **({"metrics": goals} if goals else {}),
-        **_privacy(experiment, None),
+        **_privacy_entries(experiment, None),
         **({"positive_classes": positives} if positives else {}),
-        **_timed_as(experiment),
-        **_memory(experiment),
+        **_timed_as_entries(experiment),
+        **_memory_entries(experiment),
     }
 
 
-def _timed_as(experiment: Experiment) -> dict[str, Any]:
+def _timed_as_entries(experiment: Experiment) -> dict[str, Any]:
     large = experiment.large
     return {} if large is None else {"timed_as": large.summary(experiment.task), "metrics_of": "the small model"}
 
 
-def _memory(experiment: Experiment) -> dict[str, Any]:
+def _memory_entries(experiment: Experiment) -> dict[str, Any]:
     """Return the bytes on each device of a large model, and the device's capacity if it is known."""
     if experiment.scenario.timed_as is None and not experiment.has_sized_model:
         return {}
@@ -108,9 +108,9 @@ def summarize(
         staleness.update(report.staleness if report.rank < scenario.world_size else {})
     summary: dict[str, Any] = {
         "status": _status(outcome.error),
-        **facts(experiment, mode, steps, used_gradients(outcome, scenario.world_size)),
-        **_engine(outcome),
-        "data": describe(experiment.task.dataset),
+        **initial_entries(experiment, mode, steps, used_gradients(outcome, scenario.world_size)),
+        **_engine_entries(outcome),
+        "data": describe_dataset(experiment.task.dataset),
         "steps": steps,
         "samples": samples,
         **({"ended_by": _ended_by(experiment, outcome, steps)} if outcome.error is None else {}),
@@ -118,15 +118,15 @@ def summarize(
         **mean_step(experiment, outcome, steps),
         "wall_s": wall,
         "compile_s": compiling,
-        **traffic(experiment, mode, outcome),
-        "links": _links(outcome),
+        **traffic_entries(experiment, mode, outcome),
+        "links": _busiest_links(outcome),
         "final": final_metrics(outcome.evals),
         **({"scored_rank": scored_rank(experiment, outcome)} if outcome.evals else {}),
         "params_sha256": trees.digest(outcome.models) if outcome.models else None,
         "seconds": experiment.mean_seconds(outcome, range(experiment.num_ranks)),
-        **_with_servers(experiment, outcome),
+        **_server_entries(experiment, outcome),
         "staleness": experiment.strategy.staleness(staleness),
-        **_recovery(experiment, outcome, steps, samples),
+        **_recovery_entries(experiment, outcome, steps, samples),
         **lost_workers(experiment, outcome, steps),
         "versions": versions(),
     }
@@ -134,7 +134,9 @@ def summarize(
         summary["final"]["test_perplexity"] = math.exp(min(loss, MAX_LOSS))
     if experiment.task.model.stateful_apply is not None:
         summary["model_state"] = experiment.task.model.state
-    summary |= _parameters(experiment) | _privacy(experiment, steps) | _versus_ring(experiment, summary)
+    summary |= (
+        _parameter_counts(experiment) | _privacy_entries(experiment, steps) | _ring_comparison(experiment, summary)
+    )
     if num_replaced := sum(report.num_replaced for report in outcome.reports):
         summary["skipped_updates"] = num_replaced
     if outcome.machines:
@@ -143,11 +145,11 @@ def summarize(
         summary["devices"] = outcome.devices
     summary |= remark_entries(outcome.warnings)
     if len(finals) > 1:
-        summary["models"] = [{"model": row["model"], **values_of(row)} for row in finals]
+        summary["models"] = [{"model": row["model"], **metric_values(row)} for row in finals]
     if outcome.error is not None:
-        summary["error"] = _error(outcome.error)
+        summary["error"] = _error_entry(outcome.error)
     summary |= experiment.strategy.summarize(scenario.world_size, rows)
-    plain: dict[str, Any] = finite(summary)
+    plain: dict[str, Any] = replace_nonfinite(summary)
     return plain
 
 
@@ -157,7 +159,7 @@ def scored_rank(experiment: Experiment, outcome: Outcome) -> int:
     return min(members, default=experiment.timed_ranks(outcome.reports)[0])
 
 
-def _with_servers(experiment: Experiment, outcome: Outcome) -> dict[str, Any]:
+def _server_entries(experiment: Experiment, outcome: Outcome) -> dict[str, Any]:
     """Return the entries that only a run with servers has."""
     if not experiment.strategy.num_servers:
         return {}
@@ -169,57 +171,57 @@ def _with_servers(experiment: Experiment, outcome: Outcome) -> dict[str, Any]:
     return entries
 
 
-def _engine(outcome: Outcome) -> dict[str, Any]:
+def _engine_entries(outcome: Outcome) -> dict[str, Any]:
     """Return how a run was simulated; nothing for a real one."""
     if outcome.engine is None:
         return {}
     return {"way": FORMER_ENGINES[outcome.engine], "engine": outcome.engine, "ways": outcome.ways}
 
 
-def _error(error: Exception) -> dict[str, Any]:
-    found: dict[str, Any] = {"type": type(error).__name__, "message": str(error)}
-    if notes := notes_of(error):
-        found["notes"] = notes
-    return found
+def _error_entry(error: Exception) -> dict[str, Any]:
+    entries: dict[str, Any] = {"type": type(error).__name__, "message": str(error)}
+    if notes := error_notes(error):
+        entries["notes"] = notes
+    return entries
 
 
-def _recovery(experiment: Experiment, outcome: Outcome, steps: int, samples: int) -> dict[str, Any]:
+def _recovery_entries(experiment: Experiment, outcome: Outcome, steps: int, samples: int) -> dict[str, Any]:
     """Return the entries on the cost of faults and checkpoints, and on availability traces."""
     history = outcome.membership
-    calm = outcome.calm
-    found = dict[str, Any]()
+    fault_free = outcome.calm
+    entries = dict[str, Any]()
     if history is not None:
         rows = experiment.task.rows(experiment.world_size)
-        found["membership"] = membership = history.summary(rows)
-        found |= {"committed_samples": history.samples(rows), "efficiency": membership["efficiency"]}
-    elif calm is not None and outcome.time:
-        usual = count_samples(experiment, calm, steps, max(1, len(outcome.models)))
+        entries["membership"] = membership = history.summary(rows)
+        entries |= {"committed_samples": history.samples(rows), "efficiency": membership["efficiency"]}
+    elif fault_free is not None and outcome.time:
+        usual = count_samples(experiment, fault_free, steps, max(1, len(outcome.models)))
         if usual:  # private rounds may all draw no client
-            found |= {"committed_samples": samples, "efficiency": samples / outcome.time * calm.time / usual}
+            entries |= {"committed_samples": samples, "efficiency": samples / outcome.time * fault_free.time / usual}
     if lines := [line for fault in experiment.faults for line in fault.lines()]:
-        found["availability"] = [line.removeprefix("availability: ") for line in lines]
+        entries["availability"] = [line.removeprefix("availability: ") for line in lines]
     if outcome.restarts is not None:
-        found["lost_steps"] = sum(each.lost_steps for each in outcome.restarts)
-        found["restarts"] = [each._asdict() for each in outcome.restarts]
-    return found
+        entries["lost_steps"] = sum(restart.lost_steps for restart in outcome.restarts)
+        entries["restarts"] = [restart._asdict() for restart in outcome.restarts]
+    return entries
 
 
-def _parameters(experiment: Experiment) -> dict[str, Any]:
+def _parameter_counts(experiment: Experiment) -> dict[str, Any]:
     model = experiment.task.model.setup.prepared
     return {} if model is None else {"parameters": {"trained": model.num_trained, "frozen": model.num_frozen}}
 
 
-def _privacy(experiment: Experiment, steps: int | None) -> dict[str, Any]:
+def _privacy_entries(experiment: Experiment, steps: int | None) -> dict[str, Any]:
     """Return the accountant's settings and the epsilon spent, which a stopped run's evaluations lack."""
     accountant = experiment.task.measures.accountant
     if accountant is None:
         return {}
-    found = {name: getattr(accountant, name) for name in ("sampling_rate", "noise", "delta")}
+    entries = {name: getattr(accountant, name) for name in ("sampling_rate", "noise", "delta")}
     earlier = {"earlier_epsilon": accountant.epsilon(0)} if accountant.earlier else {}
-    return {"privacy": found | {"epsilon": None if steps is None else accountant.epsilon(steps)} | earlier}
+    return {"privacy": entries | {"epsilon": None if steps is None else accountant.epsilon(steps)} | earlier}
 
 
-def _status(error: Exception | None) -> Status:
+def _status(error: Exception | None) -> RunStatus:
     if error is None:
         return "completed"
     return "stopped" if isinstance(error, Interrupted) else "failed"
@@ -245,24 +247,24 @@ def last_evaluation(evals: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 def final_metrics(evals: Sequence[dict[str, Any]]) -> dict[str, Any]:
     """Return the metrics of the last evaluation, for the best model if there are several."""
-    return values_of(max(last_evaluation(evals), key=_merit, default=dict.fromkeys(FINAL)))
+    return metric_values(max(last_evaluation(evals), key=_model_rank_key, default=dict.fromkeys(FINAL_METRICS)))
 
 
 def eval_rows(evals: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
     """Return the rows of `evals.csv`."""
-    return ({name: value for name, value in row.items() if name not in (WORKERS, PROBLEM)} for row in evals)
+    return ({name: value for name, value in row.items() if name not in (WORKERS_KEY, ERROR_KEY)} for row in evals)
 
 
 def worker_rows(evals: Iterable[dict[str, Any]], clients: Sequence[str] = ()) -> Iterator[dict[str, Any]]:
     """Yield the rows of `worker_evals.csv`, given the names of the workers' clients if they have any."""
     for row in evals:
-        start, table = {name: row[name] for name in ("time", "step", "model")}, row.get(WORKERS, {})
+        start, table = {name: row[name] for name in ("time", "step", "model")}, row.get(WORKERS_KEY, {})
         for worker, values in enumerate(zip(*table.values(), strict=True)):
-            name = {CLIENT: clients[worker]} if clients else {}
+            name = {CLIENT_COLUMN: clients[worker]} if clients else {}
             yield {**start, "worker": worker, **name, **dict(zip(table, values, strict=True))}
 
 
-def _merit(row: dict[str, Any]) -> tuple[float, float]:
+def _model_rank_key(row: dict[str, Any]) -> tuple[float, float]:
     """Rank a model by its test accuracy, then by its training loss; one that diverged comes last."""
     accuracy, loss = row["test_accuracy"], row["train_loss"]
     has_loss = loss is not None and math.isfinite(loss)
@@ -271,16 +273,16 @@ def _merit(row: dict[str, Any]) -> tuple[float, float]:
     return accuracy, -loss if has_loss else -math.inf
 
 
-def finite(value: Any) -> Any:
+def replace_nonfinite(value: Any) -> Any:
     """Replace NaN and infinities in plain data with None, because JSON cannot represent them."""
     if isinstance(value, dict):
-        return {key: finite(item) for key, item in value.items()}
+        return {key: replace_nonfinite(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [finite(item) for item in value]
+        return [replace_nonfinite(item) for item in value]
     return None if isinstance(value, float) and not math.isfinite(value) else value
 
 
-def _versus_ring(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str, Any]:
+def _ring_comparison(experiment: Experiment, summary: Mapping[str, Any]) -> dict[str, Any]:
     """Return a run's computation and tensor bytes, relative to one uncompressed ring all-reduce per model and step."""
     redundancy = float(experiment.redundancy)
     if redundancy <= 1:
@@ -303,7 +305,7 @@ def redundancy_of(summary: Mapping[str, Any]) -> float:
     return float(summary.get("versus_ring", {}).get("computation_ratio", 1))
 
 
-def _links(outcome: Outcome) -> dict[str, Any]:
+def _busiest_links(outcome: Outcome) -> dict[str, Any]:
     """Return the busiest links; ties in utilisation are broken by bytes carried."""
     busiest = sorted(outcome.links, key=lambda link: (-link.utilisation, -link.nbytes))[:MAX_LINKS]
     return {link.name: {"nbytes": link.nbytes, "utilisation": link.utilisation} for link in busiest if link.nbytes}

@@ -11,15 +11,15 @@ from psgdsim.base.io.csv_files import read_lines
 from psgdsim.base.lazy import np
 from psgdsim.runs.results import StoredRun, load_run
 
-MAX_RUNS: Final = 8
+MAX_CACHED_RUNS: Final = 8
 """How many runs are kept in memory."""
 
 
-class LiveRuns:
+class ActiveRunCache:
     """Opens runs like `load_run`, and caches the steps of active runs."""
 
     def __init__(self) -> None:
-        self._tails: dict[Path, _Tail] = {}
+        self._tails: dict[Path, _CsvTailReader] = {}
 
     def open(self, folder: Path) -> StoredRun:
         """Return a run.
@@ -30,17 +30,17 @@ class LiveRuns:
         run, tail = load_run(folder), self._tails.pop(folder, None)
         if run.summary["status"] == "running":
             try:
-                tail = tail or _Tail(folder / "live" / "steps.csv")
+                tail = tail or _CsvTailReader(folder / "live" / "steps.csv")
                 vars(run)["steps"] = tail.read()  # the value of a cached property
                 self._tails[folder] = tail
             except (OSError, ValueError):
                 pass  # the run has just ended or restarted; `StoredRun` reads the tables itself
-        while len(self._tails) > MAX_RUNS:
+        while len(self._tails) > MAX_CACHED_RUNS:
             del self._tails[next(iter(self._tails))]
         return run
 
 
-class _Tail:
+class _CsvTailReader:
     """A growing CSV file. It is closed between reads, or the run could not replace it on Windows."""
 
     def __init__(self, path: Path) -> None:

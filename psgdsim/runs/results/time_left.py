@@ -8,7 +8,7 @@ from typing import Any, Final
 _LIMITS: Final = {"steps": "last_step", "time_s": "max_time"}
 
 
-def completed_part(status: Mapping[str, Any]) -> float | None:
+def completed_fraction(status: Mapping[str, Any]) -> float | None:
     """Return the completed fraction of a run, or None if its end is unknown."""
     parts = {name: status[name] / status[limit] for name, limit in _LIMITS.items() if status.get(limit)}
     ends_by_steps = parts.get("steps", 0.0) > parts.get("time_s", 0.0)
@@ -30,7 +30,7 @@ class TimeLeftEstimator:
 
     def update(self, status: Mapping[str, Any], now: float) -> float | None:
         """Note a run's progress, and return the wall time to its end [s]; None while that is unknown."""
-        part = completed_part(status)
+        part = completed_fraction(status)
         if not part:
             return None
         if self._first is None or part < self._first[0]:  # a restart goes back

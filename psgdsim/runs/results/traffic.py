@@ -11,13 +11,13 @@ from psgdsim.scenario.experiment import Experiment
 COUNTS_LINKS_SINCE: Final = "0.19.0"
 """A real run that began with an earlier version has no `link_total`, because its checkpoints lack that count."""
 
-HEAVY_CONTROL: Final = 0.1
+NOTABLE_CONTROL_SHARE: Final = 0.1
 """Checkpoints slow a run if they add this share to the bytes on its links."""
 
 
-def traffic(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
+def traffic_entries(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
     """Return the summary's `bytes`, and the machine of a relay that has copied between machines."""
-    counts = _counts(experiment, mode, outcome)
+    counts = _byte_counts(experiment, mode, outcome)
     has_copied = outcome.relay is not None and counts["relay_total"] and "link_total" in counts
     return {"bytes": counts, **({"relay": outcome.relay} if has_copied else {})}
 
@@ -28,41 +28,43 @@ def checkpoint_note(summary: Mapping[str, Any], scenario: Mapping[str, Any]) -> 
     if summary.get("mode") != "real" or not scenario.get("checkpoint") or not counts.get("link_total"):
         return None
     share = counts["control_total"] / counts["link_total"]
-    if share < HEAVY_CONTROL:
+    if share < NOTABLE_CONTROL_SHARE:
         return None
     return f"checkpoints and other control traffic added {share:.0%} to the hosts' bytes, and delayed their messages"
 
 
-def _counts(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
-    told, lost = {report.rank: report.sent_nbytes for report in outcome.reports}, outcome.lost_nbytes
-    sent = [told.get(rank, 0) + lost.get(rank, 0) for rank in sorted(told | lost)]
-    on_links = _on_real_links(experiment, outcome) if mode == "real" else _on_simulated_links(experiment, outcome)
+def _byte_counts(experiment: Experiment, mode: str, outcome: Outcome) -> dict[str, Any]:
+    reported, lost = {report.rank: report.sent_nbytes for report in outcome.reports}, outcome.lost_nbytes
+    sent = [reported.get(rank, 0) + lost.get(rank, 0) for rank in sorted(reported | lost)]
+    on_links = _real_link_bytes(experiment, outcome) if mode == "real" else _simulated_link_bytes(experiment, outcome)
     return {
         "sent": sent,
         "total": sum(sent),
-        "payload_total": _total(outcome, "payload_nbytes"),
+        "payload_total": _sum_counter(outcome, "payload_nbytes"),
         "control_total": outcome.lost_control_nbytes + sum(report.control_nbytes for report in outcome.reports),
         "relay_total": sum(report.relay_nbytes for report in outcome.reports),
         **({"link_total": on_links} if on_links else {}),
     }
 
 
-def _total(outcome: Outcome, count: Literal["payload_nbytes", "remote_nbytes"]) -> int:
+def _sum_counter(outcome: Outcome, count: Literal["payload_nbytes", "remote_nbytes"]) -> int:
     """Sum a counter over all ranks; estimate a lost process from its rank's report, or else the first report."""
     reported: int = sum(getattr(report, count) for report in outcome.reports)
-    shares = {each.rank: getattr(each, count) / each.sent_nbytes for each in outcome.reports if each.sent_nbytes}
+    shares = {
+        report.rank: getattr(report, count) / report.sent_nbytes for report in outcome.reports if report.sent_nbytes
+    }
     usual = next(iter(shares.values()), 0.0)
     lost: float = sum(nbytes * shares.get(rank, usual) for rank, nbytes in outcome.lost_nbytes.items())
     return reported + round(lost)
 
 
-def _on_real_links(experiment: Experiment, outcome: Outcome) -> int | None:
+def _real_link_bytes(experiment: Experiment, outcome: Outcome) -> int | None:
     """Return the bytes sent between machines; None if psgdsim's sockets cannot count them."""
     real = experiment.scenario.real
-    return _total(outcome, "remote_nbytes") if real.collectives == "tcp" and real.emulate == "none" else None
+    return _sum_counter(outcome, "remote_nbytes") if real.collectives == "tcp" and real.emulate == "none" else None
 
 
-def _on_simulated_links(experiment: Experiment, outcome: Outcome) -> int | None:
+def _simulated_link_bytes(experiment: Experiment, outcome: Outcome) -> int | None:
     """Return the bytes that left the hosts if a host is the relay; otherwise None, as the programs sent all."""
     if not (experiment.scenario.hosts.kinds and any(report.relay_nbytes for report in outcome.reports)):
         return None

@@ -20,29 +20,29 @@ from psgdsim.scenario.experiment import Experiment
 
 FILE: Final = Path(run_checkpoints.FOLDER, "workers.json")
 
-_COUNTS: Final = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
+_COUNTER_NAMES: Final = ("sent_nbytes", "payload_nbytes", "relay_nbytes", "remote_nbytes", "num_replaced", "samples")
 
 
-class _Tally(msgspec.Struct):
-    """The fields of a `RankReport` that add up; `counts` has those in `_COUNTS`, and `lost_nbytes`."""
+class _WorkerCounts(msgspec.Struct):
+    """The fields of a `RankReport` that add up; `counts` has those in `_COUNTER_NAMES`, and `lost_nbytes`."""
 
     counts: dict[str, float] = {}
     seconds: dict[str, float] = {}
     staleness: dict[float, float] = {}
 
-    def plus(self, other: _Tally, factor: float = 1.0) -> _Tally:
+    def plus(self, other: _WorkerCounts, factor: float = 1.0) -> _WorkerCounts:
         """Return these counts plus `factor` times the other counts."""
         sums = []
-        for own, added in zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True):
-            sums.append({key: own.get(key, 0) + factor * added.get(key, 0) for key in own | added})
-        return _Tally(*sums)
+        for current, added in zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True):
+            sums.append({key: current.get(key, 0) + factor * added.get(key, 0) for key in current | added})
+        return _WorkerCounts(*sums)
 
 
-class _Ledger(msgspec.Struct):
+class _SavedCounts(msgspec.Struct):
     """The workers' counts up to a step of the servers."""
 
     step: int = 0
-    ranks: dict[int, _Tally] = {}
+    ranks: dict[int, _WorkerCounts] = {}
 
 
 def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
@@ -56,31 +56,34 @@ def carry_over(folder: Path, experiment: Experiment, outcome: Outcome) -> None:
     known_share = min(1.0, first / known.step) if known.step else 0.0
     unknown_share = max(0, first - known.step) / (last - first) if last > first else 0.0
     sums = {}
-    for rank, own in _tallies(outcome, ranks).items():
-        earlier = _Tally().plus(known.ranks.get(rank, _Tally()), known_share).plus(own, unknown_share)
-        sums[rank] = earlier.plus(own)
+    for rank, current in _attempt_counts(outcome, ranks).items():
+        earlier = _WorkerCounts().plus(known.ranks.get(rank, _WorkerCounts()), known_share).plus(current, unknown_share)
+        sums[rank] = earlier.plus(current)
         if first:
-            _add(outcome, rank, earlier)
+            _add_to_outcome(outcome, rank, earlier)
     if last > first:
-        _write(folder, _Ledger(last, sums))
+        _write(folder, _SavedCounts(last, sums))
 
 
-def _tallies(outcome: Outcome, ranks: set[int]) -> dict[int, _Tally]:
+def _attempt_counts(outcome: Outcome, ranks: set[int]) -> dict[int, _WorkerCounts]:
     """Return the counts of the given ranks in one attempt, including their lost processes."""
     samples = Counter[int]()
     for row in outcome.lost_rows:
         samples[row["rank"]] += row.get("samples", 0)
-    found = {
-        rank: _Tally({"lost_nbytes": outcome.lost_nbytes.get(rank, 0), "samples": samples[rank]}) for rank in ranks
+    by_rank = {
+        rank: _WorkerCounts({"lost_nbytes": outcome.lost_nbytes.get(rank, 0), "samples": samples[rank]})
+        for rank in ranks
     }
     for report in outcome.reports:
         if report.rank in ranks:
-            counts = {name: getattr(report, name) for name in _COUNTS}
-            found[report.rank] = found[report.rank].plus(_Tally(counts, report.seconds, dict(report.staleness)))
-    return found
+            counts = {name: getattr(report, name) for name in _COUNTER_NAMES}
+            by_rank[report.rank] = by_rank[report.rank].plus(
+                _WorkerCounts(counts, report.seconds, dict(report.staleness))
+            )
+    return by_rank
 
 
-def _add(outcome: Outcome, rank: int, earlier: _Tally) -> None:
+def _add_to_outcome(outcome: Outcome, rank: int, earlier: _WorkerCounts) -> None:
     counts = Counter({name: round(value) for name, value in earlier.counts.items()})
     report = next((report for report in outcome.reports if report.rank == rank), None)
     lost_nbytes = counts["lost_nbytes"]
@@ -92,8 +95,8 @@ def _add(outcome: Outcome, rank: int, earlier: _Tally) -> None:
     outcome.lost_nbytes[rank] = outcome.lost_nbytes.get(rank, 0) + lost_nbytes
 
 
-def _add_to_report(report: RankReport, counts: Counter[str], earlier: _Tally) -> None:
-    for name in _COUNTS:
+def _add_to_report(report: RankReport, counts: Counter[str], earlier: _WorkerCounts) -> None:
+    for name in _COUNTER_NAMES:
         setattr(report, name, getattr(report, name) + counts[name])
     for name, seconds in earlier.seconds.items():
         moved = min(seconds, report.seconds["wait"])  # a new process counts the time before its start as a wait
@@ -103,14 +106,14 @@ def _add_to_report(report: RankReport, counts: Counter[str], earlier: _Tally) ->
     report.staleness = dict(Counter(report.staleness) + Counter(staleness))
 
 
-def _read(folder: Path) -> _Ledger:
+def _read(folder: Path) -> _SavedCounts:
     try:
-        return msgspec.json.decode((folder / FILE).read_bytes(), type=_Ledger)
+        return msgspec.json.decode((folder / FILE).read_bytes(), type=_SavedCounts)
     except (OSError, msgspec.MsgspecError):
-        return _Ledger()
+        return _SavedCounts()
 
 
-def _write(folder: Path, ledger: _Ledger) -> None:
+def _write(folder: Path, ledger: _SavedCounts) -> None:
     with contextlib.suppress(OSError):  # a full disk is reported with the results
         (folder / FILE).parent.mkdir(exist_ok=True)
         write_text(folder / FILE, msgspec.json.encode(ledger).decode())

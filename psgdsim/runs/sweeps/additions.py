@@ -7,42 +7,42 @@ from contextlib import suppress
 from pathlib import Path
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.runs.sweeps.plan import Job, Source, job_with
+from psgdsim.runs.sweeps.plan import ScenarioSource, SweepJob, job_from_settings
 from psgdsim.runs.sweeps.result import load_sweep
-from psgdsim.runs.sweeps.table import Record, read_added, read_record
+from psgdsim.runs.sweeps.table import SweepRecord, read_added, read_record
 from psgdsim.scenario.sweep import standard_axes
 
 
-def earlier_jobs(source: Source, axes: Mapping[str, Sequence[str]], mode: str, folder: Path) -> list[Job]:
+def earlier_jobs(source: ScenarioSource, axes: Mapping[str, Sequence[str]], mode: str, folder: Path) -> list[SweepJob]:
     """Return the runs in a folder's table if the axes only add a value to them; else none.
 
     The axes must give one new value to a key that the table varies, and vary only keys that the table varies. Runs of
     a changed scenario are left out.
     """
-    records = _listed(folder) if any(len(values) == 1 for values in axes.values()) else []
+    records = _completed_records(folder) if any(len(values) == 1 for values in axes.values()) else []
     axes = standard_axes(axes, labels={key for record in records for key in record.settings})
     single = {key: values[0] for key, values in axes.items() if len(values) == 1}
     added = read_added(folder)  # so that the same addition can be repeated
     grid = [record.settings for record in records if record.folder.name not in added]
-    swept = {key: {each.get(key) for each in grid} for key in axes}
+    swept = {key: {setting.get(key) for setting in grid} for key in axes}
     has_new_value = any(_is_new(value, swept[key]) for key, value in single.items())
     has_new_axis = any(len(swept[key]) < 2 for key in axes if key not in single)
     if has_new_axis or not has_new_value:
         return []
-    found = []
+    jobs = []
     for record in records:
         with suppress(PsgdsimError):
-            job = job_with(source, record.settings, mode)
+            job = job_from_settings(source, record.settings, mode)
             if job.key == record.key:
-                found.append(job._replace(name=record.folder.name, is_added=record.folder.name in added))
-    return found
+                jobs.append(job._replace(name=record.folder.name, is_added=record.folder.name in added))
+    return jobs
 
 
 def _is_new(value: str, swept: set[str | None]) -> bool:
     return len(swept) > 1 and value not in swept
 
 
-def _listed(folder: Path) -> list[Record]:
+def _completed_records(folder: Path) -> list[SweepRecord]:
     try:
         names = load_sweep(folder).settings
     except PsgdsimError:

@@ -11,14 +11,14 @@ from typing import Final
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.log import log_progress, warn
-from psgdsim.runs.sweeps.plan import Job, named
+from psgdsim.runs.sweeps.plan import SweepJob, name_jobs
 from psgdsim.runs.sweeps.result import StoredSweep
-from psgdsim.runs.sweeps.table import BASELINE, read_record
+from psgdsim.runs.sweeps.table import BASELINE_FOLDER, read_record
 from psgdsim.scenario import Scenario
 from psgdsim.scenario.script import STAND_INS
 from psgdsim.scenario.sweep import Setting, is_label
 
-_ALONE: Final = {
+_SINGLE_WORKER: Final = {
     "world_size": "1",
     "strategy": "{kind: all_reduce}",
     "codec": "{kind: identity}",
@@ -41,71 +41,75 @@ Only its throughput matters, so it ends after a number of steps: alone, a worker
 """
 
 
-def is_missing(jobs: Sequence[Job]) -> bool:
+def is_missing(jobs: Sequence[SweepJob]) -> bool:
     """Whether a sweep varies the number of workers, and its gradients take time, but it has no run on one worker."""
     sizes = {job.resolved.world_size for job in jobs}
     no_time = Scenario.model_fields["compute"].default
     return len(sizes) > 1 and 1 not in sizes and any(job.resolved.compute != no_time for job in jobs)
 
 
-def add(
-    make_job: Callable[[Setting], Job],
-    jobs: Sequence[Job],
+def run_baselines(
+    make_job: Callable[[Setting], SweepJob],
+    jobs: Sequence[SweepJob],
     sweep: StoredSweep,
-    run: Callable[[Sequence[Job], Path], list[Job]],
+    run: Callable[[Sequence[SweepJob], Path], list[SweepJob]],
 ) -> None:
     """Run the baselines of the completed jobs of a sweep, unless they are there already."""
     folder = sweep.folder
-    steps = {each.folder.name: each.summary["steps"] for each in sweep.runs}
+    steps = {stored.folder.name: stored.summary["steps"] for stored in sweep.runs}
     completed = [job for job in jobs if job.name in steps]
-    planned = _plan(make_job, completed, max(steps.values(), default=0))
+    planned = _plan_baselines(make_job, completed, max(steps.values(), default=0))
     if not planned:
         return
-    log_progress(f"running one worker alone, for speed-ups: {folder / BASELINE}")
-    distinct = {each.key: each for each in planned.values()}
-    (folder / BASELINE).mkdir(exist_ok=True)
-    names = {each.key: each.name for each in run(list(named(list(distinct.values()))), folder / BASELINE)}
-    _warn_of_failure(folder / BASELINE / name for name in names.values())
+    log_progress(f"running one worker alone, for speed-ups: {folder / BASELINE_FOLDER}")
+    distinct = {job.key: job for job in planned.values()}
+    (folder / BASELINE_FOLDER).mkdir(exist_ok=True)
+    names = {job.key: job.name for job in run(list(name_jobs(list(distinct.values()))), folder / BASELINE_FOLDER)}
+    _warn_of_failure(folder / BASELINE_FOLDER / name for name in names.values())
     for name, baseline in planned.items():
         record = read_record(folder / name)
         if record is not None and record.baseline != names[baseline.key]:
             record._replace(baseline=names[baseline.key]).write()
 
 
-def _plan(make_job: Callable[[Setting], Job], jobs: Sequence[Job], steps: int) -> dict[str, Job]:
+def _plan_baselines(
+    make_job: Callable[[Setting], SweepJob], jobs: Sequence[SweepJob], steps: int
+) -> dict[str, SweepJob]:
     """Return the baseline of each job, by the job's name; a job whose scenario needs several workers has none."""
-    found, problem = {}, None
-    known: dict[tuple[tuple[str, str], ...], Job] = {}
+    baselines, problem = {}, None
+    known: dict[tuple[tuple[str, str], ...], SweepJob] = {}
     for job in jobs:
-        setting = _alone(job) | {"max_steps": str(steps)}
+        setting = _baseline_settings(job) | {"max_steps": str(steps)}
         try:
             if (key := tuple(setting.items())) not in known:
                 known[key] = make_job(setting)
-            found[job.name] = known[key]
+            baselines[job.name] = known[key]
         except ScenarioError as error:
             problem = problem or str(error).partition("\n")[0]
     if problem is not None:
         warn("no-baseline", f"no baseline for speed-ups, because one worker cannot run this scenario: {problem}")
-    return found
+    return baselines
 
 
-def _alone(job: Job) -> dict[str, str]:
+def _baseline_settings(job: SweepJob) -> dict[str, str]:
     """Return the settings of a job that still matter on one worker, and those of plain SGD."""
-    replaced = tuple(f"{key}." for key in _ALONE)
-    kept = {key: value for key, value in job.settings.items() if not (is_label(key) or f"{key}.".startswith(replaced))}
+    replaced = tuple(f"{key}." for key in _SINGLE_WORKER)
+    relevant = {
+        key: value for key, value in job.settings.items() if not (is_label(key) or f"{key}.".startswith(replaced))
+    }
     compute = job.resolved.compute
     if compute.part.is_built_in and compute.parameters.get("ranks"):  # the one worker is no straggler
-        kept["compute.ranks"] = "[]"
+        relevant["compute.ranks"] = "[]"
     if job.resolved.script is None:
-        alone = kept | _ALONE | _of_own_rounds(job.resolved)
+        alone = relevant | _SINGLE_WORKER | _strategy_override(job.resolved)
         if not job.resolved.model.build().facts.has_values and job.resolved.data.partition.kind == "iid":
             del alone["data.partition"]  # such a scenario may have no `data` to put it in
         return alone
-    of_script = {key: value for key, value in _ALONE.items() if key.partition(".")[0] not in STAND_INS}
-    return kept | of_script | {"script.nproc_per_node": "null"}
+    script_keys = {key: value for key, value in _SINGLE_WORKER.items() if key.partition(".")[0] not in STAND_INS}
+    return relevant | script_keys | {"script.nproc_per_node": "null"}
 
 
-def _of_own_rounds(scenario: Scenario) -> dict[str, str]:
+def _strategy_override(scenario: Scenario) -> dict[str, str]:
     """Select local SGD if the user's training code runs the rounds; all-reduce may refuse that code."""
     has_code = scenario.model.build().facts.of_optimizer is not None
     has_rounds = scenario.strategy.build().steps.between_steps is None

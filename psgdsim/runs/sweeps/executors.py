@@ -8,22 +8,22 @@ from contextlib import contextmanager
 from functools import partial
 from typing import IO, Final, NamedTuple
 
-from psgdsim.base.errors import PsgdsimError, nearest
+from psgdsim.base.errors import PsgdsimError, name_hint
 from psgdsim.base.log import logger
 from psgdsim.base.system.limits import num_cores
 from psgdsim.base.system.platforms import require_unix
 from psgdsim.real.launchers import devices
 from psgdsim.runs import fork_guard
 from psgdsim.runs.importing import require_importable, why_not_importable
-from psgdsim.runs.sweeps.plan import Job
-from psgdsim.runs.sweeps.tasks import TaskWorker, connect
-from psgdsim.runs.sweeps.workers import InlineWorker, ProcessWorker, Worker
+from psgdsim.runs.sweeps.plan import SweepJob
+from psgdsim.runs.sweeps.tasks import DaskWorker, connect_dask
+from psgdsim.runs.sweeps.workers import InlineWorker, ProcessWorker, SweepWorker
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.reading.objects import Objects
+from psgdsim.scenario.reading.objects import UserObjects
 
 DASK: Final = "dask"
 
-PREFIXES: Final[dict[str, tuple[str, ...]]] = {
+COMMAND_PREFIXES: Final[dict[str, tuple[str, ...]]] = {
     "local": (),
     "slurm": ("srun", "--quiet", "--nodes=1", "--ntasks=1", "--job-name=psgdsim"),
 }
@@ -33,45 +33,45 @@ WORKERS_PER_GPU: Final = 4
 """The default limit of workers per GPU: each needs a few hundred MB of GPU memory even when idle."""
 
 
-class Executor(NamedTuple):
+class SweepExecutor(NamedTuple):
     """A factory of workers.
 
     Args:
         num_cores: the default number of concurrent runs.
-        worker: creates a worker, given the lock file of the sweep's folder.
-        is_here: whether the workers compute on this machine.
+        make_worker: creates a worker, given the lock file of the sweep's folder.
+        is_local: whether the workers compute on this machine.
     """
 
     num_cores: int
-    worker: Callable[[IO[str]], Worker]
-    is_here: bool = False
+    make_worker: Callable[[IO[str]], SweepWorker]
+    is_local: bool = False
 
 
-class _Processes:
+class _ProcessWorkerFactory:
     """The worker processes of one sweep; local ones are assigned to GPUs round-robin and share their memory."""
 
     def __init__(self, prefix: Sequence[str]) -> None:
         self._prefix, self._num = prefix, 0
 
-    def add(self, lock: IO[str]) -> Worker:
+    def add(self, lock: IO[str]) -> SweepWorker:
         """Create a worker."""
         self._num += 1
         return ProcessWorker(self._prefix, lock, partial(self._variables, self._num - 1))
 
-    def _variables(self, number: int, job: Job, mode: str) -> dict[str, str]:
+    def _variables(self, number: int, job: SweepJob, mode: str) -> dict[str, str]:
         if self._prefix or mode == "real":  # Slurm assigns the GPU, or a real run does so for each rank
             return devices.environments(None, 1)[0]
         flags = devices.kernel_flags(job.resolved, is_real=False) if devices.gpus() else []
         return devices.environments([], self._num, flags)[number]
 
 
-def _num_local() -> int:
+def _num_local_workers() -> int:
     num_gpus = len(devices.gpus())
     return min(num_cores(), WORKERS_PER_GPU * num_gpus) if num_gpus and devices.has_cuda() else num_cores()
 
 
 @contextmanager
-def use_executor(name: str) -> Iterator[Executor]:
+def use_executor(name: str) -> Iterator[SweepExecutor]:
     """Connect to an executor for the duration of a block.
 
     Raises:
@@ -80,20 +80,27 @@ def use_executor(name: str) -> Iterator[Executor]:
     if name in (DASK, "slurm"):
         require_unix(f"executor {name}", "local")
     if name == DASK:
-        with connect() as client:
-            yield Executor(sum(client.nthreads().values()) or 1, partial(TaskWorker, client))
+        with connect_dask() as client:
+            yield SweepExecutor(sum(client.nthreads().values()) or 1, partial(DaskWorker, client))
     elif name == "slurm" and "SLURM_JOB_ID" in os.environ:  # without --exact, each step takes all cores of its node
         tasks = os.environ.get("SLURM_NTASKS", "")
-        yield Executor(int(tasks) if tasks.isdecimal() else num_cores(), _Processes([*PREFIXES[name], "--exact"]).add)
-    elif name in PREFIXES:
-        yield Executor(
-            num_cores() if PREFIXES[name] else _num_local(), _Processes(PREFIXES[name]).add, not PREFIXES[name]
+        yield SweepExecutor(
+            int(tasks) if tasks.isdecimal() else num_cores(),
+            _ProcessWorkerFactory([*COMMAND_PREFIXES[name], "--exact"]).add,
+        )
+    elif name in COMMAND_PREFIXES:
+        yield SweepExecutor(
+            num_cores() if COMMAND_PREFIXES[name] else _num_local_workers(),
+            _ProcessWorkerFactory(COMMAND_PREFIXES[name]).add,
+            not COMMAND_PREFIXES[name],
         )
     else:
-        raise PsgdsimError(f"no executor is called {name!r}; {nearest(name, [*PREFIXES, DASK])}")
+        raise PsgdsimError(f"no executor is called {name!r}; {name_hint(name, [*COMMAND_PREFIXES, DASK])}")
 
 
-def fitting(place: Executor, objects: Objects, scenarios: Sequence[Scenario], mode: str, jobs: int | None) -> Executor:
+def choose_executor(
+    executor: SweepExecutor, objects: UserObjects, scenarios: Sequence[Scenario], mode: str, jobs: int | None
+) -> SweepExecutor:
     """Return the executor, or an in-process executor if other processes cannot import the user's code.
 
     Raises:
@@ -101,7 +108,7 @@ def fitting(place: Executor, objects: Objects, scenarios: Sequence[Scenario], mo
     """
     needs = {
         "real mode": mode == "real",
-        "this executor": not place.is_here,
+        "this executor": not executor.is_local,
         f"jobs={jobs}": (jobs or 1) > 1,
         "a sweep in a fork that has used jax": fork_guard.is_needed(),
     }
@@ -110,5 +117,5 @@ def fitting(place: Executor, objects: Objects, scenarios: Sequence[Scenario], mo
     elif problem := why_not_importable(objects, scenarios):
         if jobs is None:
             logger.info(f"the runs are computed one by one in this process, and not in others: {problem}")
-        return Executor(1, lambda _: InlineWorker(), is_here=True)
-    return place
+        return SweepExecutor(1, lambda _: InlineWorker(), is_local=True)
+    return executor

@@ -12,12 +12,12 @@ from statistics import fmean
 
 from psgdsim import scenario
 from psgdsim.real.control.peering import NUM_PORTS
-from psgdsim.runs.sweeps.plan import Job
-from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.cluster.placement import place
+from psgdsim.runs.sweeps.plan import SweepJob
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.cluster.placement import place_ranks
 
 
-def next_job(hosts: Hosts, waiting: Iterable[Job], running: Iterable[Job]) -> Job | None:
+def next_job(hosts: HostsFile, waiting: Iterable[SweepJob], running: Iterable[SweepJob]) -> SweepJob | None:
     """Return the first waiting job that fits on the free machines, with its machines assigned; None if none fits."""
     busy = {host.name for job in running if job.hosts is not None for host in job.hosts.hosts}
     if busy and (hosts.is_pinned or hosts.has_roles):  # every run wants the same machines
@@ -25,20 +25,20 @@ def next_job(hosts: Hosts, waiting: Iterable[Job], running: Iterable[Job]) -> Jo
     if hosts.is_pinned:
         return next((job._replace(hosts=hosts) for job in waiting), None)
     free = replace(hosts, hosts=tuple(host for host in hosts.hosts if host.name not in busy))
-    room = sum(host.room for host in free.hosts)
+    room = sum(host.num_slots for host in free.hosts)
     job = next((job for job in waiting if job.num_ranks <= room), None)
     if job is None:
         return None
-    names = {host.name for host in place(scenario.loads(job.text), free)}
+    names = {host.name for host in place_ranks(scenario.loads(job.text), free)}
     group = replace(free, hosts=tuple(host for host in free.hosts if host.name in names or host is hosts.relay))
     return job._replace(hosts=group, text=_with_ports(job.text))
 
 
-def num_at_once(hosts: Hosts, jobs: Sequence[Job]) -> float:
+def estimate_concurrency(hosts: HostsFile, jobs: Sequence[SweepJob]) -> float:
     """Estimate how many of these jobs run concurrently."""
     if hosts.is_pinned or hosts.has_roles:
         return 1.0
-    return sum(host.room for host in hosts.hosts) / fmean(job.num_ranks for job in jobs)
+    return sum(host.num_slots for host in hosts.hosts) / fmean(job.num_ranks for job in jobs)
 
 
 def _with_ports(text: str) -> str:

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.diagnostics import Diagnostic
-from psgdsim.base.errors import listed
+from psgdsim.base.errors import format_list
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.remarks import read_remarks
 from psgdsim.scenario.reading.diagnostics import override_label
-from psgdsim.scenario.sweep import Setting, telling_keys
+from psgdsim.scenario.sweep import Setting, distinguishing_keys
 
 if TYPE_CHECKING:
     from psgdsim.runs.sweeps.plan import Refused
@@ -21,50 +21,50 @@ MAX_KINDS: Final = 5
 """The number of different reasons or warnings that are shown."""
 
 
-def as_words(setting: Mapping[str, str]) -> str:
+def format_setting(setting: Mapping[str, str]) -> str:
     """Return a setting as `key=value, ...`."""
     return ", ".join(f"{key}={value}" for key, value in setting.items())
 
 
-def skipped(result: StoredSweep) -> Iterator[str]:
+def skipped_lines(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each reason for which combinations are not valid."""
-    return refusals(result.settings.values(), result.refused, "skipped", "`refused` has all")
+    return refusal_lines(result.settings.values(), result.refused, "skipped", "`refused` has all")
 
 
-def refusals(valid: Iterable[Setting], refused: Sequence[Refused], verb: str, rest: str) -> Iterator[str]:
+def refusal_lines(valid: Iterable[Setting], refused: Sequence[Refused], verb: str, rest: str) -> Iterator[str]:
     """Yield a line that begins with `verb` for each kind of reason; `rest` says where to find omitted reasons."""
-    reasons = [why.removeprefix(override_label("")) for _, why in refused]
-    return _by_kind(zip(refused_names(valid, refused), reasons, strict=True), verb, "setting", rest)
+    reasons = [reason.removeprefix(override_label("")) for _, reason in refused]
+    return _group_messages(zip(refused_names(valid, refused), reasons, strict=True), verb, "setting", rest)
 
 
 def refused_names(valid: Iterable[Setting], refused: Sequence[Refused]) -> list[str]:
     """Name each invalid combination by the keys that tell it from the others."""
-    keys = [key for key in telling_keys([*valid, *(each.settings for each in refused)]) if key != "seed"]
-    return [as_words({key: each[key] for key in keys if key in each} or each) for each, _ in refused]
+    keys = [key for key in distinguishing_keys([*valid, *(invalid.settings for invalid in refused)]) if key != "seed"]
+    return [format_setting({key: setting[key] for key in keys if key in setting} or setting) for setting, _ in refused]
 
 
-def left_out(names: Sequence[str]) -> str:
+def left_out_line(names: Sequence[str]) -> str:
     """Return the line that counts and names the invalid combinations of a sweep."""
     noun = "settings" if len(names) > 1 else "setting"
-    return f"left out {len(names)} invalid {noun}: {listed(names, separator='; ')}"
+    return f"left out {len(names)} invalid {noun}: {format_list(names, separator='; ')}"
 
 
-def failures(result: StoredSweep) -> Iterator[str]:
+def failure_lines(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each kind of error."""
     errors = [(row["folder"], row["error"].partition("\n")[0]) for row in _rows(result) if row["status"] == "failed"]
     if len(errors) == len(result.settings) > 1:
         name, error = errors[0]
         return iter([f"all {len(errors)} runs failed; the first, {name}: {error}"])
-    return _by_kind(errors, "failed:", "run", "the column `error` has all")
+    return _group_messages(errors, "failed:", "run", "the column `error` has all")
 
 
-def warnings(result: StoredSweep) -> Iterator[str]:
+def warning_lines(result: StoredSweep) -> Iterator[str]:
     """Yield a line for each kind of warning of the runs."""
     summaries = {name: read_summary(result.folder / name) for name in result.settings}
-    said = (
+    messages = (
         (name, line) for name, summary in summaries.items() for line in read_remarks(summary) if not line.is_silenced
     )
-    return _by_kind(said, "warning in", "run", "each run's log.txt has its own")
+    return _group_messages(messages, "warning in", "run", "each run's log.txt has its own")
 
 
 def _rows(result: StoredSweep) -> Iterator[dict[str, str]]:
@@ -73,14 +73,14 @@ def _rows(result: StoredSweep) -> Iterator[dict[str, str]]:
         yield {"error": "", **dict(zip(columns, map(str, cells), strict=True))}
 
 
-def _by_kind(messages: Iterable[tuple[str, str]], verb: str, noun: str, rest: str) -> Iterator[str]:
+def _group_messages(messages: Iterable[tuple[str, str]], verb: str, noun: str, rest: str) -> Iterator[str]:
     """Yield one line per group of (place, message) pairs whose messages differ only in their numbers."""
     kinds: dict[str, list[tuple[str, str]]] = {}
     for place, message in messages:
         kinds.setdefault(re.sub(r"\d[\d.,e+-]*", "0", message), []).append((place, message))
-    for same in list(kinds.values())[:MAX_KINDS]:
-        place, message = same[0]
-        where = place if len(same) == 1 else f"{len(same)} {noun}s, such as {place}"
+    for group in list(kinds.values())[:MAX_KINDS]:
+        place, message = group[0]
+        where = place if len(group) == 1 else f"{len(group)} {noun}s, such as {place}"
         prefix = f"{verb} {where}: "
         yield message.prefixed(prefix) if isinstance(message, Diagnostic) else prefix + message
     if len(kinds) > MAX_KINDS:

@@ -9,10 +9,10 @@ from typing import Final
 
 from psgdsim._version import LAST_CORRECTION
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.runs.results import StoredRun, load_run
 from psgdsim.runs.results.provenance import count_versions, is_outdated
-from psgdsim.runs.sweeps.plan import distinct
+from psgdsim.runs.sweeps.plan import reserve_name
 
 FOLDER: Final = "outdated"
 """The subfolder of a sweep that keeps the runs that were recomputed; readers of a sweep look only one level deep."""
@@ -31,15 +31,15 @@ def reuse_warning(runs: Sequence[StoredRun]) -> str:
     """Return the warning for outdated runs that are reused."""
     return (
         f"reused runs of psgdsim {count_versions(runs)} predate results that were corrected up to {LAST_CORRECTION} "
-        f"(see CHANGELOG.md); {for_caller('--recompute-old', 'recompute_old=True')} recomputes them, and "
+        f"(see CHANGELOG.md); {cli_or_python('--recompute-old', 'recompute_old=True')} recomputes them, and "
         "keeps the old ones"
     )
 
 
 def move_aside(runs: Iterable[StoredRun], folder: Path) -> None:
     """Move runs to `FOLDER` in their sweep's folder, each by one rename, so that an interruption leaves all whole."""
-    kept = folder / FOLDER
-    kept.mkdir(exist_ok=True)
-    taken = {each.name.lower() for each in kept.iterdir()}
+    archive = folder / FOLDER
+    archive.mkdir(exist_ok=True)
+    taken = {path.name.lower() for path in archive.iterdir()}
     for run in runs:
-        run.folder.rename(kept / distinct(run.folder.name, taken))
+        run.folder.rename(archive / reserve_name(run.folder.name, taken))

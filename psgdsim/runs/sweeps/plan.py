@@ -14,24 +14,32 @@ from typing import Any, Final, NamedTuple
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.runs.head_start import HeadStart, values_key
+from psgdsim.runs.head_start import ReusedRun, values_key
 from psgdsim.runs.preflight import workload_of
 from psgdsim.runs.results.identity import identify, settings_of
 from psgdsim.scenario import Scenario
-from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.cluster.placement import place
-from psgdsim.scenario.reading.objects import WithObjects
-from psgdsim.scenario.sweep import MAX_SETTINGS, Setting, as_overrides, combinations, is_label, labels_of, telling_keys
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.cluster.placement import place_ranks
+from psgdsim.scenario.reading.objects import SourceWithObjects
+from psgdsim.scenario.sweep import (
+    MAX_SETTINGS,
+    Setting,
+    as_overrides,
+    combinations,
+    distinguishing_keys,
+    is_label,
+    labels_of,
+)
 from psgdsim.scenario.sweep_section import Sweep
 
 ON_HOSTS: Final = "real on hosts"
 """The mode in the key of a job that runs on the machines of a hosts file."""
 
-MAX_NAME: Final = 100
+MAX_NAME_NBYTES: Final = 100
 """The maximum length of a folder's name [byte]."""
 
 
-class Job(NamedTuple):
+class SweepJob(NamedTuple):
     """One run of a sweep.
 
     Args:
@@ -45,7 +53,7 @@ class Job(NamedTuple):
         written: the scenario as the user wrote it, with all settings applied except the seed.
         hosts: the machines assigned to the job, if any.
         values_key: the same for jobs that differ only in their clock, and so have the same values; else empty.
-        head_start: the finished run whose work the job reuses.
+        reused_run: the finished run whose work the job reuses.
         is_added: whether a later call has added the job to a sweep (see `additions`).
     """
 
@@ -57,16 +65,16 @@ class Job(NamedTuple):
     num_ranks: int
     resolved: Scenario
     written: str
-    hosts: Hosts | None = None
+    hosts: HostsFile | None = None
     values_key: str = ""
-    head_start: HeadStart = HeadStart()
+    reused_run: ReusedRun = ReusedRun()
     is_added: bool = False
 
-    def with_source(self, folder: Path | None) -> Job:
+    def with_source(self, folder: Path | None) -> SweepJob:
         """Return a copy of the job that reuses the run in `folder`, or no run."""
-        return self._replace(head_start=self.head_start._replace(source=folder))
+        return self._replace(reused_run=self.reused_run._replace(source=folder))
 
-    def change(self) -> str | None:
+    def changed_input_error(self) -> str | None:
         """Return an error message if an input has changed since the sweep was planned, else None."""
         now = identify(self.resolved, "").inputs if self.inputs else {}
         file = next((name for name, digest in self.inputs.items() if now.get(name) != digest), None)
@@ -80,7 +88,7 @@ class Refused(NamedTuple):
     why: str
 
 
-class Variant(NamedTuple):
+class SweepVariant(NamedTuple):
     """A valid combination of settings, its scenario, and that scenario as the user wrote it."""
 
     settings: Setting
@@ -88,12 +96,16 @@ class Variant(NamedTuple):
     written: str
 
 
-Source = Scenario | Mapping[str, Any] | str | Path | WithObjects
+ScenarioSource = Scenario | Mapping[str, Any] | str | Path | SourceWithObjects
 
 
 def plan(
-    source: Source, axes: Mapping[str, Sequence[str]], seeds: int | None, mode: str, hosts: Hosts | None = None
-) -> tuple[list[Job], list[Refused]]:
+    source: ScenarioSource,
+    axes: Mapping[str, Sequence[str]],
+    seeds: int | None,
+    mode: str,
+    hosts: HostsFile | None = None,
+) -> tuple[list[SweepJob], list[Refused]]:
     """Return the runs of a sweep, and the combinations that are refused.
 
     Args:
@@ -111,24 +123,26 @@ def plan(
     num = len(settings) * (seeds or section.seeds)
     if num > MAX_SETTINGS:
         raise ScenarioError(f"sweep: expected at most {MAX_SETTINGS} runs; got {num}")
-    jobs: dict[tuple[str, ...], Job] = {}
+    jobs: dict[tuple[str, ...], SweepJob] = {}
     refused: list[Refused] = []
-    how = mode_in_key(mode, hosts)
+    key_mode = mode_in_key(mode, hosts)
     for setting in settings:
         try:
-            _, found, written = _variant(source, section, setting)
+            _, resolved, written = _read_variant(source, section, setting)
             if hosts is not None:
-                place(found, hosts)
-            for job in _jobs(found, written, setting, range(seeds or section.seeds), how):
+                place_ranks(resolved, hosts)
+            for job in _seeded_jobs(resolved, written, setting, range(seeds or section.seeds), key_mode):
                 jobs[job.key, *job.settings.values()] = job  # deduplicate, in case the seed is also a setting
         except ScenarioError as error:
             refused.append(Refused(setting, str(error).partition("\n")[0]))
     if not jobs:
-        raise _none_is_valid(why for _, why in refused)
-    return list(named(list(jobs.values()))), refused
+        raise _all_invalid_error(reason for _, reason in refused)
+    return list(name_jobs(list(jobs.values()))), refused
 
 
-def validate(source: Source, axes: Mapping[str, Sequence[str]], most: int) -> tuple[list[Variant], list[Refused], int]:
+def validate(
+    source: ScenarioSource, axes: Mapping[str, Sequence[str]], limit: int
+) -> tuple[list[SweepVariant], list[Refused], int]:
     """Check the first `limit` combinations without hashing inputs; return valid, invalid and the total count.
 
     Raises:
@@ -136,31 +150,33 @@ def validate(source: Source, axes: Mapping[str, Sequence[str]], most: int) -> tu
     """
     section, settings = _combinations(source, axes)
     valid, refused = [], []
-    for setting in settings[:most]:
+    for setting in settings[:limit]:
         try:
-            valid.append(_variant(source, section, setting))
+            valid.append(_read_variant(source, section, setting))
         except ScenarioError as error:
             refused.append(Refused(setting, str(error).partition("\n")[0]))
     if len(refused) == len(settings):
-        raise _none_is_valid(why for _, why in refused)
+        raise _all_invalid_error(reason for _, reason in refused)
     return valid, refused, len(settings)
 
 
-def is_sweep(source: Source, axes: Mapping[str, Sequence[str]]) -> bool:
+def is_sweep(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> bool:
     """Return whether a scenario has a `sweep` section, or some axis several values."""
     section, settings = _combinations(source, axes)
     return len(settings) > 1 or section != Sweep()
 
 
-def _combinations(source: Source, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
-    of_section = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
-    section = _section(source, {**axes, **of_section})
-    return section, list(combinations(section, {key: values for key, values in axes.items() if key not in of_section}))
+def _combinations(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> tuple[Sweep, list[Setting]]:
+    section_axes = {key: [",".join(values)] for key, values in axes.items() if key.partition(".")[0] == "sweep"}
+    section = _sweep_section(source, {**axes, **section_axes})
+    return section, list(
+        combinations(section, {key: values for key, values in axes.items() if key not in section_axes})
+    )
 
 
-def _variant(source: Source, section: Sweep, setting: Setting) -> Variant:
+def _read_variant(source: ScenarioSource, section: Sweep, setting: Setting) -> SweepVariant:
     overrides = _general_first(as_overrides(section, setting))
-    return Variant(setting, *scenario.read_as_written(source, [*overrides, "sweep=null"]))
+    return SweepVariant(setting, *scenario.read_as_written(source, [*overrides, "sweep=null"]))
 
 
 def check_seeds(seeds: object) -> None:
@@ -169,12 +185,12 @@ def check_seeds(seeds: object) -> None:
         raise ScenarioError(f"seeds: expected their number, such as 3, counted from the scenario's seed; got {seeds!r}")
 
 
-def mode_in_key(mode: str, hosts: Hosts | None) -> str:
+def mode_in_key(mode: str, hosts: HostsFile | None) -> str:
     """Return the mode for a job's key; machine names are left out, so that a machine can be replaced."""
     return mode if hosts is None else ON_HOSTS
 
 
-def _section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
+def _sweep_section(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> Sweep:
     """Return the `sweep` section of a scenario, given axes that may be labels of its lists, or misspelt keys."""
     if labels := set(filter(is_label, axes)):
         with contextlib.suppress(ScenarioError):
@@ -184,52 +200,56 @@ def _section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
     return _read_section(source, axes)
 
 
-def _read_section(source: Source, axes: Mapping[str, Sequence[str]]) -> Sweep:
+def _read_section(source: ScenarioSource, axes: Mapping[str, Sequence[str]]) -> Sweep:
     """Return the `sweep` section of a scenario, which need not be valid without the swept settings."""
     errors = []
     for values in itertools.product(*axes.values()):
         try:
             overrides = (f"{key}={value}" for key, value in zip(axes, values, strict=True))
-            found = scenario.read(source, _general_first(overrides))
+            resolved = scenario.read(source, _general_first(overrides))
         except ScenarioError as error:
             errors.append(error)
         else:
-            return found.sweep or Sweep()
-    raise errors[0] if len(errors) == 1 else _none_is_valid(str(error).partition("\n")[0] for error in errors)
+            return resolved.sweep or Sweep()
+    raise errors[0] if len(errors) == 1 else _all_invalid_error(str(error).partition("\n")[0] for error in errors)
 
 
-def _none_is_valid(reasons: Iterable[str]) -> ScenarioError:
+def _all_invalid_error(reasons: Iterable[str]) -> ScenarioError:
     return ScenarioError("sweep: no combination is a valid scenario:\n" + "\n".join(dict.fromkeys(reasons)))
 
 
-def _jobs(found: Scenario, written: str, setting: Setting, seeds: Iterable[int], mode: str) -> Iterator[Job]:
-    data, identity = found.model_dump(mode="json"), identify(found, mode)
-    shares_values = mode == "sim" and workload_of(found, "sim").can_share_values()
+def _seeded_jobs(
+    resolved: Scenario, written: str, setting: Setting, seeds: Iterable[int], mode: str
+) -> Iterator[SweepJob]:
+    data, identity = resolved.model_dump(mode="json"), identify(resolved, mode)
+    shares_values = mode == "sim" and workload_of(resolved, "sim").can_share_values()
     for number in seeds:
-        seed = found.seed + number
+        seed = resolved.seed + number
         text = json.dumps({**data, "seed": seed}, ensure_ascii=False)
-        seeded = found.model_copy(update={"seed": seed})
+        seeded = resolved.model_copy(update={"seed": seed})
         key = replace(identity, settings=settings_of(seeded)).key
-        job = Job("", {**setting, "seed": str(seed)}, text, key, identity.inputs, found.num_ranks, seeded, written)
+        job = SweepJob(
+            "", {**setting, "seed": str(seed)}, text, key, identity.inputs, resolved.num_ranks, seeded, written
+        )
         if shares_values:
             job = job._replace(values_key=values_key(workload_of(seeded, "sim").value_settings(), identity))
         yield job
 
 
-def job_of(source: Source, setting: Setting, shown: Setting, seed: int) -> Job:
+def simulation_job(source: ScenarioSource, setting: Setting, labels: Setting, seed: int) -> SweepJob:
     """Return the job that simulates a scenario with `setting`; the sweep's table shows `labels`."""
-    found, written = scenario.read_as_written(source, as_assignments(setting))
-    return next(_jobs(found, written, shown, [seed], "sim"))
+    resolved, written = scenario.read_as_written(source, as_assignments(setting))
+    return next(_seeded_jobs(resolved, written, labels, [seed], "sim"))
 
 
-def job_with(source: Source, setting: Setting, mode: str, unlisted: Sequence[str] = ()) -> Job:
+def job_from_settings(source: ScenarioSource, setting: Setting, mode: str, unlisted: Sequence[str] = ()) -> SweepJob:
     """Return the job that has the settings of a run of a sweep, with their labels and their seed.
 
     The `unlisted` overrides apply too, but are not in the sweep's table.
     """
     changes = {key: value for key, value in setting.items() if not is_label(key)}
-    found, written = scenario.read_as_written(source, [*as_assignments(changes), *unlisted, "sweep=null"])
-    return next(_jobs(found, written, setting, [0], mode))
+    resolved, written = scenario.read_as_written(source, [*as_assignments(changes), *unlisted, "sweep=null"])
+    return next(_seeded_jobs(resolved, written, setting, [0], mode))
 
 
 def as_assignments(setting: Setting) -> list[str]:
@@ -245,34 +265,34 @@ def _general_first(overrides: Iterable[str]) -> list[str]:
 # --- names ----------------------------------------------------------------------------------------------------
 
 
-def named(jobs: Sequence[Job]) -> Iterator[Job]:
+def name_jobs(jobs: Sequence[SweepJob]) -> Iterator[SweepJob]:
     """Yield the jobs, named after the settings that differ between them."""
-    keys = telling_keys([job.settings for job in jobs])
+    keys = distinguishing_keys([job.settings for job in jobs])
     taken: set[str] = set()
     for job in jobs:
-        parts = [f"{_short(key)}={_plain(job.settings[key])}" for key in keys if key in job.settings]
+        parts = [f"{_short_key(key)}={_slugify(job.settings[key])}" for key in keys if key in job.settings]
         name = ",".join(parts) or "run"
-        if len(name.encode()) > MAX_NAME:
-            name = f"{name.encode()[:MAX_NAME].decode(errors='ignore')}-{job.key[:8]}"
-        yield job._replace(name=distinct(name, taken))
+        if len(name.encode()) > MAX_NAME_NBYTES:
+            name = f"{name.encode()[:MAX_NAME_NBYTES].decode(errors='ignore')}-{job.key[:8]}"
+        yield job._replace(name=reserve_name(name, taken))
 
 
-def distinct(name: str, taken: set[str]) -> str:
+def reserve_name(name: str, taken: set[str]) -> str:
     """Reserve and return an unused name, appending a number if necessary.
 
     Names are reserved in lower case because the file systems of Windows and macOS are case-insensitive.
     """
     names = itertools.chain([name], (f"{name}-{number}" for number in itertools.count(2)))
-    found = next(each for each in names if each.lower() not in taken)
-    taken.add(found.lower())
-    return found
+    unique = next(candidate for candidate in names if candidate.lower() not in taken)
+    taken.add(unique.lower())
+    return unique
 
 
-def _short(key: str) -> str:
+def _short_key(key: str) -> str:
     """Return the last component of a key, ignoring `.kind`: `codec.kind` becomes `codec`."""
     return key.removesuffix(".kind").rpartition(".")[2]
 
 
-def _plain(value: str) -> str:
+def _slugify(value: str) -> str:
     """Return a value as a part of a folder's name."""
     return re.sub(r"[^\w.+]+", "-", value.replace("kind", "")).strip("-") or "none"

@@ -14,8 +14,8 @@ from psgdsim.base.lazy import np
 from psgdsim.runs.results import StoredRun, backup, load_run
 from psgdsim.runs.results.frames import read_frame
 from psgdsim.runs.sweeps.plan import Refused
-from psgdsim.runs.sweeps.table import RECORD, num_planned, read_columns, read_settings, read_text, text_columns
-from psgdsim.scenario.reading.objects import Objects
+from psgdsim.runs.sweeps.table import RECORD_FILE, num_planned, read_columns, read_settings, read_text, text_columns
+from psgdsim.scenario.reading.objects import UserObjects
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -27,7 +27,7 @@ class StoredSweep:
 
     folder: Path
     refused: tuple[Refused, ...] = ()
-    _objects: Objects = field(default_factory=dict, compare=False)
+    _objects: UserObjects = field(default_factory=dict, compare=False)
     _text: str = field(init=False, compare=False)
     num_planned: int = field(init=False, compare=False)
 
@@ -66,7 +66,7 @@ class StoredSweep:
 def resumed_runs(sweep: StoredSweep) -> list[Path]:
     """Return the folders of the runs that were resumed after the sweep, and so lack `sweep.json`."""
     folders = (sweep.folder / name for name in sweep.settings)
-    return [each for each in folders if (each / backup.SUMMARY).exists() and not (each / RECORD).exists()]
+    return [folder for folder in folders if (folder / backup.SUMMARY).exists() and not (folder / RECORD_FILE).exists()]
 
 
 def load_sweep(folder: str | os.PathLike[str]) -> StoredSweep:

@@ -14,59 +14,65 @@ from pathlib import Path
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.xla.plugins import has_accelerator_plugin
-from psgdsim.compat.sweeps import OldRun
+from psgdsim.compat.sweeps import LegacySweepRun
 from psgdsim.runs.results import backup, load_run
-from psgdsim.runs.results.identity import Identity, device_kinds, identify, read_identity
-from psgdsim.runs.sweeps.plan import ON_HOSTS, Job, distinct
-from psgdsim.runs.sweeps.table import RECORD, Record, read_records
+from psgdsim.runs.results.identity import RunIdentity, device_kinds, identify, read_identity
+from psgdsim.runs.sweeps.plan import ON_HOSTS, SweepJob, reserve_name
+from psgdsim.runs.sweeps.table import RECORD_FILE, SweepRecord, read_records
 from psgdsim.scenario.file_digests import (
     file_hash,
 )
 from psgdsim.scenario.reading.inputs import input_files
 from psgdsim.scenario.stored import scenario_data
 
-_ASK_DEVICE = "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platform == 'cpu' else f'({d.device_kind})')"
+_DEVICE_PROBE = (
+    "import jax; d = jax.devices()[0]; print(d.platform, '' if d.platform == 'cpu' else f'({d.device_kind})')"
+)
 
 
-def find(planned: Sequence[Job], folder: Path, mode: str, *, is_here: bool) -> tuple[list[Job], dict[str, Record]]:
+def match_finished_runs(
+    planned: Sequence[SweepJob], folder: Path, mode: str, *, is_local: bool
+) -> tuple[list[SweepJob], dict[str, SweepRecord]]:
     """Return the jobs with their folder names, and the existing runs keyed by those names.
 
     Runs are matched by fingerprint, not by name. The device counts only if the jobs would compute on this machine
-    (`is_here`): remote devices are not known in advance.
+    (`is_local`): remote devices are not known in advance.
     """
-    _adopt(folder, {job.key: job for job in planned})
+    _adopt_orphan_runs(folder, {job.key: job for job in planned})
     records = {record.folder.name: record for record in read_records(folder)}
-    found: dict[str, list[Record]] = {}
+    by_key: dict[str, list[SweepRecord]] = {}
     for record in records.values():
         if record.error is None and (record.folder / backup.SUMMARY).exists():
-            found.setdefault(_key(record, planned, mode, is_here=is_here), []).append(record)
-    runs = [found[job.key].pop(0) if found.get(job.key) else None for job in planned]
+            by_key.setdefault(_reuse_key(record, planned, mode, is_local=is_local), []).append(record)
+    runs = [by_key[job.key].pop(0) if by_key.get(job.key) else None for job in planned]
     keys = {job.key for job in planned}
-    names = {each.name.lower() for each in folder.iterdir() if not _is_scrap(each, records.get(each.name), keys)}
-    jobs, kept = [], {}
+    names = {path.name.lower() for path in folder.iterdir() if not _is_disposable(path, records.get(path.name), keys)}
+    jobs, reused = [], {}
     for job, run in zip(planned, runs, strict=True):
-        jobs.append(job._replace(name=distinct(job.name, names) if run is None else run.folder.name))
+        jobs.append(job._replace(name=reserve_name(job.name, names) if run is None else run.folder.name))
         if run is not None:
-            kept[run.folder.name] = run._replace(settings=job.settings)
+            reused[run.folder.name] = run._replace(settings=job.settings)
             if run.settings != job.settings:
-                kept[run.folder.name].write()
-    return jobs, kept
+                reused[run.folder.name].write()
+    return jobs, reused
 
 
-def _adopt(folder: Path, jobs: Mapping[str, Job]) -> None:
+def _adopt_orphan_runs(folder: Path, jobs: Mapping[str, SweepJob]) -> None:
     """Write the missing records of completed runs: the sweep was killed, or `resume` completed the runs."""
     for summary in folder.glob(f"*/{backup.SUMMARY}"):
         run = summary.parent
-        identity = None if (run / RECORD).exists() else read_identity(run)
+        identity = None if (run / RECORD_FILE).exists() else read_identity(run)
         if identity is not None and (job := jobs.get(identity.key)) is not None:
             with suppress(PsgdsimError):
                 if load_run(run).summary["status"] == "completed":
-                    Record(run, job.key, job.settings, None).write()
+                    SweepRecord(run, job.key, job.settings, None).write()
 
 
-def _is_scrap(folder: Path, record: Record | None, keys: set[str]) -> bool:
+def _is_disposable(folder: Path, record: SweepRecord | None, keys: set[str]) -> bool:
     """Whether a folder holds only a failed or interrupted attempt at a job in `keys`, without a checkpoint."""
-    if not folder.is_dir() or any(each.name not in backup.RESULTS and each.name[0] != "." for each in folder.iterdir()):
+    if not folder.is_dir() or any(
+        path.name not in backup.RESULT_FILES and path.name[0] != "." for path in folder.iterdir()
+    ):
         return False
     if record is not None:
         return record.error is not None and record.key in keys
@@ -80,44 +86,44 @@ def _is_scrap(folder: Path, record: Record | None, keys: set[str]) -> bool:
     return identity.key in keys or (identity.mode == "real" and replace(identity, mode=ON_HOSTS).key in keys)
 
 
-def _key(record: Record, planned: Sequence[Job], mode: str, *, is_here: bool) -> str:
+def _reuse_key(record: SweepRecord, planned: Sequence[SweepJob], mode: str, *, is_local: bool) -> str:
     """Return the key of the jobs that can reuse a finished run; empty if there are none."""
     identity = read_identity(record.folder)
     if identity is None:
         with suppress(PsgdsimError, OSError, LookupError):
             return _key_of_old_run(record, planned, mode) or record.key
         return record.key
-    return "" if is_here and not is_of_this_device(record.folder, identity) else record.key
+    return "" if is_local and not matches_local_device(record.folder, identity) else record.key
 
 
-def _key_of_old_run(record: Record, planned: Sequence[Job], mode: str) -> str | None:
+def _key_of_old_run(record: SweepRecord, planned: Sequence[SweepJob], mode: str) -> str | None:
     """Return the key that a run without a fingerprint would have today, if its files are unchanged."""
     version = load_run(record.folder).summary["versions"]["psgdsim"]
-    old = OldRun(record.folder, record.key, scenario_data(record.folder), version, file_hash)
+    old = LegacySweepRun(record.folder, record.key, scenario_data(record.folder), version, file_hash)
     computes = {repr(job.resolved.compute): job.resolved.compute for job in planned}.values()
-    found = old.requested([each.document() for each in computes if each.build().resolve], mode)
-    if found is None:
+    request = old.original_request([compute.document() for compute in computes if compute.build().resolve], mode)
+    if request is None:
         return None
-    given, how = found
-    resolved = scenario.from_dict(given)
-    if old.has_newer_files(given, input_files(resolved)):
+    settings, key_mode = request
+    resolved = scenario.from_dict(settings)
+    if old.has_newer_files(settings, input_files(resolved)):
         return None
-    return replace(identify(resolved, mode), mode=how).key
+    return replace(identify(resolved, mode), mode=key_mode).key
 
 
-def is_of_this_device(folder: Path, identity: Identity) -> bool:
+def matches_local_device(folder: Path, identity: RunIdentity) -> bool:
     """Whether a run was computed on the kind of device that this machine would take, or needed none."""
-    if not identity.device or _device_here() in identity.device:  # servers may have used the CPU
+    if not identity.device or _local_device_kind() in identity.device:  # servers may have used the CPU
         return True
     return load_run(folder).summary.get("engine") == "time only"
 
 
 @cache
-def _device_here() -> str:
+def _local_device_kind() -> str:
     """Return the kind of device that a worker would take; this process must not occupy a GPU to find out."""
     if os.environ.get("JAX_PLATFORMS") == "cpu" or not has_accelerator_plugin():
         return "cpu"
     variables = {**os.environ, "XLA_PYTHON_CLIENT_PREALLOCATE": "false"}
-    command = [sys.executable, "-c", _ASK_DEVICE]
-    asked = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)  # noqa: S603 - our own
-    return device_kinds(asked.stdout.splitlines()[-1:])
+    command = [sys.executable, "-c", _DEVICE_PROBE]
+    probe = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)  # noqa: S603 - our own
+    return device_kinds(probe.stdout.splitlines()[-1:])

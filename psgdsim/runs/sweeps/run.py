@@ -21,10 +21,10 @@ from psgdsim.base.diagnostics import with_code
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.base.log import log_progress, logger, warn
 from psgdsim.base.system.locks import try_lock
-from psgdsim.base.system.pid import this_process
-from psgdsim.base.system.signals import signals_to
+from psgdsim.base.system.pid import describe_process
+from psgdsim.base.system.signals import route_interrupts
 from psgdsim.base.units import time_left_text
-from psgdsim.base.wording import for_caller, for_real_mode
+from psgdsim.base.wording import cli_or_python, real_mode_advice
 from psgdsim.models.base import Model
 from psgdsim.real.launchers.ray_cluster import find_hosts
 from psgdsim.runs.console import console
@@ -33,26 +33,42 @@ from psgdsim.runs.results.provenance import count_versions
 from psgdsim.runs.sweeps import baseline as baselines
 from psgdsim.runs.sweeps import outcome, outdated
 from psgdsim.runs.sweeps.additions import earlier_jobs
-from psgdsim.runs.sweeps.executors import Executor, fitting, use_executor
+from psgdsim.runs.sweeps.executors import SweepExecutor, choose_executor, use_executor
 from psgdsim.runs.sweeps.fixed_seeds import fixed_seed_notes
-from psgdsim.runs.sweeps.groups import next_job, num_at_once
-from psgdsim.runs.sweeps.plan import Job, Source, Variant, job_with, mode_in_key, named, plan
+from psgdsim.runs.sweeps.groups import estimate_concurrency, next_job
+from psgdsim.runs.sweeps.plan import (
+    ScenarioSource,
+    SweepJob,
+    SweepVariant,
+    job_from_settings,
+    mode_in_key,
+    name_jobs,
+    plan,
+)
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.runs.sweeps.result import StoredSweep
-from psgdsim.runs.sweeps.reuse import find
-from psgdsim.runs.sweeps.shares import with_shares
-from psgdsim.runs.sweeps.sharing import Sharing, grouped
-from psgdsim.runs.sweeps.table import TABLE, Record, Table, read_left_out, read_records, write_left_out, write_planned
-from psgdsim.runs.sweeps.tasks import RUNNING
-from psgdsim.runs.sweeps.workers import Worker, run_all
-from psgdsim.scenario.cluster.hosts import Hosts
-from psgdsim.scenario.parts.local_code import holding_code
-from psgdsim.scenario.reading.objects import Data, WithObjects, given_objects, held_objects
+from psgdsim.runs.sweeps.reuse import match_finished_runs
+from psgdsim.runs.sweeps.shares import assign_shares
+from psgdsim.runs.sweeps.sharing import ValueSharingScheduler, group_by_values
+from psgdsim.runs.sweeps.table import (
+    TABLE_FILE,
+    SweepRecord,
+    SweepTableWriter,
+    read_left_out,
+    read_records,
+    write_left_out,
+    write_planned,
+)
+from psgdsim.runs.sweeps.tasks import RUNNING_FOLDER
+from psgdsim.runs.sweeps.workers import SweepWorker, run_all
+from psgdsim.scenario.cluster.hosts import HostsFile
+from psgdsim.scenario.parts.local_code import pins_digests
+from psgdsim.scenario.reading.objects import Data, SourceWithObjects, anonymous_objects, wrap_objects
 from psgdsim.scenario.reading.overrides import Overrides, assignments_of
 from psgdsim.scenario.sweep import read_assignments, split_values
 from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
 
-LOCK: Final = ".lock"
+LOCK_FILE: Final = ".lock"
 
 LOCK_TIMEOUT: Final = 10.0
 """How long to wait for the workers of a killed sweep to exit [s]."""
@@ -60,9 +76,9 @@ LOCK_TIMEOUT: Final = 10.0
 Settings = Mapping[str, str | Sequence[Any]] | Sequence[Mapping[str, Any]]
 
 
-@holding_code
+@pins_digests
 def sweep(
-    source: Source,
+    source: ScenarioSource,
     settings: Settings | None = None,
     *,
     model: Model | None = None,
@@ -119,71 +135,73 @@ def sweep(
         >>> done.table["test_accuracy"]  # doctest: +SKIP
     """
     machines = None if hosts is None else _read_hosts(hosts, mode, executor)
-    with console(quiet=quiet, announce=announce, progress=progress) as shown, use_executor(executor) as place:
-        whole = WithObjects(source, held_objects(source) | given_objects(model, data))
+    with console(quiet=quiet, announce=announce, progress=progress) as callbacks, use_executor(executor) as requested:
+        full_source = SourceWithObjects(source, anonymous_objects(source) | wrap_objects(model, data))
         axes = axes_of(settings, overrides)
-        planned, refused = plan(whole, axes, seeds, mode, machines)
+        planned, refused = plan(full_source, axes, seeds, mode, machines)
         folder = Path("runs") / f"{json.loads(planned[0].text)['name']}-sweep" if out is None else Path(out)
-        for setting, why in refused:
-            log_progress(f"left out: {outcome.as_words(setting)}: {why}")
-        whole.say_readings()
-        for note in (*whole.notes, *with_code("fixed-seed", fixed_seed_notes([job.resolved for job in planned]))):
+        for setting, reason in refused:
+            log_progress(f"left out: {outcome.format_setting(setting)}: {reason}")
+        full_source.log_interpretations()
+        for note in (*full_source.notes, *with_code("fixed-seed", fixed_seed_notes([job.resolved for job in planned]))):
             logger.info(note)
-        replaced = replacement_notes(whole, (Variant(job.settings, job.resolved, job.written) for job in planned))
-        chosen = fitting(place, whole.objects, [job.resolved for job in planned], mode, jobs)
-        with session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
-            how = mode_in_key(mode, machines)
-            earlier = earlier_jobs(whole, axes, how, folder)
+        replaced = replacement_notes(
+            full_source, (SweepVariant(job.settings, job.resolved, job.written) for job in planned)
+        )
+        chosen = choose_executor(requested, full_source.objects, [job.resolved for job in planned], mode, jobs)
+        with sweep_session(folder, mode, chosen, jobs, machines, recompute_old=recompute_old) as run:
+            key_mode = mode_in_key(mode, machines)
+            earlier = earlier_jobs(full_source, axes, key_mode, folder)
             left_out = read_left_out(folder) if earlier else []
-            ended = run(_with_earlier(planned, earlier))
-            result = StoredSweep(folder, tuple(refused), whole.objects)
+            ended = run(_merge_earlier_jobs(planned, earlier))
+            result = StoredSweep(folder, tuple(refused), full_source.objects)
             write_left_out(folder, [*left_out, *outcome.refused_names(result.settings.values(), refused)])
             if baseline or (baseline is None and mode == "sim" and baselines.is_missing(ended)):
-                baselines.add(partial(job_with, whole, mode=how), ended, result, run)
-        for line in (*outcome.warnings(result), *replaced):
+                baselines.run_baselines(partial(job_from_settings, full_source, mode=key_mode), ended, result, run)
+        for line in (*outcome.warning_lines(result), *replaced):
             logger.warning(line)
-        for line in (*outcome.skipped(result), *outcome.failures(result)):
-            shown.say(line)
+        for line in (*outcome.skipped_lines(result), *outcome.failure_lines(result)):
+            callbacks.say(line)
     return result
 
 
 def axes_of(settings: Settings | None, overrides: Overrides) -> dict[str, list[str]]:
     """Return the values of each key as YAML; an override is an axis with one value."""
-    if isinstance(settings, list | tuple) and all(isinstance(each, Mapping) for each in settings):
+    if isinstance(settings, list | tuple) and all(isinstance(setting, Mapping) for setting in settings):
         settings = {"sweep.settings": [settings]} if settings else {}
     if not isinstance(settings, Mapping | None):
         raise ScenarioError(f'settings: expected a mapping such as {{"world_size": [2, 4]}}; got {settings!r}')
     fixed = read_assignments(assignments_of(overrides), "overrides")
-    swept = {key: _texts(key, values) for key, values in (settings or {}).items()}
+    swept = {key: _yaml_values(key, values) for key, values in (settings or {}).items()}
     if empty := [key for key, values in swept.items() if not values]:
         raise ScenarioError(f"{empty[0]}: expected at least one value; got none")
     return {key: [value] for key, value in fixed.items()} | swept
 
 
-def _with_earlier(planned: Sequence[Job], earlier: Sequence[Job]) -> list[Job]:
+def _merge_earlier_jobs(planned: Sequence[SweepJob], earlier: Sequence[SweepJob]) -> list[SweepJob]:
     """Return the earlier jobs of a sweep, followed by those that a call adds to them."""
     if not earlier:
         return list(planned)
     keys = {job.key for job in planned}
-    kept = [job for job in earlier if job.key not in keys]
-    logger.info(f"adding to the {len(kept)} runs in {TABLE}")
-    return list(named([*kept, *(job._replace(is_added=True) for job in planned)]))
+    reused = [job for job in earlier if job.key not in keys]
+    logger.info(f"adding to the {len(reused)} runs in {TABLE_FILE}")
+    return list(name_jobs([*reused, *(job._replace(is_added=True) for job in planned)]))
 
 
 class RunJobs(Protocol):
     """Runs the jobs that a folder lacks, and returns all with the names of their folders."""
 
-    def __call__(self, planned: Sequence[Job], below: Path | None = None, /) -> list[Job]:
+    def __call__(self, planned: Sequence[SweepJob], below: Path | None = None, /) -> list[SweepJob]:
         """Run jobs in the sweep's folder, or without messages in a folder below it."""
 
 
 @contextmanager
-def session(
+def sweep_session(
     folder: Path,
     mode: str,
-    place: Executor,
+    place: SweepExecutor,
     num: int | None,
-    hosts: Hosts | None = None,
+    hosts: HostsFile | None = None,
     *,
     is_quiet: bool = False,
     recompute_old: bool = False,
@@ -195,18 +213,20 @@ def session(
     """
     num_without_hosts = 1 if mode == "real" else place.num_cores
     num = num or (len(hosts.hosts) if hosts else num_without_hosts)
-    is_here = place.is_here and hosts is None
+    is_local = place.is_local and hosts is None
 
-    def run(planned: Sequence[Job], below: Path | None = None) -> list[Job]:
+    def run(planned: Sequence[SweepJob], below: Path | None = None) -> list[SweepJob]:
         is_silent = is_quiet or below is not None
-        found = _reuse(below or folder, mode, planned, is_here=is_here, is_quiet=is_silent, recompute_old=recompute_old)
-        missing = [job for job in found.jobs if job.name not in found.kept]
+        reusable = _find_reusable(
+            below or folder, mode, planned, is_local=is_local, is_quiet=is_silent, recompute_old=recompute_old
+        )
+        missing = [job for job in reusable.jobs if job.name not in reusable.reused]
         log = logger.debug if is_silent else logger.info
-        active = with_shares(workers, missing, mode, log) if is_here else workers
-        return _run_missing(mode, below or folder, active, hosts, found, is_quiet=is_silent, on_done=on_done)
+        active = assign_shares(workers, missing, mode, log) if is_local else workers
+        return _run_missing(mode, below or folder, active, hosts, reusable, is_quiet=is_silent, on_done=on_done)
 
-    with locked(folder) as lock, signals_to(_end):
-        workers = [place.worker(lock) for _ in range(num)]
+    with lock_folder(folder) as lock, route_interrupts(_raise_on_signal):
+        workers = [place.make_worker(lock) for _ in range(num)]
         try:
             yield run
         finally:
@@ -214,26 +234,26 @@ def session(
                 worker.stop()
 
 
-def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> Hosts:
+def _read_hosts(path: str | os.PathLike[str], mode: str, executor: str) -> HostsFile:
     if mode != "real":
-        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {for_real_mode()}")
+        raise ScenarioError(f"hosts {path}: only real mode runs on machines: add {real_mode_advice()}")
     if executor != "local":
-        both = for_caller(f"--hosts or --executor {executor}", f"hosts= or executor={executor!r}")
+        both = cli_or_python(f"--hosts or --executor {executor}", f"hosts= or executor={executor!r}")
         raise ScenarioError(f"hosts {path}: expected either {both}, which chooses machines")
     return find_hosts(path)
 
 
 @contextmanager
-def locked(folder: Path) -> Iterator[TextIO]:
+def lock_folder(folder: Path) -> Iterator[TextIO]:
     """Lock a folder against other sweeps until the block and every process that holds the lock file have ended."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with (folder / LOCK).open("a") as file:
-            _lock(file, folder)
+        with (folder / LOCK_FILE).open("a") as file:
+            _acquire_lock(file, folder)
             file.truncate(0)
-            json.dump(this_process() or {"machine": socket.gethostname()}, file)
+            json.dump(describe_process() or {"machine": socket.gethostname()}, file)
             file.flush()
-            heartbeat = liveness.Heartbeat(folder / LOCK)
+            heartbeat = liveness.FileHeartbeat(folder / LOCK_FILE)
             try:
                 yield file
             finally:
@@ -243,21 +263,21 @@ def locked(folder: Path) -> Iterator[TextIO]:
         raise PsgdsimError(f"cannot write to {folder}: {error.strerror}") from None
 
 
-def _end(signum: int) -> None:
+def _raise_on_signal(signum: int) -> None:
     """Turn a signal into an exception, so that the sweep saves its results before it exits."""
     raise KeyboardInterrupt if signum == signal.SIGINT else SystemExit(128 + signum)
 
 
-def _lock(file: TextIO, folder: Path) -> None:
+def _acquire_lock(file: TextIO, folder: Path) -> None:
     end = time.monotonic() + LOCK_TIMEOUT
     while (is_ours := try_lock(file)) is False and time.monotonic() < end:
         time.sleep(0.1)
-    is_elsewhere = is_ours is not False and liveness.seems_alive(folder / LOCK, has_locks=bool(is_ours))
-    if is_ours is False or (is_elsewhere and not liveness.await_silence(folder / LOCK, has_locks=bool(is_ours))):
+    is_elsewhere = is_ours is not False and liveness.seems_alive(folder / LOCK_FILE, has_locks=bool(is_ours))
+    if is_ours is False or (is_elsewhere and not liveness.confirm_dead(folder / LOCK_FILE, has_locks=bool(is_ours))):
         raise PsgdsimError(f"{folder}: another sweep is running in this folder")
 
 
-def _texts(key: str, values: str | Iterable[Any]) -> list[str]:
+def _yaml_values(key: str, values: str | Iterable[Any]) -> list[str]:
     if isinstance(values, str):
         return split_values(values, key)
     plain = without_numpy(values)
@@ -265,21 +285,21 @@ def _texts(key: str, values: str | Iterable[Any]) -> list[str]:
     return [as_yaml(without_numpy(value)) for value in (plain if is_several else [plain])]
 
 
-class _Found(NamedTuple):
+class _ReusableRuns(NamedTuple):
     """The result of `match_finished_runs`, and the folders of the outdated runs among the matches."""
 
-    jobs: list[Job]
-    kept: dict[str, Record]
-    old: set[Path]
+    jobs: list[SweepJob]
+    reused: dict[str, SweepRecord]
+    outdated_folders: set[Path]
 
 
-def _reuse(
-    folder: Path, mode: str, planned: Sequence[Job], *, is_here: bool, is_quiet: bool, recompute_old: bool
-) -> _Found:
+def _find_reusable(
+    folder: Path, mode: str, planned: Sequence[SweepJob], *, is_local: bool, is_quiet: bool, recompute_old: bool
+) -> _ReusableRuns:
     """Find the runs to reuse; outdated ones are moved aside, or else reused with a warning."""
     while True:  # moving a run may uncover an outdated copy of it
-        jobs, kept = find(planned, folder, mode, is_here=is_here)
-        old = outdated.outdated_runs(record.folder for record in kept.values())
+        jobs, reused = match_finished_runs(planned, folder, mode, is_local=is_local)
+        old = outdated.outdated_runs(record.folder for record in reused.values())
         if not (old and recompute_old):
             break
         outdated.move_aside(old, folder)
@@ -288,43 +308,47 @@ def _reuse(
         )
     if old and not is_quiet:
         warn("outdated-run", outdated.reuse_warning(old))
-    return _Found(jobs, kept, {run.folder for run in old})
+    return _ReusableRuns(jobs, reused, {run.folder for run in old})
 
 
 def _run_missing(
     mode: str,
     folder: Path,
-    workers: Sequence[Worker],
-    hosts: Hosts | None,
-    found: _Found,
+    workers: Sequence[SweepWorker],
+    hosts: HostsFile | None,
+    reusable: _ReusableRuns,
     *,
     is_quiet: bool,
     on_done: Callable[[str], None],
-) -> list[Job]:
-    jobs, kept, old = found
+) -> list[SweepJob]:
+    jobs, reused, old = reusable
     say = logger.debug if is_quiet else logger.info
     show = logger.debug if is_quiet else log_progress
     # A new run takes neither values nor first steps from an outdated one, or it would pass them off as new.
-    missing = grouped(
-        job.with_source(None) if job.head_start.source in old else job for job in jobs if job.name not in kept
+    missing = group_by_values(
+        job.with_source(None) if job.reused_run.source in old else job for job in jobs if job.name not in reused
     )
-    if kept:
-        say(f"{len(kept)} of {len(jobs)} runs are there already")
-    if num_others := sum(each.error is None and each.folder.name not in kept for each in read_records(folder)):
-        why = "with other settings, code, data, mode or device"
+    if reused:
+        say(f"{len(reused)} of {len(jobs)} runs are there already")
+    if num_others := sum(record.error is None and record.folder.name not in reused for record in read_records(folder)):
+        reason = "with other settings, code, data, mode or device"
         noun = "runs" if num_others > 1 else "run"
-        say(f"{TABLE} leaves out {num_others} earlier {noun} {why}; nothing is deleted")
-    for name in [RUNNING, *(job.name for job in missing)]:
-        if (folder / name).is_dir():  # `find` gives a job no folder that holds anything of value
-            shutil.rmtree(folder / name, ignore_errors=name == RUNNING)
-    table = Table(folder, [job.name for job in jobs], dict.fromkeys(key for job in jobs for key in job.settings))
+        say(f"{TABLE_FILE} leaves out {num_others} earlier {noun} {reason}; nothing is deleted")
+    for name in [RUNNING_FOLDER, *(job.name for job in missing)]:
+        if (folder / name).is_dir():  # `match_finished_runs` gives a job no folder that holds anything of value
+            shutil.rmtree(folder / name, ignore_errors=name == RUNNING_FOLDER)
+    table = SweepTableWriter(
+        folder, [job.name for job in jobs], dict.fromkeys(key for job in jobs for key in job.settings)
+    )
     num_done, latest = itertools.count(1), deque[float](maxlen=20)
-    at_once = len(workers) if hosts is None else min(len(workers), num_at_once(hosts, jobs))
-    sharing = Sharing(folder, (job for job in jobs if job.name in kept and folder / job.name not in old))
+    at_once = len(workers) if hosts is None else min(len(workers), estimate_concurrency(hosts, jobs))
+    sharing = ValueSharingScheduler(
+        folder, (job for job in jobs if job.name in reused and folder / job.name not in old)
+    )
 
-    def done(job: Job, error: str | None, seconds: float) -> None:
-        error = error or job.change()
-        record = Record(folder / job.name, job.key, job.settings, error)
+    def done(job: SweepJob, error: str | None, seconds: float) -> None:
+        error = error or job.changed_input_error()
+        record = SweepRecord(folder / job.name, job.key, job.settings, error)
         record.write()
         table.add(record)
         sharing.add(job, error)
@@ -337,7 +361,7 @@ def _run_missing(
         show(f"{num}/{len(missing)}  {job.name}{where}  {verdict}  {left} left")
 
     write_planned(folder, len(jobs), [job.name for job in jobs if job.is_added])
-    for record in kept.values():
+    for record in reused.values():
         table.add(record)
     table.write()
     choose = sharing.next_job if hosts is None else partial(next_job, hosts)
@@ -345,5 +369,5 @@ def _run_missing(
         run_all(missing, mode, folder, workers, done, choose, table.write_if_due)
     finally:
         table.write()
-        shutil.rmtree(folder / RUNNING, ignore_errors=True)
+        shutil.rmtree(folder / RUNNING_FOLDER, ignore_errors=True)
     return jobs

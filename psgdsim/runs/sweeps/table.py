@@ -15,53 +15,53 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.io.csv_files import read_lines, table_text, unguarded
+from psgdsim.base.io.csv_files import dicts_to_csv, read_lines, unescape_formula
 from psgdsim.base.io.numbered_copies import newest_version, write_or_copy
 from psgdsim.base.lazy import np
 from psgdsim.base.log import warn
 from psgdsim.runs.results import StoredRun, load_run, write_text
 from psgdsim.runs.results.backup import read_summary
 from psgdsim.runs.results.frames import write_parquet
-from psgdsim.runs.results.summary import FINAL
+from psgdsim.runs.results.summary import FINAL_METRICS
 from psgdsim.scenario.sweep import is_label
 
-RECORD: Final = "sweep.json"
+RECORD_FILE: Final = "sweep.json"
 """The file in each run folder of a sweep that holds the run's settings and lookup key."""
 
-TABLE: Final = "sweep.csv"
+TABLE_FILE: Final = "sweep.csv"
 
-MIN_PERIOD: Final = 1.0
+MIN_WRITE_INTERVAL: Final = 1.0
 """The minimum interval between two writes of the table [s]."""
 
-PLAN: Final = "plan.json"
+PLAN_FILE: Final = "plan.json"
 """The file in the sweep's folder that holds the number of `runs`, and the names of any `added` or `left_out` ones."""
 
-BASELINE: Final = "baseline"
+BASELINE_FOLDER: Final = "baseline"
 """The subfolder of a sweep with the runs on one worker that it has added."""
 
-RECOVERY: Final = ("committed_samples", "efficiency", "lost_steps")
+RECOVERY_COLUMNS: Final = ("committed_samples", "efficiency", "lost_steps")
 """The entries of a summary that say what faults have cost."""
 
-OF_STEP: Final = ("step_s", "utilisation")
+STEP_TIME_COLUMNS: Final = ("step_s", "utilisation")
 """The entries that only the summary of a run without training has."""
 
-RESULTS: Final = (
+RESULT_COLUMNS: Final = (
     "status",
     "time_s",
     "wall_s",
     "steps",
     "nbytes",
     "ended_by",
-    *FINAL,
+    *FINAL_METRICS,
     "error",
     "folder",
     "samples",
-    *RECOVERY,
+    *RECOVERY_COLUMNS,
 )
 """The columns after the settings."""
 
 
-class Record(NamedTuple):
+class SweepRecord(NamedTuple):
     """A finished run of a sweep: folder, job key, settings, error (or None) and the baseline's name."""
 
     folder: Path
@@ -73,47 +73,47 @@ class Record(NamedTuple):
     def write(self) -> None:
         """Write the record to the run folder."""
         self.folder.mkdir(parents=True, exist_ok=True)
-        said = {"key": self.key, "settings": self.settings, "error": self.error}
+        content = {"key": self.key, "settings": self.settings, "error": self.error}
         if self.baseline is not None:
-            said["baseline"] = self.baseline
-        write_text(self.folder / RECORD, json.dumps(said, indent=2) + "\n")
+            content["baseline"] = self.baseline
+        write_text(self.folder / RECORD_FILE, json.dumps(content, indent=2) + "\n")
 
 
-class Table:
+class SweepTableWriter:
     """The rows of the runs that have ended, in the order of their folders' `names`; `keys` are the first columns."""
 
     def __init__(self, folder: Path, names: Iterable[str], keys: Iterable[str]) -> None:
         self._folder, self._keys = folder, list(keys)
         self._rows: dict[str, dict[str, Any] | None] = dict.fromkeys(names)
-        self._due = math.inf  # the sweep triggers the first write
-        self._is_behind = False
-        self._busy: set[Path] = set()
+        self._next_write = math.inf  # the sweep triggers the first write
+        self._is_dirty = False
+        self._locked_files: set[Path] = set()
 
-    def add(self, record: Record) -> None:
+    def add(self, record: SweepRecord) -> None:
         """Add a run; writes are throttled so that they do not slow down thousands of short runs."""
         self._rows[record.folder.name] = row_of(record)
-        self._is_behind = True
+        self._is_dirty = True
         self.write_if_due()
 
     def write_if_due(self) -> None:
         """Write the table if it lacks a run, unless it has just been written."""
-        if self._is_behind and time.monotonic() >= self._due:
+        if self._is_dirty and time.monotonic() >= self._next_write:
             self.write()
 
     def write(self) -> None:
         """Write the table as CSV and Parquet."""
-        started, self._is_behind = time.monotonic(), False
-        columns, rows = [*self._keys, *RESULTS], [row for row in self._rows.values() if row is not None]
-        text = table_text(columns, rows)
-        self._replace(self._folder / TABLE, lambda path: write_text(path, text))
-        parquet = (self._folder / TABLE).with_suffix(".parquet")
+        started, self._is_dirty = time.monotonic(), False
+        columns, rows = [*self._keys, *RESULT_COLUMNS], [row for row in self._rows.values() if row is not None]
+        text = dicts_to_csv(columns, rows)
+        self._replace(self._folder / TABLE_FILE, lambda path: write_text(path, text))
+        parquet = (self._folder / TABLE_FILE).with_suffix(".parquet")
         self._replace(parquet, lambda path: write_parquet(path, text, text_columns(columns)))
         ended = time.monotonic()
-        self._due = ended + max(MIN_PERIOD, 20 * (ended - started))
+        self._next_write = ended + max(MIN_WRITE_INTERVAL, 20 * (ended - started))
 
     def _replace(self, path: Path, write: Callable[[Path], None]) -> None:
-        if write_or_copy(path, write) != path and path not in self._busy:
-            self._busy.add(path)
+        if write_or_copy(path, write) != path and path not in self._locked_files:
+            self._locked_files.add(path)
             warn(
                 "stale-result",
                 f"{path} is open in another program, so the table goes to a numbered copy beside it; "
@@ -123,19 +123,19 @@ class Table:
 
 def table_file(folder: Path) -> Path:
     """Return the file with the current table of a sweep."""
-    return newest_version(folder / TABLE)
+    return newest_version(folder / TABLE_FILE)
 
 
 def write_planned(folder: Path, num: int, added: Sequence[str]) -> None:
     """Write the planned number of runs of a sweep, and the names of those that later calls have added."""
     planned = {"runs": num, "added": added} if added else {"runs": num}
-    write_text(folder / PLAN, json.dumps(planned) + "\n")
+    write_text(folder / PLAN_FILE, json.dumps(planned) + "\n")
 
 
 def num_planned(folder: Path) -> int:
     """Return the planned number of runs of a sweep, or 0 if unknown."""
     try:
-        return int(json.loads((folder / PLAN).read_text(encoding="utf-8"))["runs"])
+        return int(json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))["runs"])
     except (OSError, ValueError, LookupError, TypeError):
         return 0
 
@@ -143,7 +143,7 @@ def num_planned(folder: Path) -> int:
 def read_added(folder: Path) -> set[str]:
     """Return the names of the runs that later calls have added to a sweep."""
     try:
-        return set(json.loads((folder / PLAN).read_text(encoding="utf-8"))["added"])
+        return set(json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))["added"])
     except (OSError, ValueError, LookupError, TypeError):
         return set()
 
@@ -151,14 +151,14 @@ def read_added(folder: Path) -> set[str]:
 def write_left_out(folder: Path, names: Sequence[str]) -> None:
     """Add the names of the invalid settings, if there are any, to the file that `write_planned` has written."""
     if names:
-        planned = json.loads((folder / PLAN).read_text(encoding="utf-8"))
-        write_text(folder / PLAN, json.dumps(planned | {"left_out": list(dict.fromkeys(names))}) + "\n")
+        planned = json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))
+        write_text(folder / PLAN_FILE, json.dumps(planned | {"left_out": list(dict.fromkeys(names))}) + "\n")
 
 
 def read_left_out(folder: Path) -> list[str]:
     """Return the names of the invalid settings that a sweep has left out."""
     try:
-        return list(json.loads((folder / PLAN).read_text(encoding="utf-8"))["left_out"])
+        return list(json.loads((folder / PLAN_FILE).read_text(encoding="utf-8"))["left_out"])
     except (OSError, ValueError, LookupError, TypeError):
         return []
 
@@ -166,8 +166,8 @@ def read_left_out(folder: Path) -> list[str]:
 def text_columns(columns: Iterable[str]) -> list[str]:
     """Return the columns that hold names, which stay text even if they look like numbers."""
     names = list(columns)
-    settings = takewhile(lambda name: name != RESULTS[0], names)  # metrics follow the results
-    labels = [name for name in settings if is_label(name) and name not in RESULTS]
+    settings = takewhile(lambda name: name != RESULT_COLUMNS[0], names)  # metrics follow the results
+    labels = [name for name in settings if is_label(name) and name not in RESULT_COLUMNS]
     return [*labels, "folder"] if "folder" in names else labels
 
 
@@ -180,7 +180,7 @@ def read_text(folder: Path) -> str:
     try:
         content = table_file(folder).read_bytes()
     except OSError:
-        raise PsgdsimError(f"{folder}: expected the folder of a sweep; it has no {TABLE}") from None
+        raise PsgdsimError(f"{folder}: expected the folder of a sweep; it has no {TABLE_FILE}") from None
     with suppress(ValueError, csv.Error):
         text = content.decode("utf-8-sig").strip() + "\n"
         header, *rows = csv.reader(io.StringIO(text, newline=""))
@@ -194,43 +194,43 @@ def read_text(folder: Path) -> str:
 
 def read_columns(text: str) -> dict[str, np.ndarray]:
     """Read the text of `sweep.csv` to columns, those with names as text."""
-    table, rows = read_lines(io.StringIO(text, newline="")), _cells(text)
+    table, rows = read_lines(io.StringIO(text, newline="")), _parse_rows(text)
     return table | {name: np.asarray([row[name] for row in rows], str) for name in text_columns(table)}
 
 
 def read_settings(text: str) -> dict[str, dict[str, str]]:
     """Return the settings of each run in the text of `sweep.csv`, as they were written, by the name of its folder."""
-    found = {}
-    for row in _cells(text):
-        keys = takewhile(lambda name: name != RESULTS[0], row)
-        found[row["folder"]] = {key: row[key] for key in keys if row[key]}
-    return found
+    settings = {}
+    for row in _parse_rows(text):
+        keys = takewhile(lambda name: name != RESULT_COLUMNS[0], row)
+        settings[row["folder"]] = {key: row[key] for key in keys if row[key]}
+    return settings
 
 
-def _cells(text: str) -> list[dict[str, str]]:
+def _parse_rows(text: str) -> list[dict[str, str]]:
     lines = csv.reader(io.StringIO(text, newline=""))
-    header = list(map(unguarded, next(lines, ())))
-    return [dict(zip(header, map(unguarded, line), strict=True)) for line in lines]
+    header = list(map(unescape_formula, next(lines, ())))
+    return [dict(zip(header, map(unescape_formula, line), strict=True)) for line in lines]
 
 
-def unquoted(settings: Mapping[str, str]) -> dict[str, str]:
+def unquote_labels(settings: Mapping[str, str]) -> dict[str, str]:
     """Return settings without the quotes that YAML needs around a label that looks like a number."""
     is_quoted = re.compile(r"'[^']*'").fullmatch
     return {key: value[1:-1] if is_label(key) and is_quoted(value) else value for key, value in settings.items()}
 
 
-def read_records(folder: Path) -> Iterator[Record]:
+def read_records(folder: Path) -> Iterator[SweepRecord]:
     """Yield the runs in a sweep's folder that have ended."""
-    for file in sorted(folder.glob(f"*/{RECORD}")):
+    for file in sorted(folder.glob(f"*/{RECORD_FILE}")):
         if (record := read_record(file.parent)) is not None:
             yield record
 
 
-def read_record(folder: Path) -> Record | None:
+def read_record(folder: Path) -> SweepRecord | None:
     """Return the record in a run folder; None if the run is not part of a sweep, or has not ended."""
     try:
-        said = json.loads((folder / RECORD).read_text(encoding="utf-8"))
-        return Record(folder, said["key"], said["settings"], said["error"], said.get("baseline"))
+        content = json.loads((folder / RECORD_FILE).read_text(encoding="utf-8"))
+        return SweepRecord(folder, content["key"], content["settings"], content["error"], content.get("baseline"))
     except (OSError, ValueError, LookupError, TypeError):  # also if a machine crash has truncated it
         return None
 
@@ -238,31 +238,33 @@ def read_record(folder: Path) -> Record | None:
 def added_baselines(runs: Iterable[StoredRun]) -> list[StoredRun]:
     """Return the completed runs on one worker that sweeps have added for the given runs."""
     records = filter(None, (read_record(run.folder) for run in runs))
-    folders = [each.folder.resolve().parent / BASELINE / each.baseline for each in records if each.baseline]
-    found = []
+    folders = [
+        record.folder.resolve().parent / BASELINE_FOLDER / record.baseline for record in records if record.baseline
+    ]
+    baselines = []
     for folder in dict.fromkeys(folders):
         with suppress(PsgdsimError):  # it has failed before it began, or was removed
-            found.append(load_run(folder))
-    return [run for run in found if run.summary["status"] == "completed"]
+            baselines.append(load_run(folder))
+    return [run for run in baselines if run.summary["status"] == "completed"]
 
 
-def row_of(record: Record) -> dict[str, Any]:
+def row_of(record: SweepRecord) -> dict[str, Any]:
     """Return the row of a run: its settings, its status and its main metrics."""
     summary = read_summary(record.folder)
     final = summary.get("final") or {}
     return {
-        **unquoted(record.settings),
+        **unquote_labels(record.settings),
         "status": "failed" if record.error else "completed",
         "time_s": summary.get("time_s"),
         "wall_s": summary.get("wall_s"),
         "steps": summary.get("steps"),
         "nbytes": (summary.get("bytes") or {}).get("total"),
         "ended_by": summary.get("ended_by"),
-        **{name: final.get(name) for name in FINAL},
+        **{name: final.get(name) for name in FINAL_METRICS},
         "error": record.error,
         "folder": record.folder.name,
         "samples": summary.get("samples"),
-        **{name: summary.get(name) for name in RECOVERY},
-        **{name: summary[name] for name in OF_STEP if name in summary and name not in record.settings},
+        **{name: summary.get(name) for name in RECOVERY_COLUMNS},
+        **{name: summary[name] for name in STEP_TIME_COLUMNS if name in summary and name not in record.settings},
         **{name: final.get(name) for name in summary.get("metrics", ()) if name not in record.settings},
     }

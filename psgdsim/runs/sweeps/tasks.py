@@ -18,26 +18,26 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.extras import install_command
 from psgdsim.base.system import search_path
 from psgdsim.base.system.processes import module_command
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.models.host import PROCESSES_VARIABLE
-from psgdsim.runs.sweeps.plan import Job
-from psgdsim.runs.sweeps.workers import request
-from psgdsim.runs.worker import MODULE, Reply
+from psgdsim.runs.sweeps.plan import SweepJob
+from psgdsim.runs.sweeps.workers import request_line
+from psgdsim.runs.worker import MODULE, RunReply
 
-RUNNING: Final = ".running"
+RUNNING_FOLDER: Final = ".running"
 """The subfolder of a sweep to which unfinished tasks write."""
 
-_VARIABLES: Final = ("PSGDSIM_DATA_DIR", "PSGDSIM_CACHE_DIR")
+_FORWARDED_VARIABLES: Final = ("PSGDSIM_DATA_DIR", "PSGDSIM_CACHE_DIR")
 
 
 @contextmanager
-def connect() -> Iterator[Any]:
+def connect_dask() -> Iterator[Any]:
     """Connect to the Dask cluster of this process, or else to the one that Dask's configuration names, for a block.
 
     Raises:
         PsgdsimError: Dask is not installed, or there is no such cluster.
     """
-    option = for_caller("--executor dask", 'executor="dask"')
+    option = cli_or_python("--executor dask", 'executor="dask"')
     try:
         import dask
         from distributed import Client
@@ -64,7 +64,7 @@ def connect() -> Iterator[Any]:
         yield client
 
 
-class TaskWorker:
+class DaskWorker:
     """Runs each job as a task of a Dask client; a run exits when the lock of the sweep's folder is released.
 
     An abandoned task may still be writing. Each task therefore writes to its own folder, which is moved into place at
@@ -75,33 +75,33 @@ class TaskWorker:
         self._client, self._lock = client, Path(lock.name).resolve()
         self._task: Any = None
 
-    def run(self, job: Job, mode: str, out: Path) -> str | None:
+    def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
         """Run a job and return its error, or None."""
-        written = self._lock.parent / RUNNING / f"{out.name}-{secrets.token_hex(4)}"
-        variables = [f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ]
+        staging = self._lock.parent / RUNNING_FOLDER / f"{out.name}-{secrets.token_hex(4)}"
+        variables = [f"{name}={os.environ[name]}" for name in _FORWARDED_VARIABLES if name in os.environ]
         variables.append(f"{PROCESSES_VARIABLE}={os.environ.get(PROCESSES_VARIABLE) or 1}")  # a task has one core
-        variables += [f"{name}={value}" for name, value in search_path.variables().items()]
+        variables += [f"{name}={value}" for name, value in search_path.child_variables().items()]
         command = ["env", *variables, *module_command(MODULE, self._lock)]
         self._task = self._client.submit(
             subprocess.run,
             command,
-            input=request(job, mode, written),
+            input=request_line(job, mode, staging),
             capture_output=True,
             encoding="utf-8",
             cwd=str(Path.cwd()),
             pure=False,
         )
         try:
-            ended = self._task.result()
+            process = self._task.result()
         except Exception as error:  # whatever the cluster raises: a machine that is lost, a task that is cancelled
             return f"its task failed: {error}"
-        if ended.returncode:
-            said = ended.stderr.strip().rpartition("\n")[2]
-            return f"its process ended with exit code {ended.returncode}: {said}"
-        if not written.is_dir():
+        if process.returncode:
+            last_line = process.stderr.strip().rpartition("\n")[2]
+            return f"its process ended with exit code {process.returncode}: {last_line}"
+        if not staging.is_dir():
             return f"its machine does not share the folder {self._lock.parent}"
-        written.rename(out)
-        return Reply(**json.loads(ended.stdout)).error
+        staging.rename(out)
+        return RunReply(**json.loads(process.stdout)).error
 
     def stop(self) -> None:
         """Cancel the task; the current job is lost."""

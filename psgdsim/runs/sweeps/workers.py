@@ -18,9 +18,9 @@ from psgdsim.base.system import signals
 from psgdsim.base.system.budget import MachineShare
 from psgdsim.base.system.processes import send_signal, start_module
 from psgdsim.runs.head_start import TaskCache
-from psgdsim.runs.sweeps.plan import Job
-from psgdsim.runs.worker import MODULE, Reply, Request, carry_out
-from psgdsim.scenario.parts.local_code import context_with_code
+from psgdsim.runs.sweeps.plan import SweepJob
+from psgdsim.runs.worker import MODULE, RunReply, RunRequest, execute_request
+from psgdsim.scenario.parts.local_code import context_with_digests
 from psgdsim.scenario.reading.own_parts import unlisted_modules
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import write
@@ -29,10 +29,10 @@ IDLE_PERIOD: Final = 0.25
 """The interval between two calls of `on_idle` in `run_all` [s]."""
 
 
-class Worker(Protocol):
+class SweepWorker(Protocol):
     """Runs jobs, one at a time."""
 
-    def run(self, job: Job, mode: str, out: Path) -> str | None:
+    def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
         """Run a job into a folder that does not exist yet, and return its error, or None."""
 
     def stop(self) -> None:
@@ -51,13 +51,15 @@ class ProcessWorker:
         share: the worker's share of the machine for the next job.
     """
 
-    def __init__(self, prefix: Sequence[str], lock: IO[str], variables: Callable[[Job, str], dict[str, str]]) -> None:
+    def __init__(
+        self, prefix: Sequence[str], lock: IO[str], variables: Callable[[SweepJob, str], dict[str, str]]
+    ) -> None:
         self.share = MachineShare()
         self._prefix, self._lock = prefix, lock.fileno()
         self._variables_for, self._variables = variables, dict[str, str]()
         self._process: subprocess.Popen[str] | None = None
 
-    def run(self, job: Job, mode: str, out: Path) -> str | None:
+    def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
         """Run a job and return its error, or None."""
         if (variables := self._variables_for(job, mode)) != self._variables:  # jax reads them only once
             self.stop()
@@ -66,15 +68,15 @@ class ProcessWorker:
             process = self._process = self._process or self._start()
             assert process.stdin is not None
             assert process.stdout is not None
-            process.stdin.write(_request(job, mode, out)._replace(share=self.share).line())
+            process.stdin.write(_build_request(job, mode, out)._replace(share=self.share).to_json_line())
             process.stdin.flush()
             answer = process.stdout.readline()
         except OSError as error:
             self.stop()
             return f"its process could not be used: {error.strerror}"
         if answer:
-            return Reply(**json.loads(answer)).error
-        code = signals.signed(process.wait())
+            return RunReply(**json.loads(answer)).error
+        code = signals.signed_exit_code(process.wait())
         self.stop()
         return f"its process ended with exit code {code}"
 
@@ -103,10 +105,14 @@ class InlineWorker:
     def __init__(self) -> None:
         self._cache = TaskCache()
 
-    def run(self, job: Job, mode: str, out: Path) -> str | None:
+    def run(self, job: SweepJob, mode: str, out: Path) -> str | None:
         """Run a job and return its error, or None."""
         try:  # in a context of its own, the run's messages go only to its own log
-            error = context_with_code().run(carry_out, _request(job, mode, out), job.resolved, cache=self._cache).error
+            error = (
+                context_with_digests()
+                .run(execute_request, _build_request(job, mode, out), job.resolved, cache=self._cache)
+                .error
+            )
         except PsgdsimError as refusal:
             error = refusal
         if isinstance(error, Interrupted):  # the run has taken a signal that is meant for the whole sweep
@@ -117,38 +123,38 @@ class InlineWorker:
         """Do nothing: a job has ended before its caller can ask."""
 
 
-def request(job: Job, mode: str, out: Path) -> str:
+def request_line(job: SweepJob, mode: str, out: Path) -> str:
     """Return the request that tells a worker process to run a job."""
-    return _request(job, mode, out).line()
+    return _build_request(job, mode, out).to_json_line()
 
 
-def _request(job: Job, mode: str, out: Path) -> Request:
+def _build_request(job: SweepJob, mode: str, out: Path) -> RunRequest:
     hosts = None if job.hosts is None else job.hosts.document()
     written = write({**parse(job.written, "").data, "seed": job.resolved.seed})
     modules = unlisted_modules(job.resolved)
-    return Request(job.text, written, mode, str(out.resolve()), hosts, job.head_start.document(), modules=modules)
+    return RunRequest(job.text, written, mode, str(out.resolve()), hosts, job.reused_run.document(), modules=modules)
 
 
 def run_all(
-    jobs: Iterable[Job],
+    jobs: Iterable[SweepJob],
     mode: str,
     folder: Path,
-    workers: Sequence[Worker],
-    done: Callable[[Job, str | None, float], None],
-    choose: Callable[[Iterable[Job], Iterable[Job]], Job | None],
+    workers: Sequence[SweepWorker],
+    on_done: Callable[[SweepJob, str | None, float], None],
+    choose: Callable[[Iterable[SweepJob], Iterable[SweepJob]], SweepJob | None],
     on_idle: Callable[[], None] = lambda: None,
 ) -> None:
     """Run jobs on several workers at the same time, each into its own subfolder of `folder`.
 
     `choose` gets the waiting and the running jobs, and returns the next one to start, or None to wait until one ends.
-    `done` gets each finished job, its error or None, and its duration [s]; it is never called concurrently. `on_idle`
-    is called every `IDLE_PERIOD` in which no job ends.
+    `on_done` gets each finished job, its error or None, and its duration [s]; it is never called concurrently.
+    `on_idle` is called every `IDLE_PERIOD` in which no job ends.
     """
-    free, waiting, running = list(workers), {job.name: job for job in jobs}, dict[str, Job]()
-    ended: SimpleQueue[tuple[Worker, Job, str | None, float]] = SimpleQueue()
+    free, waiting, running = list(workers), {job.name: job for job in jobs}, dict[str, SweepJob]()
+    ended: SimpleQueue[tuple[SweepWorker, SweepJob, str | None, float]] = SimpleQueue()
     calls: dict[str, Future[None]] = {}
 
-    def run(worker: Worker, job: Job) -> None:
+    def run(worker: SweepWorker, job: SweepJob) -> None:
         started = time.monotonic()
         try:
             error = worker.run(job, mode, folder / job.name)
@@ -156,7 +162,7 @@ def run_all(
             error = f"{type(unexpected).__name__}: {unexpected}"
         ended.put((worker, job, error, time.monotonic() - started))
 
-    def next_ended() -> tuple[Worker, Job, str | None, float]:
+    def next_ended() -> tuple[SweepWorker, SweepJob, str | None, float]:
         while True:
             with suppress(Empty):
                 return ended.get(timeout=IDLE_PERIOD)
@@ -175,13 +181,13 @@ def run_all(
                         calls[job.name] = threads.submit(run, worker, job)
                 worker, job, error, seconds = next_ended()
                 free.append(worker)
-                done(running.pop(job.name), error, seconds)
+                on_done(running.pop(job.name), error, seconds)
         except BaseException:
             _stop_all(workers, list(calls.values()))
             raise
 
 
-def _stop_all(workers: Sequence[Worker], calls: Sequence[Future[None]]) -> None:
+def _stop_all(workers: Sequence[SweepWorker], calls: Sequence[Future[None]]) -> None:
     """Stop workers until their calls have ended: a thread may start its job just after its worker was stopped."""
     while True:
         for worker in workers:

@@ -22,10 +22,12 @@ FINISH_TIMEOUT: Final = 60.0
 
 
 @contextmanager
-def tracked(folder: Path, names: Sequence[str]) -> Iterator[None]:
+def track_in_background(folder: Path, names: Sequence[str]) -> Iterator[None]:
     """Log the run inside the block, whose folder need not exist yet, to trackers. Their failures are only warnings."""
-    processes = [_start(folder, name) for name in names]
-    listeners = [Thread(target=copy_context().run, args=(_listen, process), daemon=True) for process in processes]
+    processes = [_start_tracker_process(folder, name) for name in names]
+    listeners = [
+        Thread(target=copy_context().run, args=(_forward_messages, process), daemon=True) for process in processes
+    ]
     for listener in listeners:
         listener.start()
     try:
@@ -40,7 +42,7 @@ def tracked(folder: Path, names: Sequence[str]) -> Iterator[None]:
                 logger.info(f"{name} is still busy and finishes in the background")
 
 
-def _start(folder: Path, name: str) -> subprocess.Popen[str]:
+def _start_tracker_process(folder: Path, name: str) -> subprocess.Popen[str]:
     return start_module(
         __name__,
         folder,
@@ -50,7 +52,7 @@ def _start(folder: Path, name: str) -> subprocess.Popen[str]:
     )
 
 
-def _listen(process: subprocess.Popen[str]) -> None:
+def _forward_messages(process: subprocess.Popen[str]) -> None:
     assert process.stdout is not None
     for line in process.stdout:
         logger.info(line.rstrip("\n"))
@@ -59,7 +61,7 @@ def _listen(process: subprocess.Popen[str]) -> None:
 
 def main() -> None:
     """Run a tracker process; the end of standard input signals the end of the run."""
-    from psgdsim.runs.tracking.follow import INTERVAL, follow
+    from psgdsim.runs.tracking.follow import POLL_INTERVAL, follow
 
     folder, name = Path(sys.argv[1]), sys.argv[2]
     out = reserve_stdout()
@@ -78,13 +80,13 @@ def main() -> None:
     while not _has_begun(folder):
         if is_over:
             return
-        is_over = ended.wait(INTERVAL)
+        is_over = ended.wait(POLL_INTERVAL)
     try:
         with messages_to(send):
             follow(folder, name, ended.wait)
     except Exception as error:  # whatever the library raises
-        why = " ".join(str(error).split()) or type(error).__name__
-        send(f"{name} has failed, and the run continues without it: {why}")
+        reason = " ".join(str(error).split()) or type(error).__name__
+        send(f"{name} has failed, and the run continues without it: {reason}")
 
 
 def _has_begun(folder: Path) -> bool:

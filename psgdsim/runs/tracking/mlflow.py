@@ -9,59 +9,59 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from psgdsim.base.system import shell
-from psgdsim.runs.tracking.trackers import Point, Subject
+from psgdsim.runs.tracking.trackers import MetricPoint, TrackedRunInfo
 
 MAX_METRICS: Final = 1000
 """The maximum number of metrics in one MLflow batch."""
 
-MAX_LENGTH: Final = 500
+MAX_VALUE_LENGTH: Final = 500
 """The longest value of a parameter that every version of MLflow takes."""
 
-MAX_NAME: Final = 240
+MAX_NAME_LENGTH: Final = 240
 """MLflow accepts names of 250 characters; the remainder is reserved for making them unique."""
 
 STATUS: Final = {"completed": "FINISHED", "stopped": "KILLED", "killed": "KILLED", "failed": "FAILED"}
 
-FOLDER: Final = "psgdsim.folder"
+FOLDER_TAG: Final = "psgdsim.folder"
 """The tag by which a new export finds the old one, and replaces it."""
 
 
 class Run:
     """A run in MLflow. The time of a metric is the run's beginning plus the run's own time, virtual in simulation."""
 
-    def __init__(self, subject: Subject) -> None:
+    def __init__(self, info: TrackedRunInfo) -> None:
         os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"  # otherwise the library sends usage data
         import mlflow
 
-        self._entities, self._client, self._began = mlflow.entities, mlflow.MlflowClient(), subject.began
-        name = subject.experiment
+        self._entities, self._client, self._began = mlflow.entities, mlflow.MlflowClient(), info.start_time
+        name = info.experiment
         experiment = self._client.get_experiment_by_name(name)
         number = experiment.experiment_id if experiment else self._client.create_experiment(name)
-        folder = str(subject.folder)
-        self._earlier = [
-            old.info.run_id for old in self._client.search_runs([number]) if old.data.tags.get(FOLDER) == folder
+        folder = str(info.folder)
+        self._old_exports = [
+            old.info.run_id for old in self._client.search_runs([number]) if old.data.tags.get(FOLDER_TAG) == folder
         ]
-        run = self._client.create_run(number, self._moment(0.0), {FOLDER: folder}, subject.folder.name)
+        run = self._client.create_run(number, self._timestamp(0.0), {FOLDER_TAG: folder}, info.folder.name)
         self._id = run.info.run_id
         store = mlflow.get_tracking_uri()
         self.place = store if store.startswith("http") else f"mlflow ui --backend-store-uri {shell.quote(store)}"
-        self._end = self._moment(0.0)
+        self._end = self._timestamp(0.0)
         self._names: dict[str, str] = {}
-        with self._or_failed():
-            for key, value in subject.settings.items():
-                self._client.log_param(self._id, self._name(key), str(value)[:MAX_LENGTH])
+        with self._fail_on_error():
+            for key, value in info.settings.items():
+                self._client.log_param(self._id, self._safe_name(key), str(value)[:MAX_VALUE_LENGTH])
 
-    def _name(self, key: str) -> str:
+    def _safe_name(self, key: str) -> str:
         """Return a unique name for a key, using only characters that MLflow allows on every system."""
         if key not in self._names:
-            name = re.sub(r"[^\w. -]|^\.|(?<=\.)\.", "_", key)[:MAX_NAME]
+            name = re.sub(r"[^\w. -]|^\.|(?<=\.)\.", "_", key)[:MAX_NAME_LENGTH]
             while name in self._names.values():
                 name += "_"
             self._names[key] = name
         return self._names[key]
 
     @contextmanager
-    def _or_failed(self) -> Iterator[None]:
+    def _fail_on_error(self) -> Iterator[None]:
         """Mark the run as failed if the block raises; otherwise it would appear to run forever."""
         try:
             yield
@@ -70,25 +70,25 @@ class Run:
                 self._client.set_terminated(self._id, STATUS["failed"])
             raise
 
-    def _moment(self, time: float) -> int:
+    def _timestamp(self, time: float) -> int:
         """Convert a time of the run to an MLflow timestamp [ms since 1970]."""
         return int(1000 * (self._began + time))
 
-    def log(self, points: Sequence[Point]) -> None:
+    def log(self, points: Sequence[MetricPoint]) -> None:
         """Add points, in the order of steps."""
-        self._end = max([self._end, *(self._moment(point["time_s"]) for point in points)])
+        self._end = max([self._end, *(self._timestamp(point["time_s"]) for point in points)])
         metrics = [
-            self._entities.Metric(self._name(name), value, self._moment(point["time_s"]), int(point["step"]))
+            self._entities.Metric(self._safe_name(name), value, self._timestamp(point["time_s"]), int(point["step"]))
             for point in points
             for name, value in point.items()
             if name != "step"
         ]
-        with self._or_failed():
+        with self._fail_on_error():
             for i in range(0, len(metrics), MAX_METRICS):
                 self._client.log_batch(self._id, metrics=metrics[i : i + MAX_METRICS])
 
     def finish(self, status: str) -> None:
         """Close a run that has `completed` or `failed`, or was `stopped` or `killed`."""
         self._client.set_terminated(self._id, STATUS[status], self._end)
-        for earlier in self._earlier:
+        for earlier in self._old_exports:
             self._client.delete_run(earlier)

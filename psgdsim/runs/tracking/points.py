@@ -10,14 +10,21 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.results.progress import is_lock_step, model_steps, sent_until, step_means, step_metrics, step_times
+from psgdsim.runs.results.progress import (
+    cumulative_bytes,
+    is_lock_step,
+    model_steps,
+    step_means,
+    step_metrics,
+    step_times,
+)
 from psgdsim.runs.results.summary import final_metrics
 
 if TYPE_CHECKING:
-    from psgdsim.runs.tracking.trackers import Point
+    from psgdsim.runs.tracking.trackers import MetricPoint
 
 
-def num_complete(run: StoredRun) -> int:
+def last_complete_step(run: StoredRun) -> int:
     """Return the last step that all workers finished; a worker silent for half of the run's time counts as lost."""
     if not is_lock_step(run):
         return int(step_times(run)[0].max(initial=0))
@@ -29,7 +36,7 @@ def num_complete(run: StoredRun) -> int:
     return int(last[ends >= ends.max() / 2].min())
 
 
-def points(run: StoredRun, *, has_bytes: bool = True) -> list[Point]:
+def points(run: StoredRun, *, has_bytes: bool = True) -> list[MetricPoint]:
     """Return one point per step of the evaluated model, at that step's completion time.
 
     A point holds the `step_means` of each column of `steps.csv`, the best model's evaluation, and the bytes sent
@@ -38,22 +45,22 @@ def points(run: StoredRun, *, has_bytes: bool = True) -> list[Point]:
     """
     steps, times = step_times(run)
     places = model_steps(run, steps, times)
-    columns = {"time_s": times, **({"bytes": sent_until(run, steps, times)} if has_bytes else {})}
+    columns = {"time_s": times, **({"bytes": cumulative_bytes(run, steps, times)} if has_bytes else {})}
     columns |= {name: step_means(run, name, places, len(steps)) for name in sorted(step_metrics(run))}
     evaluations = dict(_evaluations(run.evals))
-    found: list[Point] = []
+    series: list[MetricPoint] = []
     for step, *values in zip(steps.tolist(), *(column.tolist() for column in columns.values()), strict=True):
         point = {"step": step, **dict(zip(columns, values, strict=True)), **evaluations.get(step, {})}
-        found.append({name: value for name, value in point.items() if np.isfinite(value)})
-    return found
+        series.append({name: value for name, value in point.items() if np.isfinite(value)})
+    return series
 
 
 def _evaluations(evals: Mapping[str, np.ndarray]) -> Iterator[tuple[int, dict[str, float]]]:
     """Yield each step that was evaluated, with the metrics of the best model."""
     rows = (dict(zip(evals, row, strict=True)) for row in zip(*(c.tolist() for c in evals.values()), strict=True))
     for step, models in groupby(rows, itemgetter("step")):
-        of_models = [
+        model_rows = [
             {**row, "test_accuracy": row["test_accuracy"] if row["test_accuracy"] >= 0 else None} for row in models
         ]
-        best = {name: value for name, value in final_metrics(of_models).items() if value is not None}
-        yield step, {"time_s": of_models[0]["time"], **best}
+        best = {name: value for name, value in final_metrics(model_rows).items() if value is not None}
+        yield step, {"time_s": model_rows[0]["time"], **best}

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from psgdsim.base.system import shell
-from psgdsim.runs.tracking.trackers import Point, Subject
+from psgdsim.runs.tracking.trackers import MetricPoint, TrackedRunInfo
 
 SUFFIX: Final = ".psgdsim"
 """The suffix of psgdsim's event files, by which a new export finds and replaces the old one."""
 
-RESULTS: Final = ("test_accuracy", "test_loss", "train_loss", "time_s", "bytes")
+HPARAM_METRICS: Final = ("test_accuracy", "test_loss", "train_loss", "time_s", "bytes")
 """The metrics that the tab HPARAMS shows beside the settings."""
 
 
@@ -22,20 +22,20 @@ class Run:
     So TensorBoard's horizontal axis "relative" is the run's time, virtual in simulation.
     """
 
-    def __init__(self, subject: Subject) -> None:
+    def __init__(self, info: TrackedRunInfo) -> None:
         from tensorboardX import SummaryWriter
         from tensorboardX.summary import hparams
 
-        self._earlier = list(subject.folder.glob(f"events.out.tfevents.*{SUFFIX}"))
-        self.place = f"tensorboard --logdir {shell.quote(subject.sweep or subject.folder)}"
-        self._began = subject.began
-        self._writer = SummaryWriter(str(subject.folder), filename_suffix=f".{secrets.token_hex(4)}{SUFFIX}")
-        results = dict.fromkeys([*RESULTS, *subject.metrics], 0.0)
-        experiment, session, self._success = hparams(dict(subject.settings), results)
+        self._old_exports = list(info.folder.glob(f"events.out.tfevents.*{SUFFIX}"))
+        self.place = f"tensorboard --logdir {shell.quote(info.sweep or info.folder)}"
+        self._began = info.start_time
+        self._writer = SummaryWriter(str(info.folder), filename_suffix=f".{secrets.token_hex(4)}{SUFFIX}")
+        results = dict.fromkeys([*HPARAM_METRICS, *info.metrics], 0.0)
+        experiment, session, self._success = hparams(dict(info.settings), results)
         for summary in (experiment, session):
             self._writer.file_writer.add_summary(summary)
 
-    def log(self, points: Sequence[Point]) -> None:
+    def log(self, points: Sequence[MetricPoint]) -> None:
         """Add points, in the order of steps."""
         for point in points:
             for name, value in point.items():
@@ -49,5 +49,5 @@ class Run:
             self._writer.file_writer.add_summary(self._success)
         self._writer.add_text("status", status)
         self._writer.close()
-        for earlier in self._earlier:
+        for earlier in self._old_exports:
             earlier.unlink(missing_ok=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from psgdsim.base.errors import listed, told
+from psgdsim.base.errors import format_error, format_list
 from psgdsim.base.lazy import jax, np
 from psgdsim.core.accumulation import micro_batch_sizes
 from psgdsim.core.task import Task
@@ -26,16 +26,16 @@ def check_batches(strategy: Strategy, task: Task, world_size: int) -> None:
 
 
 def _check_single_samples(task: Task, sizes: Sequence[Sequence[int]]) -> None:
-    ranks = [rank for rank, own in enumerate(sizes) if any(_has_single_sample(task, rows) for rows in own)]
+    ranks = [rank for rank, batches in enumerate(sizes) if any(_has_single_sample(task, rows) for rows in batches)]
     # A model that fails on two samples as well has another fault, which its first step reports.
-    if ranks and (error := _failure(task, 1)) is not None and _failure(task, 2) is None:
+    if ranks and (error := _gradient_error(task, 1)) is not None and _gradient_error(task, 2) is None:
         is_left_over = not any(_has_single_sample(task, max(sizes[rank])) for rank in ranks)
         batch = "batch" if task.accumulation == 1 else "micro-batch"
         advice = "set strategy.drop_last: true" if is_left_over else f"expected at least 2 samples per {batch}"
         last = "last " if is_left_over else ""
         raise ValueError(
             f"{len(ranks)} of {len(sizes)} workers get a {last}{batch} of one sample (ranks "
-            f"{listed(ranks, 5)}), which the model cannot take: {advice} ({error})"
+            f"{format_list(ranks, 5)}), which the model cannot take: {advice} ({error})"
         )
 
 
@@ -43,13 +43,13 @@ def _has_single_sample(task: Task, rows: int) -> bool:
     return 1 in micro_batch_sizes(rows, task.accumulation)
 
 
-def _failure(task: Task, rows: int) -> str | None:
+def _gradient_error(task: Task, rows: int) -> str | None:
     """Return the error of one gradient on this many samples, or None."""
     whole = task.derived(accumulation=1)
     ids = np.arange(rows, dtype=np.int32) % len(task.dataset.train_inputs)
     try:
-        found = whole.gradients.function([whole.init.function(0, None).params], [ids], *whole.draws(1))
-        jax.block_until_ready(found)  # type: ignore[no-untyped-call]
+        gradients = whole.gradients.function([whole.init.function(0, None).params], [ids], *whole.draws(1))
+        jax.block_until_ready(gradients)  # type: ignore[no-untyped-call]
     except Exception as error:  # a user's model may raise anything
-        return told(error)
+        return format_error(error)
     return None

@@ -10,7 +10,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import jax, np
 from psgdsim.core.compute_times import ComputeTime
 from psgdsim.core.task import Task
-from psgdsim.models.fast_layers import as_defined
+from psgdsim.models.fast_layers import reference_layers
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import read_spec
@@ -18,7 +18,7 @@ from psgdsim.scenario.spec import read_spec
 Clock = Callable[[], float]
 
 
-class TaskOnThisMachine:
+class GradientProfiler:
     """Counts the operations of one batch's gradient, and times the gradient on this machine.
 
     Args:
@@ -47,7 +47,7 @@ class TaskOnThisMachine:
 
         gradient, held = jax.value_and_grad(mean_loss), task.model.held
         function, first = (gradient, ()) if held is None else (held.lifted(gradient), (held.shapes,))
-        with as_defined():
+        with reference_layers():
             lowered: Any = jax.jit(function).lower(*first, params, inputs, targets)
         return float(lowered.cost_analysis().get("flops", 0.0))
 
@@ -78,6 +78,6 @@ def resolve_compute(scenario: Scenario, task: Task, clock: Clock | None) -> Scen
     if model.resolve is None:
         return scenario
     rows = model.rows or max(1, round(task.global_rows / scenario.world_size))
-    seconds = model.resolve(TaskOnThisMachine(task, rows, clock))
+    seconds = model.resolve(GradientProfiler(task, rows, clock))
     constant = model.as_constant(seconds, rows)
     return scenario.model_copy(update={"compute": read_spec(FAMILIES["compute"], constant)})

@@ -16,27 +16,29 @@ from psgdsim.scenario.spec import PartSpec, specs_in
 
 def check_codecs(scenario: Scenario, task: Task, params: Params) -> None:
     """Raise `ScenarioError` if the task's codec cannot encode the parameters, or any codec is impure."""
-    own = [(spec, spec.build()) for spec in _outermost_codecs(scenario.strategy)]
-    for spec, codec in [(scenario.codec, task.codec), *own]:
-        with _blaming(scenario, spec):
+    strategy_codecs = [(spec, spec.build()) for spec in _outermost_codecs(scenario.strategy)]
+    for spec, codec in [(scenario.codec, task.codec), *strategy_codecs]:
+        with _as_scenario_error(scenario, spec):
             if codec.is_on_host and not task.model.facts.has_values:
                 raise CodecError("a codec on the host needs values; expected neither timed_as nor the model 'sized'")
             check_purity(codec, params)
-    with _blaming(scenario, scenario.codec):
+    with _as_scenario_error(scenario, scenario.codec):
         check_functions(task.codec, params)
 
 
 def _outermost_codecs(spec: PartSpec) -> Iterator[PartSpec]:
-    codecs = [each for each in specs_in([spec]) if each.part.family == "codec"]
-    inner = {id(each) for codec in codecs for each in specs_in(list(codec.parameters.values()))}
-    return (each for each in codecs if id(each) not in inner)
+    codecs = [nested for nested in specs_in([spec]) if nested.part.family == "codec"]
+    inner = {id(nested) for codec in codecs for nested in specs_in(list(codec.parameters.values()))}
+    return (nested for nested in codecs if id(nested) not in inner)
 
 
 @contextmanager
-def _blaming(scenario: Scenario, spec: PartSpec) -> Iterator[None]:
+def _as_scenario_error(scenario: Scenario, spec: PartSpec) -> Iterator[None]:
     try:
         yield
     except CodecError as error:
-        own = [each.kind for each in specs_in([spec]) if not each.part.is_built_in and each.kind != spec.kind]
-        inside = f" with {', '.join(map(repr, dict.fromkeys(own)))}" if own else ""
+        user_kinds = [
+            nested.kind for nested in specs_in([spec]) if not nested.part.is_built_in and nested.kind != spec.kind
+        ]
+        inside = f" with {', '.join(map(repr, dict.fromkeys(user_kinds)))}" if user_kinds else ""
         raise ScenarioError(f"scenario {scenario.name!r}: codec {spec.kind!r}{inside}: {error}") from None

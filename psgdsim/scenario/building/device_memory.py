@@ -12,7 +12,13 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import PyTree
 from psgdsim.core.task import Task
 from psgdsim.strategies.capabilities import Shard
-from psgdsim.strategies.common.master_copies import implied_nbytes, in_float32, masters, moments, nbytes_of
+from psgdsim.strategies.common.master_copies import (
+    array_nbytes,
+    float32_nbytes,
+    low_precision_params,
+    master_copy_nbytes,
+    optimizer_moments,
+)
 
 
 class DeviceMemory(NamedTuple):
@@ -32,18 +38,18 @@ def device_memory(task: Task, shard: Shard | None, world_size: int) -> DeviceMem
     """Return the memory of one worker; frozen parameters have no gradients and no optimizer state."""
     state = jax.eval_shape(lambda: task.init.function(0, None))
     trained = jax.tree.leaves(state.params)
-    gradients = sum(map(nbytes_of, trained))
+    gradients = sum(map(array_nbytes, trained))
     parameters = gradients
     if (prepared := task.model.setup.prepared) is not None:
         parameters += prepared.num_frozen * min(leaf.dtype.itemsize for leaf in trained)
-    optimizer = sum(map(in_float32, masters(state) + moments(state)))
+    optimizer = sum(map(float32_nbytes, low_precision_params(state) + optimizer_moments(state)))
     if shard is None:
         return DeviceMemory(parameters, gradients, optimizer)
     num = shard.group_size(world_size)
     return DeviceMemory(
-        _part(parameters, num) if shard.stage == 3 else parameters,
-        _part(gradients, num) if shard.stage >= 2 else gradients,
-        _part(optimizer, num),
+        _shard_nbytes(parameters, num) if shard.stage == 3 else parameters,
+        _shard_nbytes(gradients, num) if shard.stage >= 2 else gradients,
+        _shard_nbytes(optimizer, num),
     )
 
 
@@ -52,9 +58,9 @@ def state_nbytes(state: PyTree) -> int:
 
     An array that occurs several times counts once.
     """
-    sizes = {id(leaf): nbytes_of(leaf) for leaf in jax.tree.leaves(state) if hasattr(leaf, "dtype")}
-    return sum(sizes.values()) + implied_nbytes(state)
+    sizes = {id(leaf): array_nbytes(leaf) for leaf in jax.tree.leaves(state) if hasattr(leaf, "dtype")}
+    return sum(sizes.values()) + master_copy_nbytes(state)
 
 
-def _part(nbytes: int, num: int) -> int:
+def _shard_nbytes(nbytes: int, num: int) -> int:
     return -(-nbytes // num)

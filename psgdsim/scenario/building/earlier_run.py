@@ -9,19 +9,19 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.models import weights
 from psgdsim.models.base import Model, models
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.file_digests import (
     content_hash,
     has_changed,
-    named,
+    name_input_files,
 )
 from psgdsim.scenario.spec import PartSpec, parameters_model
 from psgdsim.scenario.yaml.reader import parse
 
-Build = Callable[[PartSpec, int, Path], Model]
+ModelBuilder = Callable[[PartSpec, int, Path], Model]
 """`(spec, seed, folder) -> model`, builds the model of the run in a folder for the present data."""
 
 
@@ -31,24 +31,24 @@ def is_pretrained(spec: PartSpec) -> bool:
     return isinstance(name, str) and name in spec.build().setup.sources
 
 
-def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
+def with_earlier_run(tuning: Tuning, spec: PartSpec, build: ModelBuilder) -> Tuning:
     """Add the frozen parameters and origin of the run that `tuning.weights` names, if it names a run.
 
     Raises:
         ValueError: that run's frozen parameters cannot be restored, or its adapters have another scale.
     """
-    folder = None if tuning.legacy_loading else weights.run_of(tuning.weights)
+    folder = None if tuning.legacy_loading else weights.run_folder_of(tuning.weights)
     if folder is None:
         return tuning
-    counts, has_frozen = _json(folder / "summary.json").get("parameters", {}), True
+    counts, has_frozen = _read_json(folder / "summary.json").get("parameters", {}), True
     try:
-        data = parse((folder / weights.SCENARIO).read_text(encoding="utf-8"), weights.SCENARIO).data
+        data = parse((folder / weights.SCENARIO_FILE).read_text(encoding="utf-8"), weights.SCENARIO_FILE).data
         keys = {"legacy_loading": True, **data["model"]}  # only runs of 0.4 and earlier lack the key
         has_frozen = bool(counts.get("frozen") or keys.get("lora") or keys.get("trainable"))
         if not has_frozen and spec.build().setup.prepare is None:  # no buffers of its own
             return tuning
-        hashes = _json(folder / "fingerprint.json").get("inputs", {})
-        stored = _spec_of(keys, spec, hashes)
+        hashes = _read_json(folder / "fingerprint.json").get("inputs", {})
+        stored = _stored_model_spec(keys, spec, hashes)
         if not has_frozen and keys.get("weights") is None and is_pretrained(stored):  # its buffers are the checkpoint's
             return tuning
         _check_inputs(stored, hashes)
@@ -61,10 +61,10 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
         reason = str(error).partition("\n")[0]
         raise ValueError(
             f"weights: {folder}: cannot restore the frozen parameters of that run: {reason}; give the file of "
-            f"{for_caller('`psgdsim export RUN --to safetensors`', 'psgdsim.save_model')} instead"
+            f"{cli_or_python('`psgdsim export RUN --to safetensors`', 'psgdsim.save_model')} instead"
         ) from None
-    began, prepared = earlier.setup.tuning, earlier.setup.prepared
-    had, got = (lora and f"rank: {lora.rank}, alpha: {lora.alpha!r}" for lora in (began.lora, tuning.lora))
+    previous, prepared = earlier.setup.tuning, earlier.setup.prepared
+    had, got = (lora and f"rank: {lora.rank}, alpha: {lora.alpha!r}" for lora in (previous.lora, tuning.lora))
     if had and had != got:
         raise ValueError(
             f"weights: {folder}: expected lora with {had}, as in that run; got {got or 'none'}. To train in another "
@@ -73,11 +73,11 @@ def with_earlier_run(tuning: Tuning, spec: PartSpec, build: Build) -> Tuning:
     return replace(
         tuning,
         inherited={} if prepared is None else prepared.frozen(),
-        origin=None if began.legacy_loading else began.origin or began.weights,
+        origin=None if previous.legacy_loading else previous.origin or previous.weights,
     )
 
 
-def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) -> PartSpec:
+def _stored_model_spec(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) -> PartSpec:
     """Return a stored model's spec; the current part replaces an object or plugin whose old kind is unknown."""
     kind = keys["kind"]
     part = models[kind] if kind != present.kind and kind in models else present.part
@@ -85,7 +85,7 @@ def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) ->
     if kind == present.kind and is_pretrained(present):
         # The same checkpoint may be elsewhere now, and the device another.
         name = present.parameters["name"]
-        is_moved = name != keys["name"] and hashes.get(keys["name"]) == _hash(present.build(), name)
+        is_moved = name != keys["name"] and hashes.get(keys["name"]) == _source_hash(present.build(), name)
         taken = ("device", "name", "revision") if is_moved else ("device",)
         parameters |= {key: value for key, value in present.parameters.items() if key in taken}
     return PartSpec(part, dict(parameters_model(part).model_validate(parameters)))
@@ -94,12 +94,12 @@ def _spec_of(keys: dict[str, Any], present: PartSpec, hashes: dict[str, str]) ->
 def _check_inputs(spec: PartSpec, hashes: dict[str, str]) -> None:
     model = spec.build()
     for name in model.setup.sources:
-        if name in hashes and has_changed(hashes, name, _hash(model, name)):
+        if name in hashes and has_changed(hashes, name, _source_hash(model, name)):
             raise ValueError(f"its input {name} has changed since it began")
 
 
-def _hash(model: Model, name: str) -> str:
-    return content_hash(named(name, model.setup.sources[name]()))
+def _source_hash(model: Model, name: str) -> str:
+    return content_hash(name_input_files(name, model.setup.sources[name]()))
 
 
 def _check_counts(model: Model, counts: dict[str, int]) -> None:
@@ -109,7 +109,7 @@ def _check_counts(model: Model, counts: dict[str, int]) -> None:
             raise ValueError(f"it had {had[0]:,} trained and {had[1]:,} frozen ones, not {got[0]:,} and {got[1]:,}")
 
 
-def _json(file: Path) -> dict[str, Any]:
+def _read_json(file: Path) -> dict[str, Any]:
     try:
         return dict(json.loads(file.read_bytes()))
     except (OSError, TypeError, ValueError):

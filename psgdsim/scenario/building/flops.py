@@ -20,7 +20,7 @@ FLOPS_PER_TOKEN: Final = 6
 FLOPS_OF_ATTENTION: Final = 12
 """Attention's FLOPs per block, unit of width and pair of tokens (Chowdhery et al., arXiv 2204.02311, appendix B)."""
 
-TOKENS_OF_BATCH: Final = " (as in this scenario's batch; set compute.tokens)"
+ASSUMED_TOKENS_NOTE: Final = " (as in this scenario's batch; set compute.tokens)"
 
 
 def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) -> tuple[Scenario, str | None]:
@@ -30,17 +30,17 @@ def compute_by_size(scenario: Scenario, task: Task, large: LargeModel | None) ->
     if compute.flop_rate is None or not is_by_size:
         return scenario, None
     rows = compute.rows or max(1, round(task.global_rows / scenario.world_size))
-    tokens = compute.tokens or rows * (compute.context or _length_of_texts(task) or 1)
+    tokens = compute.tokens or rows * (compute.context or _sequence_length(task) or 1)
     parameters = _num_parameters(task) if large is None else large.parameters
     has_equal_layers = large is not None or not (task.model.facts.has_values or scenario.model.parameters.get("blocks"))
-    attention, of_attention = _attention(compute.context, parameters, task, large, is_sized=has_equal_layers)
+    attention, attention_note = _attention_flops(compute.context, parameters, task, large, is_sized=has_equal_layers)
     seconds = (FLOPS_PER_TOKEN * parameters + attention) * tokens / compute.flop_rate
     constant = read_spec(FAMILIES["compute"], compute.as_constant(seconds, rows))
-    assumed = "" if compute.tokens else TOKENS_OF_BATCH
+    assumed = "" if compute.tokens else ASSUMED_TOKENS_NOTE
     line = (
         f"compute: a batch takes {seconds:.3g} s: {FLOPS_PER_TOKEN} operations for each of {parameters:,} parameters "
-        f"and {tokens:,} tokens{assumed}, {of_attention}, "
-        f"at {compute.flop_rate / 1e12:.3g} TFLOP/s{_of_peak(scenario, compute.flop_rate)}"
+        f"and {tokens:,} tokens{assumed}, {attention_note}, "
+        f"at {compute.flop_rate / 1e12:.3g} TFLOP/s{_describe_utilisation(scenario, compute.flop_rate)}"
     )
     return scenario.model_copy(update={"compute": constant}), line
 
@@ -50,34 +50,34 @@ def tokens_per_step(scenario: Scenario, task: Task) -> int | None:
     compute: ComputeTime = scenario.compute.build()
     if compute.tokens:
         return round(compute.tokens * (task.global_rows / compute.rows if compute.rows else scenario.world_size))
-    length = compute.context or _length_of_texts(task)
+    length = compute.context or _sequence_length(task)
     return None if length is None else length * task.global_rows
 
 
-def _length_of_texts(task: Task) -> int | None:
+def _sequence_length(task: Task) -> int | None:
     has_tokens = task.model.facts.is_language or task.model.facts.classifies_texts
     return task.dataset.input_shape[0] if has_tokens else None
 
 
-def _of_peak(scenario: Scenario, rate: float) -> str:
+def _describe_utilisation(scenario: Scenario, rate: float) -> str:
     device = scenario.compute.parameters.get("device")
     return f", {rate / DATA_SHEETS[device].peak:.0%} of the {device}'s peak" if device in DATA_SHEETS else ""
 
 
-def _attention(
+def _attention_flops(
     context: int | None, parameters: int, task: Task, large: LargeModel | None, *, is_sized: bool
 ) -> tuple[int, str]:
     """Return the operations of attention per token, and a description for the user."""
     if context is None:
         return 0, "without attention (set compute.context)"
-    given = task.model.facts.blocks if large is None else (large.layers, large.width)
-    layers, width = given or transformer_shape(parameters)
+    declared = task.model.facts.blocks if large is None else (large.layers, large.width)
+    layers, width = declared or transformer_shape(parameters)
     if is_sized and not 0.25 <= 12 * layers * width**2 / parameters <= 2:  # its layers are arrays, but not blocks
         layers = max(1, round(parameters / (12 * width**2)))
     operations = FLOPS_OF_ATTENTION * layers * width * context
     share = operations / (FLOPS_PER_TOKEN * parameters)
     fix = "; set its layers and width" if is_sized else ""
-    assumed = "" if (layers, width) == given else f" (assumed, as in a transformer of this size{fix})"
+    assumed = "" if (layers, width) == declared else f" (assumed, as in a transformer of this size{fix})"
     return operations, f"and {share:.0%} more for attention in {layers} blocks of width {width}{assumed}"
 
 

@@ -13,10 +13,10 @@ from psgdsim.base import trees
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
 from psgdsim.core.task import Task
-from psgdsim.models.base import Model, Problem
+from psgdsim.models.base import Model, ModelContext
 from psgdsim.models.frozen import tuned
 from psgdsim.models.sized import Dtype, sized
-from psgdsim.models.tuning import Lora, Tuning, dotted
+from psgdsim.models.tuning import Lora, Tuning, dotted_name
 
 _TRAINED: Final = "trained"
 
@@ -50,7 +50,7 @@ def large_tuning(small: Task) -> LargeTuning | None:
 
 
 def _num_in_adapters(task: Task) -> int:
-    return sum(leaf.size for name, leaf in trees.named_leaves(task.backward.shapes) if ".lora_" in dotted(name))
+    return sum(leaf.size for name, leaf in trees.named_leaves(task.backward.shapes) if ".lora_" in dotted_name(name))
 
 
 @functools.lru_cache(maxsize=16)  # runs with the same model share its traced functions
@@ -61,18 +61,20 @@ def tuned_sized(parameters: int, dtype: Dtype, layers: int, width: int, tuning: 
         return model
     if tuning.share:
         trained = round(tuning.share * parameters)
-        model = _joined(*(_part(max(1, num), dtype, layers, width) for num in (parameters - trained, trained)))
+        model = _join_submodels(
+            *(_sized_submodel(max(1, num), dtype, layers, width) for num in (parameters - trained, trained))
+        )
     keys = Tuning(trainable=(_TRAINED,) if tuning.share else None, lora=tuning.lora)
-    return tuned(replace(model, setup=replace(model.setup, tuning=keys)), Problem(np.zeros(1), None, 1))
+    return tuned(replace(model, setup=replace(model.setup, tuning=keys)), ModelContext(np.zeros(1), None, 1))
 
 
-def _part(parameters: int, dtype: Dtype, layers: int, width: int) -> Model:
+def _sized_submodel(parameters: int, dtype: Dtype, layers: int, width: int) -> Model:
     """Spread `parameters` over all layers, in narrower matrices if there are too few for the full width."""
     layers = min(layers, parameters)
     return sized(parameters, dtype, layers, min(width, parameters // layers))
 
 
-def _joined(frozen: Model, trained: Model) -> Model:
+def _join_submodels(frozen: Model, trained: Model) -> Model:
     def init(*arguments: Any) -> Params:
         return frozen.init(*arguments) | {_TRAINED: trained.init(*arguments)}
 

@@ -9,110 +9,116 @@ from pathlib import Path
 from typing import Any
 
 from psgdsim.base import meaning
-from psgdsim.base.errors import PsgdsimError, listed
+from psgdsim.base.errors import PsgdsimError, format_list
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import Meaning, Scale, Stage
+from psgdsim.base.meaning import ColumnScale, ModelMetadata, TrainingStage
 from psgdsim.core.task import Task
 from psgdsim.data.base import Dataset
-from psgdsim.data.streams import Streamed
+from psgdsim.data.streams import StreamedRows
 from psgdsim.models import hub, weights
 from psgdsim.scenario.building.earlier_run import is_pretrained
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import scenario_data
 
 
-def inherited_by(model: PartSpec) -> Meaning:
+def initial_metadata_of(model: PartSpec) -> ModelMetadata:
     """Return the metadata of a model's `weights`, or else of its checkpoint; empty if psgdsim wrote neither.
 
     Raises:
         ValueError: the metadata cannot be read.
     """
-    found = _of_weights(model.build().setup.tuning.weights)
-    if found is None and is_pretrained(model):
-        found = meaning.in_folder(hub.folder_of(str(model.parameters["name"]), model.parameters.get("revision")))
-    return found or Meaning()
+    stored = _weights_metadata(model.build().setup.tuning.weights)
+    if stored is None and is_pretrained(model):
+        stored = meaning.read_metadata(
+            hub.model_folder(str(model.parameters["name"]), model.parameters.get("revision"))
+        )
+    return stored or ModelMetadata()
 
 
-def _of_weights(source: object, later: tuple[Path, ...] = ()) -> Meaning | None:
+def _weights_metadata(source: object, visited: tuple[Path, ...] = ()) -> ModelMetadata | None:
     if not isinstance(source, str) or source == weights.ZEROS or not Path(source).exists():
         return None
     path = Path(source).absolute()
-    if (found := weights.meaning_in(path)) is not None:
-        return found
-    run = weights.run_around(path)
-    if run is not None and run not in later:
-        return of_run(run, later)
-    return meaning.in_folder(path if path.is_dir() else path.parent)
+    if (stored := weights.read_metadata(path)) is not None:
+        return stored
+    run = weights.enclosing_run_folder(path)
+    if run is not None and run not in visited:
+        return run_metadata(run, visited)
+    return meaning.read_metadata(path if path.is_dir() else path.parent)
 
 
-def of_run(folder: Path, later: tuple[Path, ...] = ()) -> Meaning:
+def run_metadata(folder: Path, visited: tuple[Path, ...] = ()) -> ModelMetadata:
     """Return a run's model metadata; if none is stored, derive it from this and earlier runs' summaries."""
-    if (kept := meaning.in_folder(folder)) is not None:
-        return kept
+    if (stored := meaning.read_metadata(folder)) is not None:
+        return stored
     try:
         summary = json.loads((folder / "summary.json").read_bytes())
-        earlier = _of_weights(scenario_data(folder)["model"].get("weights"), (*later, folder.absolute())) or Meaning()
+        earlier = (
+            _weights_metadata(scenario_data(folder)["model"].get("weights"), (*visited, folder.absolute()))
+            or ModelMetadata()
+        )
         classes = summary.get("data", {}).get("classes", {"count": 0, "names": []})
         names = classes["names"] if len(classes["names"]) == classes["count"] else ()
-        return Meaning(classes=tuple(names), stages=earlier.stages).after(Stage.of_run(summary))
+        return ModelMetadata(classes=tuple(names), stages=earlier.stages).after(TrainingStage.from_summary(summary))
     except (OSError, LookupError, TypeError, ValueError, PsgdsimError):
-        return Meaning(stages=(Stage(1),))  # nothing shows that it was private
+        return ModelMetadata(stages=(TrainingStage(1),))  # nothing shows that it was private
 
 
-def in_terms_of(start: Meaning, data: Dataset) -> Dataset:
+def align_dataset(start: ModelMetadata, data: Dataset) -> Dataset:
     """Return data with the classes, columns and scales that a model was trained with, for the same answers."""
     if start.is_plain:
         return data
     data = replace(data, source=copy.deepcopy(data.source))  # a plugin may return the same data again
-    return _with_target(_with_inputs(_with_classes(data, start.classes), start.inputs), start)
+    return _align_target(_align_inputs(_align_classes(data, start.classes), start.inputs), start)
 
 
-def _with_classes(data: Dataset, outputs: tuple[str, ...]) -> Dataset:
-    source, order = data.source, meaning.order_of(data.class_names, outputs)
+def _align_classes(data: Dataset, outputs: tuple[str, ...]) -> Dataset:
+    source, order = data.source, meaning.match_classes(data.class_names, outputs)
     if source is None or len(outputs) != len(order):
         return data
     source.classes = [name for _, name in sorted(zip(order, data.class_names, strict=True))]
-    if changes := meaning.renamed(outputs, source.classes):
-        source.warn("weights-mismatch", f"outputs of the initial weights get other classes: {listed(changes, 4)}")
+    if changes := meaning.renamed_classes(outputs, source.classes):
+        source.warn("weights-mismatch", f"outputs of the initial weights get other classes: {format_list(changes, 4)}")
     if order == sorted(order):
         return data
     source.guess("the classes are in the order of the initial weights' outputs")
-    train, test = (np.array(order, np.int32)[each[:]] for each in (data.train_targets, data.test_targets))
+    train, test = (np.array(order, np.int32)[split[:]] for split in (data.train_targets, data.test_targets))
     return replace(data, train_targets=train, test_targets=test)
 
 
-def _with_inputs(data: Dataset, scale: Scale | None) -> Dataset:
-    own, source = data.input_scale, data.source
-    if source is None or scale is None or scale == own:
+def _align_inputs(data: Dataset, scale: ColumnScale | None) -> Dataset:
+    current, source = data.input_scale, data.source
+    if source is None or scale is None or scale == current:
         return data
-    if own is None or sorted(scale.names) != sorted(own.names):
+    if current is None or sorted(scale.names) != sorted(current.names):
         source.warn(
-            "weights-mismatch", f"the initial weights were trained on these standardized inputs: {listed(scale.names)}"
+            "weights-mismatch",
+            f"the initial weights were trained on these standardized inputs: {format_list(scale.names)}",
         )
         return data
     source.guess("the inputs have the order and the scale that the initial weights were trained with")
-    train, test = (_rescaled(each, own, scale) for each in (data.train_inputs, data.test_inputs))
+    train, test = (_rescale(split, current, scale) for split in (data.train_inputs, data.test_inputs))
     return replace(data, train_inputs=train, test_inputs=test, input_scale=scale)
 
 
-def _with_target(data: Dataset, start: Meaning) -> Dataset:
-    own = data.target_scale
+def _align_target(data: Dataset, start: ModelMetadata) -> Dataset:
+    current = data.target_scale
     source = data.source
     scale = start.target
-    if source is None or scale is None or scale == own:
+    if source is None or scale is None or scale == current:
         return data
-    if own is None and not start.has_units and data.train_targets.dtype.kind == "f":
+    if current is None and not start.has_units and data.train_targets.dtype.kind == "f":
         source.warn("weights-mismatch", "the initial weights predict a scaled target: set scale_target: true")
-    if own is None or own.names != scale.names:
+    if current is None or current.names != scale.names:
         return data
     source.guess("the target has the scale that the initial weights were trained with")
-    train, test = (_rescaled(each, own, scale) for each in (data.train_targets, data.test_targets))
+    train, test = (_rescale(split, current, scale) for split in (data.train_targets, data.test_targets))
     return replace(data, train_targets=train, test_targets=test, target_scale=scale)
 
 
-def _rescaled(rows: Any, old: Scale, new: Scale) -> Any:
-    if isinstance(rows, Streamed):
-        return Streamed(lambda ids: _rescaled(rows[ids], old, new), np.arange(len(rows)))
+def _rescale(rows: Any, old: ColumnScale, new: ColumnScale) -> Any:
+    if isinstance(rows, StreamedRows):
+        return StreamedRows(lambda ids: _rescale(rows[ids], old, new), np.arange(len(rows)))
     places = {name: place for place, name in enumerate(old.names)}
     order = [places[name] for name in new.names]
     factor = np.take(old.spreads, order) / new.spreads
@@ -121,12 +127,12 @@ def _rescaled(rows: Any, old: Scale, new: Scale) -> Any:
     return columns * factor.astype(np.float32) + offset.astype(np.float32)
 
 
-def meaning_of(task: Task, num_clients: int = 0) -> Meaning:
+def task_metadata(task: Task, num_clients: int = 0) -> ModelMetadata:
     """Return a model's metadata before the first step; pass `num_clients` if each worker has one block."""
     data, prepared = task.dataset, task.model.setup.prepared
-    return Meaning(
+    return ModelMetadata(
         classes=(prepared and prepared.classes) or data.class_names,
-        clients=_clients(task, num_clients),
+        clients=_client_groups(task, num_clients),
         inputs=data.input_scale,
         target=data.target_scale,
         stages=task.inherited.stages,
@@ -141,11 +147,11 @@ def groups_of_blocks(task: Task, num_blocks: int) -> list[np.ndarray]:
     return [np.unique(data.train_groups[task.blocks(num_blocks).shard(block)]) for block in range(num_blocks)]
 
 
-def are_whole(groups: list[np.ndarray]) -> bool:
+def are_groups_unsplit(groups: list[np.ndarray]) -> bool:
     """Return whether each group is in only one block."""
     return bool(groups) and len(np.unique(np.concatenate(groups))) == sum(map(len, groups))
 
 
-def _clients(task: Task, world_size: int) -> tuple[tuple[str, ...], ...]:
+def _client_groups(task: Task, world_size: int) -> tuple[tuple[str, ...], ...]:
     groups, names = groups_of_blocks(task, world_size), task.dataset.group_names
-    return tuple(tuple(names[each] for each in some) for some in groups) if are_whole(groups) else ()
+    return tuple(tuple(names[group] for group in block) for block in groups) if are_groups_unsplit(groups) else ()

@@ -10,24 +10,24 @@ from typing import Any
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
-from psgdsim.base.meaning import Meaning
+from psgdsim.base.meaning import ModelMetadata
 from psgdsim.data.base import Dataset, Partition
 from psgdsim.data.blocks.partition import by_group, per_worker
 from psgdsim.data.language.tokenizer_files import load_tokenizer
 from psgdsim.data.language.tokens import Vocabulary
-from psgdsim.data.source import Source
+from psgdsim.data.source import DataProvenance
 from psgdsim.data.splits import fixed_permutation
-from psgdsim.data.streams import Streamed, stretches
+from psgdsim.data.streams import StreamedRows, row_chunks
 from psgdsim.models import hub, layers
-from psgdsim.models.base import Model, Problem
+from psgdsim.models.base import Model, ModelContext
 from psgdsim.models.frozen import tuned
 from psgdsim.models.plain import plain
 from psgdsim.models.tuning import Tuning
 from psgdsim.scenario.building.earlier_run import is_pretrained, with_earlier_run
-from psgdsim.scenario.building.meaning import inherited_by
-from psgdsim.scenario.building.own_training import between_steps
-from psgdsim.scenario.building.streams import load_for
-from psgdsim.scenario.checks import fitting_state, misfits_of_evaluation
+from psgdsim.scenario.building.meaning import initial_metadata_of
+from psgdsim.scenario.building.own_training import custom_round_obstacle
+from psgdsim.scenario.building.streams import load_for_workers
+from psgdsim.scenario.checks import evaluation_conflicts, resolve_auto_state
 from psgdsim.scenario.fields import Evaluation
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
@@ -35,18 +35,20 @@ from psgdsim.scenario.spec import DataSpec, PartSpec
 
 def load_data(scenario: Scenario) -> Dataset:
     """Return the data; as PyTorch's batches if the model has its own loss, or the data has no other form."""
-    return load_for(scenario, _pinned(scenario), as_batches=scenario.model.build().facts.has_own_loss)
+    return load_for_workers(
+        scenario, _with_pinned_tokenizer(scenario), as_batches=scenario.model.build().facts.has_own_loss
+    )
 
 
-def inherited_meaning(scenario: Scenario) -> Meaning:
+def inherited_metadata(scenario: Scenario) -> ModelMetadata:
     """Return the metadata of the initial weights."""
     try:
-        return inherited_by(scenario.model)
+        return initial_metadata_of(scenario.model)
     except ValueError as error:
-        raise _refusal(scenario, error) from None
+        raise _model_error(scenario, error) from None
 
 
-def _pinned(scenario: Scenario) -> DataSpec:
+def _with_pinned_tokenizer(scenario: Scenario) -> DataSpec:
     """Return the data spec; a tokenizer that belongs to a pinned model gets the model's revision."""
     data = scenario.data
     name = scenario.model.parameters.get("name")
@@ -54,20 +56,22 @@ def _pinned(scenario: Scenario) -> DataSpec:
     if not is_pretrained(scenario.model) or revision is None or data.parameters.get("tokenizer") != name:
         return data
     try:
-        return replace(data, parameters={**data.parameters, "tokenizer": str(hub.tokenizer_of(str(name), revision))})
+        return replace(
+            data, parameters={**data.parameters, "tokenizer": str(hub.tokenizer_folder(str(name), revision))}
+        )
     except ValueError as error:
-        raise _refusal(scenario, error) from None
+        raise _model_error(scenario, error) from None
 
 
 def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
     """Return the scenario's partition; per-worker data, or user groups under privacy, replace the default."""
     spec = scenario.data.partition
-    given: Partition = spec.build()
-    if spec.kind == "iid" and dataset.source is not None and _needs_users_whole(scenario, dataset):
+    requested: Partition = spec.build()
+    if spec.kind == "iid" and dataset.source is not None and _needs_group_partition(scenario, dataset):
         dataset.source.guess("each group stays on one client, as strategy.privacy needs (partition: by_group)")
         return by_group()
-    if not dataset.has_worker_groups or given.keeps_groups:
-        return given
+    if not dataset.has_worker_groups or requested.keeps_groups:
+        return requested
     if spec.kind != "iid":
         raise ScenarioError(
             f"scenario {scenario.name!r}: data.partition: expected none, or by_group, with one Dataset per worker; got "
@@ -78,7 +82,7 @@ def partition_of(scenario: Scenario, dataset: Dataset) -> Partition:
     return partition
 
 
-def _needs_users_whole(scenario: Scenario, dataset: Dataset) -> bool:
+def _needs_group_partition(scenario: Scenario, dataset: Dataset) -> bool:
     """Return whether a private run can keep each user on one client, so that epsilon holds per user."""
     if not dataset.group_names or scenario.strategy.build().updates.privacy is None:
         return False
@@ -88,34 +92,34 @@ def _needs_users_whole(scenario: Scenario, dataset: Dataset) -> bool:
 def build_model(scenario: Scenario, dataset: Dataset) -> Model:
     """Return the model, with parameters that can be sent in a message."""
     try:
-        return _built(scenario, dataset)
+        return _build_model(scenario, dataset)
     except ValueError as error:
-        raise _refusal(scenario, error) from None
+        raise _model_error(scenario, error) from None
 
 
-def _built(scenario: Scenario, dataset: Dataset, later: tuple[Path, ...] = ()) -> Model:
+def _build_model(scenario: Scenario, dataset: Dataset, visited: tuple[Path, ...] = ()) -> Model:
     """Build a model; `visited` is the chain of run folders that `weights` has led through."""
     model: Model = scenario.model.build(scenario.seed)
     if model.stateful_apply is not None and model.state == "auto":
-        model = replace(model, state=fitting_state(scenario))
+        model = replace(model, state=resolve_auto_state(scenario))
     if dataset.augment is not None or dataset.reader is not None:
         redraw = None if dataset.reader is None else dataset.reader.redraw
         model = replace(model, setup=replace(model.setup, augment=dataset.augment, redraw=redraw))
 
     def build_earlier(spec: PartSpec, seed: int, folder: Path) -> Model:
-        if folder.resolve() in later:
+        if folder.resolve() in visited:
             raise ValueError("it has replaced the run that it began with")
         changes = {"model": spec, "seed": seed, "evaluate": Evaluation()}
-        return _built(scenario.model_copy(update=changes), dataset, (*later, folder.resolve()))
+        return _build_model(scenario.model_copy(update=changes), dataset, (*visited, folder.resolve()))
 
     tuning = with_earlier_run(model.setup.tuning, scenario.model, build_earlier)
     if tuning is model.setup.tuning:
-        return _fitted(scenario, model, dataset)
-    model = _fitted(scenario, replace(model, setup=replace(model.setup, tuning=tuning)), dataset)
+        return _adapt_to_data(scenario, model, dataset)
+    model = _adapt_to_data(scenario, replace(model, setup=replace(model.setup, tuning=tuning)), dataset)
     return replace(model, setup=replace(model.setup, tuning=replace(tuning, inherited={})))  # frees a copy
 
 
-def _for_tokens(model: Model, data: Dataset) -> Model:
+def _as_text_classifier(model: Model, data: Dataset) -> Model:
     """Return a language model as a classifier if the data has texts with one class each."""
     inputs, targets = data.train_inputs, data.train_targets
     if data.has_masks and len(data.input_shape) > 1 and model.setup.prepare is None:
@@ -124,8 +128,8 @@ def _for_tokens(model: Model, data: Dataset) -> Model:
         return model
     if targets.dtype.kind == "f":
         raise ValueError("expected a class for each text, or data 'text'; got numbers to predict")
-    largest = 0 if isinstance(inputs, Streamed) else max(inputs.max(), data.test_inputs[:].max(initial=0))
-    classifier = model.setup.as_classifier(max(Vocabulary(data.tokenizer, Source()).size, int(largest) + 1))
+    largest = 0 if isinstance(inputs, StreamedRows) else max(inputs.max(), data.test_inputs[:].max(initial=0))
+    classifier = model.setup.as_classifier(max(Vocabulary(data.tokenizer, DataProvenance()).size, int(largest) + 1))
     facts = replace(model.facts, is_language=False, classifies_texts=True)
     return replace(classifier, facts=facts, setup=model.setup)
 
@@ -134,8 +138,8 @@ def _answer_length(data: Dataset) -> float:
     if not data.has_masks:
         return 1.0
     targets = data.train_targets
-    parts = stretches(len(targets), targets[:1].nbytes)
-    return data.answer_length or sum(int((targets[some] >= 0).sum()) for some in parts) / len(targets)
+    parts = row_chunks(len(targets), targets[:1].nbytes)
+    return data.answer_length or sum(int((targets[part] >= 0).sum()) for part in parts) / len(targets)
 
 
 def _with_masks(model: Model, dataset: Dataset) -> Model:
@@ -148,19 +152,19 @@ def _with_masks(model: Model, dataset: Dataset) -> Model:
     return replace(model, loss=loss, setup=replace(model.setup, has_masks=True))
 
 
-def _fitted(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
-    model = _prepared(scenario, _for_tokens(model, dataset), dataset)
+def _adapt_to_data(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
+    model = _prepare_model(scenario, _as_text_classifier(model, dataset), dataset)
     return _with_masks(model, dataset) if dataset.has_masks and model.own_loss is None else model
 
 
-def _prepared(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
+def _prepare_model(scenario: Scenario, model: Model, dataset: Dataset) -> Model:
     if model.setup.prepare is None:
         if dataset.has_batches:
             raise ValueError("expected a PyTorch model, from from_torch, for data with collate_fn")
         model = plain(model, dataset.input_shape, dataset.num_outputs)
-        return model if model.setup.tuning == Tuning() else tuned(model, _problem(scenario, model, dataset))
-    model = model.setup.prepare(model, _problem(scenario, model, dataset))
-    for path, message in misfits_of_evaluation(scenario, model):
+        return model if model.setup.tuning == Tuning() else tuned(model, _describe_problem(scenario, model, dataset))
+    model = model.setup.prepare(model, _describe_problem(scenario, model, dataset))
+    for path, message in evaluation_conflicts(scenario, model):
         raise ScenarioError(f"scenario {scenario.name!r}: {'.'.join(map(str, path))}: {message}")
     return model
 
@@ -170,10 +174,10 @@ def model_files(scenario: Scenario) -> dict[str, Sequence[Path]]:
     try:
         return {name: find() for name, find in scenario.model.build().sources.items()}
     except ValueError as error:
-        raise _refusal(scenario, error) from None
+        raise _model_error(scenario, error) from None
 
 
-def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
+def _describe_problem(scenario: Scenario, model: Model, data: Dataset) -> ModelContext:
     ids = np.arange(2) % len(data.train_inputs)
     parts = scenario.world_size * scenario.strategy.build().steps.accumulation
     if model.facts.has_own_loss or data.has_batches:
@@ -183,9 +187,9 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
         return bool(np.isin(data.train_targets[:], (0, 1)).all())
 
     def read_tokenizer() -> Any:
-        return None if data.tokenizer is None else load_tokenizer(data.tokenizer, Source())
+        return None if data.tokenizer is None else load_tokenizer(data.tokenizer, DataProvenance())
 
-    return Problem(
+    return ModelContext(
         inputs=data.train_inputs[ids],
         targets=data.train_targets[ids],
         num_outputs=data.num_outputs,
@@ -201,14 +205,14 @@ def _problem(scenario: Scenario, model: Model, data: Dataset) -> Problem:
         has_masks=data.has_masks,
         ignores_template=data.ignores_template,
         train_rows=(data.train_inputs, data.train_targets),
-        between_steps=between_steps(scenario, data),
+        no_round_reason=custom_round_obstacle(scenario, data),
         answer_length=_answer_length(data),
         stop_tokens=data.stop_tokens,
         target_scale=data.target_scale,
-        inherited=inherited_by(scenario.model),
+        inherited=initial_metadata_of(scenario.model),
         is_divided=parts > 1,
     )
 
 
-def _refusal(scenario: Scenario, error: ValueError) -> ScenarioError:
+def _model_error(scenario: Scenario, error: ValueError) -> ScenarioError:
     return ScenarioError(f"scenario {scenario.name!r}: model {scenario.model.kind!r}: {error}")

@@ -8,15 +8,15 @@ from typing import Any, NoReturn
 from psgdsim.base.errors import ScenarioError, StrategyError
 from psgdsim.base.lazy import jnp, optax
 from psgdsim.core.optimizers import Optimizer
-from psgdsim.core.optimizers.pytorch import translated
+from psgdsim.core.optimizers.pytorch import translate_optimizer
 from psgdsim.data.base import Dataset
 from psgdsim.models.base import Model
-from psgdsim.scenario.checks import misfits_of_optimizer
+from psgdsim.scenario.checks import optimizer_conflicts
 from psgdsim.scenario.schema import DEFAULT_OPTIMIZER, Scenario
 from psgdsim.scenario.spec import parameters_model
 
 
-def between_steps(scenario: Scenario, dataset: Dataset) -> str | None:
+def custom_round_obstacle(scenario: Scenario, dataset: Dataset) -> str | None:
     """Return why a worker's round cannot be one call of the model's own code; None if it can."""
     strategy = scenario.strategy.build()
     if (action := strategy.steps.between_steps) is not None:
@@ -38,30 +38,30 @@ def optimizer_of(scenario: Scenario, model: Model, dataset: Dataset) -> Optimize
     written: Optimizer = scenario.optimizer.build()
     prepared, clip_norm = model.setup.prepared, scenario.optimizer.parameters.get("clip_norm")
     if model.own_round is not None and model.own_round.is_optimizer:
-        return Optimizer(written.learning_rate, _holder, clip_norm=clip_norm)
+        return Optimizer(written.learning_rate, _state_holder, clip_norm=clip_norm)
     if model.own_round is not None:
-        return Optimizer(written.learning_rate, _holder, written.schedule)
+        return Optimizer(written.learning_rate, _state_holder, written.schedule)
     if prepared is None or prepared.optimizer is None:
         return written
     try:
-        optimizer = translated(*prepared.optimizer(written.learning_rate), clip_norm)
-        for _, message in misfits_of_optimizer(scenario, optimizer, "the model's"):
+        optimizer = translate_optimizer(*prepared.optimizer(written.learning_rate), clip_norm)
+        for _, message in optimizer_conflicts(scenario, optimizer, "the model's"):
             raise ValueError(message)
     except ValueError as error:
-        reason = (between_steps(scenario, dataset) or "").partition(";")[0]
+        reason = (custom_round_obstacle(scenario, dataset) or "").partition(";")[0]
         why = f"it is translated, because {reason}. The scenario's `optimizer` has more kinds, such as lion and muon"
         raise ScenarioError(f"scenario {scenario.name!r}: model: optimizer: {error}; {why}") from None
     return optimizer
 
 
-def _holder() -> optax.GradientTransformation:
+def _state_holder() -> optax.GradientTransformation:
     def update(*_: Any) -> NoReturn:
         raise StrategyError("task.apply: the model has its own training code; call that with strategies.OwnRounds")
 
     return optax.GradientTransformation(lambda _params: jnp.zeros(0, jnp.uint8), update)
 
 
-def idle_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
+def unused_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
     """Yield a warning if the scenario's optimizer has settings that the model's own code does not get."""
     used, spec = model.facts.of_optimizer, scenario.optimizer
     if used is None:
@@ -80,7 +80,7 @@ def idle_optimizer_keys(scenario: Scenario, model: Model) -> Iterator[str]:
         )
 
 
-def own_training_lines(scenario: Scenario, model: Model) -> Iterator[str]:
+def custom_training_lines(scenario: Scenario, model: Model) -> Iterator[str]:
     """Yield how a model's own training code is used."""
     if model.facts.of_optimizer is None:
         return

@@ -8,13 +8,13 @@ from dataclasses import replace
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.lazy import np
-from psgdsim.core.privacy import EPSILON, Accountant, Budget
+from psgdsim.core.privacy import EPSILON_COLUMN, PrivacyAccountant, PrivacyBudget
 from psgdsim.core.task import Task
-from psgdsim.scenario.building.meaning import are_whole, groups_of_blocks
+from psgdsim.scenario.building.meaning import are_groups_unsplit, groups_of_blocks
 from psgdsim.scenario.schema import Scenario
 
 
-def with_accountant(scenario: Scenario, budget: Budget | None, task: Task) -> Task:
+def with_accountant(scenario: Scenario, budget: PrivacyBudget | None, task: Task) -> Task:
     """Return a task whose evaluations report epsilon, and that ends before a `target` for it is exceeded."""
     if budget is None:
         return task
@@ -31,20 +31,20 @@ def with_accountant(scenario: Scenario, budget: Budget | None, task: Task) -> Ta
 
 def ends_at_epsilon(scenario: Scenario) -> bool:
     """Whether a scenario's `target` is a privacy budget, which is no goal for its models."""
-    return scenario.target is not None and scenario.target.metric == EPSILON and _budget(scenario) is not None
+    return scenario.target is not None and scenario.target.metric == EPSILON_COLUMN and _budget(scenario) is not None
 
 
-def has_noise_for_length(scenario: Scenario) -> bool:
+def noise_depends_on_rounds(scenario: Scenario) -> bool:
     """Whether the noise follows from the number of rounds, so that a shorter run is not the start of a longer one."""
     budget = _budget(scenario)
     return budget is not None and budget.noise is None
 
 
-def _budget(scenario: Scenario) -> Budget | None:
+def _budget(scenario: Scenario) -> PrivacyBudget | None:
     return scenario.strategy.build().updates.privacy  # type: ignore[no-any-return]
 
 
-def _rounds_within_target(scenario: Scenario, budget: Budget, accountant: Accountant) -> int:
+def _rounds_within_target(scenario: Scenario, budget: PrivacyBudget, accountant: PrivacyAccountant) -> int:
     assert scenario.target is not None
     start, value = f"scenario {scenario.name!r}: target", scenario.target.value
     if value is None or scenario.target.patience is not None:
@@ -86,7 +86,7 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
             "model: epsilon leaves out the initial weights, which a run has trained without noise; it holds only if "
             "that run had none of these clients' data"
         )
-    yield from _of_users(scenario, task)
+    yield from _group_warnings(scenario, task)
     if task.model.stateful_apply is not None and not task.model.has_shared_state:
         yield (
             "model: epsilon does not cover its running means, which evaluations and exports recompute from all "
@@ -96,15 +96,15 @@ def privacy_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
         yield "faults: epsilon does not hold against attackers that see the honest updates, as those of `attack` do"
 
 
-def _of_users(scenario: Scenario, task: Task) -> Iterator[str]:
+def _group_warnings(scenario: Scenario, task: Task) -> Iterator[str]:
     """Yield a warning if a client's epsilon does not hold for each group in the data."""
     groups = groups_of_blocks(task, scenario.world_size)
-    if groups and not are_whole(groups):
+    if groups and not are_groups_unsplit(groups):
         yield (
             "data.partition: epsilon holds for a client, but not for a group that is on several; use by_group, with "
             f"world_size: {len({*np.concatenate(groups)})}"
         )
-    elif any(len(each) > 1 for each in groups):
+    elif any(len(block) > 1 for block in groups):
         yield (
             "world_size: epsilon holds for a client as a whole, but not for one of several groups on it, which can "
             f"move its update by twice the clip; world_size: {sum(map(len, groups))} gives each its own"

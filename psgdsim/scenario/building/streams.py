@@ -5,29 +5,29 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.data.base import Dataset, Demand
+from psgdsim.data.base import DataDemand, Dataset
 from psgdsim.data.blocks.stream_order import StreamDataset
 from psgdsim.scenario.fields import Interval
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec
 
 
-def load_for(scenario: Scenario, data: DataSpec, *, as_batches: bool) -> Dataset:
+def load_for_workers(scenario: Scenario, data: DataSpec, *, as_batches: bool) -> Dataset:
     """Return the data; `as_batches` is as in `DataSpec.load`.
 
     Raises:
         ScenarioError: the data is streamed, and the scenario has a setting that streams do not support.
     """
     accumulation = scenario.strategy.build().steps.accumulation
-    demand = Demand(scenario.world_size, scenario.global_rows, accumulation, scenario.evaluate.max_rows)
+    demand = DataDemand(scenario.world_size, scenario.global_rows, accumulation, scenario.evaluate.max_rows)
     dataset = data.load(scenario.seed, as_batches=as_batches, demand=demand)
     if isinstance(dataset, StreamDataset):
-        for problem in _problems(scenario, dataset):
+        for problem in _stream_conflicts(scenario, dataset):
             raise ScenarioError(f"scenario {scenario.name!r}: {problem}")
     return dataset
 
 
-def _problems(scenario: Scenario, dataset: StreamDataset) -> Iterator[str]:
+def _stream_conflicts(scenario: Scenario, dataset: StreamDataset) -> Iterator[str]:
     if scenario.model.build().setup.prepare is None:
         yield f"model: expected a PyTorch model, from from_torch, for streams; got {scenario.model.kind!r}"
     if (kind := scenario.data.partition.kind) != "iid":

@@ -8,19 +8,19 @@ from typing import Any, Final
 from psgdsim.base.errors import CodecError
 from psgdsim.base.layout import matrix_shape
 from psgdsim.base.lazy import jax
-from psgdsim.codecs.oriented import for_layout
+from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.codecs.shapes import size_ratio
-from psgdsim.core.evaluation import Measures
+from psgdsim.core.evaluation import MetricSet
 from psgdsim.core.task import Task
 from psgdsim.data.synthetic import none
 from psgdsim.models.sized import transformer_shape
 from psgdsim.scenario.building.large_tuning import LargeTuning, large_tuning, tuned_sized
-from psgdsim.scenario.codec_facts import has_rank, with_rank_times
+from psgdsim.scenario.codec_facts import has_rank, scale_ranks
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, read_spec
 
-UNLIKE: Final = 3
+MAX_COMPRESSION_GAP: Final = 3
 """A codec that compresses one model this many times more than the other gets a warning."""
 
 
@@ -48,7 +48,7 @@ class LargeModel:
         optimizer = replace(small.optimizer, groups=()) if small.optimizer.groups else small.optimizer
         dataset = replace(none(1).load(small.seed), drop_last=small.dataset.drop_last)
         codec = small.codec if self.codec is None else self.codec.build()
-        return small.derived(model=model, optimizer=optimizer, codec=codec, dataset=dataset, measures=Measures())
+        return small.derived(model=model, optimizer=optimizer, codec=codec, dataset=dataset, measures=MetricSet())
 
     def widening(self, small: Task) -> float:
         """Return the width of the large model's trained matrices divided by the small model's."""
@@ -66,14 +66,14 @@ class LargeModel:
 
     def summary(self, small: Task) -> dict[str, Any]:
         """Return the entry of `summary.json`."""
-        found = {name: value for name, value in vars(self).items() if name not in ("codec", "tuning")}
+        entry = {name: value for name, value in vars(self).items() if name not in ("codec", "tuning")}
         if ratios := self.compression(small):
-            found["compression"] = dict(zip(("small", "large"), ratios, strict=True))
-        return found
+            entry["compression"] = dict(zip(("small", "large"), ratios, strict=True))
+        return entry
 
 
 def _compression(task: Task) -> float:
-    return 1 / size_ratio(for_layout(task.codec, task.model.layout), task.backward.shapes)
+    return 1 / size_ratio(adapt_to_layout(task.codec, task.model.layout), task.backward.shapes)
 
 
 def width_of(task: Task) -> int:
@@ -84,23 +84,23 @@ def width_of(task: Task) -> int:
 
 def large_model(scenario: Scenario, task: Task) -> LargeModel | None:
     """Return the model of `timed_as`; None without that key, or if it describes the scenario's own model."""
-    given = scenario.timed_as
-    if given is None:
+    section = scenario.timed_as
+    if section is None:
         return None
     leaves = jax.tree.leaves(task.backward.shapes)
-    own = sum(leaf.size for leaf in leaves)
-    is_own = given.parameters == own and all(leaf.dtype.name == given.dtype for leaf in leaves)
-    if is_own and given.layers is None and given.width is None and scenario.strategy.build().models.shard is None:
+    small_size = sum(leaf.size for leaf in leaves)
+    is_same = section.parameters == small_size and all(leaf.dtype.name == section.dtype for leaf in leaves)
+    if is_same and section.layers is None and section.width is None and scenario.strategy.build().models.shard is None:
         return None
-    layers, width = transformer_shape(given.parameters, given.layers, given.width)
-    large = LargeModel(given.parameters, given.dtype, layers, width, own, tuning=large_tuning(task))
-    if not (given.scale_rank and has_rank(scenario.codec)):
+    layers, width = transformer_shape(section.parameters, section.layers, section.width)
+    large = LargeModel(section.parameters, section.dtype, layers, width, small_size, tuning=large_tuning(task))
+    if not (section.scale_rank and has_rank(scenario.codec)):
         return large
-    scaled = with_rank_times(scenario.codec, large.widening(task))
+    scaled = scale_ranks(scenario.codec, large.widening(task))
     return replace(large, codec=read_spec(FAMILIES["codecs"], scaled.document()))  # validates the new ranks
 
 
-def describe(scenario: Scenario, large: LargeModel) -> str:
+def describe_sizes(scenario: Scenario, large: LargeModel) -> str:
     """Describe the large model that is timed, the small model that is trained, and the assumed shape."""
     unset = [f"timed_as.{key}" for key in ("layers", "width") if getattr(scenario.timed_as, key) is None]
     assumed = f" (assumed, as in a transformer; set {' and '.join(unset)})" if unset else ""
@@ -127,7 +127,7 @@ def describe_tuning(task: Task, large: LargeModel) -> str | None:
 
 def describe_large(scenario: Scenario, task: Task, large: LargeModel) -> tuple[str | None, ...]:
     """Return all notes that a run prints about its large model."""
-    return describe(scenario, large), describe_tuning(task, large), describe_compression(scenario, task, large)
+    return describe_sizes(scenario, large), describe_tuning(task, large), describe_compression(scenario, task, large)
 
 
 def describe_compression(scenario: Scenario, task: Task, large: LargeModel) -> str | None:
@@ -137,7 +137,7 @@ def describe_compression(scenario: Scenario, task: Task, large: LargeModel) -> s
     line = "timed_as: the codec compresses the small model {:.3g} times and the large one {:.3g} times".format(*ratios)
     if large.codec is not None:
         return f"{line}; its rank is {large.widening(task):.3g} times as high there"
-    if max(ratios) < UNLIKE * min(ratios):
+    if max(ratios) < MAX_COMPRESSION_GAP * min(ratios):
         return None
     line += ", so the losses say little about the messages that are timed"
     if has_rank(scenario.codec):

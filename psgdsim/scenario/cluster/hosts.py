@@ -13,12 +13,12 @@ from typing import Annotated, Any, Final
 from pydantic import BeforeValidator, Field, Strict, model_validator
 from pydantic_core import ErrorDetails, ValidationError
 
-from psgdsim.base.errors import ScenarioError, nearest
+from psgdsim.base.errors import ScenarioError, name_hint
 from psgdsim.base.io.files import read_text
 from psgdsim.base.settings import Settings
-from psgdsim.scenario.reading.diagnostics import Problem, problems_of, scenario_error
-from psgdsim.scenario.spec import custom
-from psgdsim.scenario.yaml.document import Document, Mark
+from psgdsim.scenario.reading.diagnostics import ScenarioProblem, convert_errors, scenario_error
+from psgdsim.scenario.spec import custom_error
+from psgdsim.scenario.yaml.document import SourceMark, YamlDocument
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, parse
 from psgdsim.topologies.roles import RELAY, WORKER, Roles
 
@@ -40,7 +40,7 @@ _LINE: Final = re.compile(
 )
 """A line as in the host files of MPI and pssh: `node1`, `node1:4`, `node1 slots=4 max_slots=8`, `me@node1:2222`."""
 
-_WORDS: Final = {
+_OPTION_KEYS: Final = {
     **dict.fromkeys(("slots", "ranks", "cpu", "count"), "ranks"),
     **dict.fromkeys(("max_slots", "max-slots"), "max_slots"),
     **dict.fromkeys(("user", "username"), "user"),
@@ -52,7 +52,7 @@ _WORDS: Final = {
 _MAX_COUNT: Final = 512
 """A larger number after a colon is a port, and not a number of ranks."""
 
-_YAML: Final = re.compile(r"[-\[{%]|hosts\s*:|\w+\s*:(?:\s|$)")
+_YAML_START: Final = re.compile(r"[-\[{%]|hosts\s*:|\w+\s*:(?:\s|$)")
 """How the first line of a YAML file begins."""
 
 _DEVICE: Final = re.compile(r"cpu|cuda:\d+")
@@ -60,38 +60,38 @@ _DEVICE: Final = re.compile(r"cpu|cuda:\d+")
 
 def _read_address(value: object) -> object:
     if not isinstance(value, str) or not re.fullmatch(_NAMES, value):
-        raise custom("expected", "expected a name or an address, such as node1 or 10.0.0.1")
+        raise custom_error("expected", "expected a name or an address, such as node1 or 10.0.0.1")
     try:
-        expand(value)
+        expand_hostlist(value)
     except ValueError as error:
-        raise custom("expected", str(error)) from None
+        raise custom_error("expected", str(error)) from None
     return value
 
 
 def _read_name(value: object) -> object:
     """Take an address, with its port if several machines share it."""
-    found = re.fullmatch(rf"({_NAME}) port \d+", value) if isinstance(value, str) else None
-    return value if found else _read_address(value)
+    match = re.fullmatch(rf"({_NAME}) port \d+", value) if isinstance(value, str) else None
+    return value if match else _read_address(value)
 
 
-def expand(names: str) -> list[str]:
+def expand_hostlist(names: str) -> list[str]:
     """Return the names in a list as Slurm writes it.
 
     Example:
-        >>> expand("node[09-10,12],gpu1")
+        >>> expand_hostlist("node[09-10,12],gpu1")
         ['node09', 'node10', 'node12', 'gpu1']
     """
     expanded: list[str] = []
     for name in re.findall(r"(?:[^,\[]|\[[^\]]*\])+", names):
         parts = re.split(f"({_RANGES})", name.strip())
-        choices = [_numbers(part) if i % 2 else [part] for i, part in enumerate(parts)]
+        choices = [_expand_ranges(part) if i % 2 else [part] for i, part in enumerate(parts)]
         if len(expanded) + math.prod(map(len, choices)) > MAX_HOSTS:
             raise ValueError(f"expected at most {MAX_HOSTS} hosts")
         expanded += map("".join, itertools.product(*choices))
     return expanded
 
 
-def _numbers(ranges: str) -> list[str]:
+def _expand_ranges(ranges: str) -> list[str]:
     numbers: list[str] = []
     for first, last in re.findall(r"(\d+)(?:-(\d+))?", ranges):
         if not 0 <= int(last or first) - int(first) < MAX_HOSTS - len(numbers):
@@ -111,23 +111,23 @@ def _read_line(line: re.Match[str]) -> dict[str, Any]:
     words = re.findall(rf"([\w-]+)\s*=\s*({_VALUE})", line["words"])
     if line["number"]:  # a line that gives its slots as a word has its port after the colon
         is_port = _is_port(name, int(line["number"])) and not any(word == "port" for word, _ in words)
-        is_port |= line["number"] == str(SSH_PORT) and any(_WORDS.get(word) == "ranks" for word, _ in words)
+        is_port |= line["number"] == str(SSH_PORT) and any(_OPTION_KEYS.get(word) == "ranks" for word, _ in words)
         host["port" if is_port else "ranks"] = int(line["number"])
     for word, value in words:
-        key = _WORDS.get(word)
+        key = _OPTION_KEYS.get(word)
         if key is None:
-            raise ValueError(f"expected a known word, not {word!r} ({nearest(word, _WORDS)})")
+            raise ValueError(f"expected a known word, not {word!r} ({name_hint(word, _OPTION_KEYS)})")
         if key in host or (key == "user" and "@" in name):
             raise ValueError(f"expected the {key} of a host once")
         is_text = key in ("user", "role")
         if not is_text and not re.fullmatch(r"0*[1-9][0-9]{0,8}", value):
             raise ValueError(f"expected a positive whole number after {word}=")
         host[key] = value if is_text else int(value)
-    most = host.pop("max_slots", None)
-    if most is not None and host.setdefault("ranks", most) > most:
-        raise ValueError(f"expected at most max_slots={most} slots")
+    max_slots = host.pop("max_slots", None)
+    if max_slots is not None and host.setdefault("ranks", max_slots) > max_slots:
+        raise ValueError(f"expected at most max_slots={max_slots} slots")
     if user := host.pop("user", None):
-        host["address"] = ",".join(f"{user}@{each}" for each in expand(name))
+        host["address"] = ",".join(f"{user}@{hostname}" for hostname in expand_hostlist(name))
     return {"name": name, "ranks": 1, **host}
 
 
@@ -147,14 +147,14 @@ def _read_ranks(value: object) -> object:
     is_count = isinstance(value, int) and not isinstance(value, bool) and value > 0
     is_list = isinstance(value, list | tuple) and bool(value) and all(type(rank) is int and rank >= 0 for rank in value)
     if not is_count and not is_list:
-        raise custom("expected", "expected how many ranks, or a list of them, such as 2 or [0, 4]")
+        raise custom_error("expected", "expected how many ranks, or a list of them, such as 2 or [0, 4]")
     return tuple(value) if isinstance(value, list | tuple) else value
 
 
 def _read_names(value: object) -> object:
     names = [value] if isinstance(value, str) else value
     if not isinstance(names, list | tuple) or not names or not all(isinstance(name, str) for name in names):
-        raise custom("expected", "expected the name of a host of the scenario, or a list of them, such as host0")
+        raise custom_error("expected", "expected the name of a host of the scenario, or a list of them, such as host0")
     return tuple(names)
 
 
@@ -164,7 +164,7 @@ def _read_devices(value: object) -> object:
         return ()
     devices = [value] if isinstance(value, str) else value
     if not isinstance(devices, list | tuple) or not devices or not all(map(_is_device, devices)):
-        raise custom("expected", "expected auto, cpu, or a list of devices such as [cuda:0, cuda:1]")
+        raise custom_error("expected", "expected auto, cpu, or a list of devices such as [cuda:0, cuda:1]")
     return tuple(devices)
 
 
@@ -174,10 +174,10 @@ def _is_device(value: object) -> bool:
 
 def _read_variables(value: object) -> object:
     if not isinstance(value, Mapping) or not all(isinstance(name, str) and name.isidentifier() for name in value):
-        raise custom("expected", "expected variables and their values, such as {OMP_NUM_THREADS: 1}")
-    if not all(isinstance(each, str | int | float) and "\n" not in str(each) for each in value.values()):
-        raise custom("expected", "expected a text of one line or a number for each variable")
-    return {name: str(each).lower() if isinstance(each, bool) else str(each) for name, each in value.items()}
+        raise custom_error("expected", "expected variables and their values, such as {OMP_NUM_THREADS: 1}")
+    if not all(isinstance(item, str | int | float) and "\n" not in str(item) for item in value.values()):
+        raise custom_error("expected", "expected a text of one line or a number for each variable")
+    return {name: str(item).lower() if isinstance(item, bool) else str(item) for name, item in value.items()}
 
 
 class Host(Settings):
@@ -214,27 +214,27 @@ class Host(Settings):
 
     @model_validator(mode="before")
     @classmethod
-    def _complete(cls, value: Any) -> Any:
+    def _parse_shorthand(cls, value: Any) -> Any:
         """Take a host that is written as in a text file."""
         if isinstance(value, str) and (line := _LINE.fullmatch(value)):
             try:
                 value = _read_line(line)
             except ValueError as error:
-                raise custom("expected", str(error)) from None
+                raise custom_error("expected", str(error)) from None
         if not isinstance(value, Mapping):
-            raise custom("expected", "expected a host, such as node1 or {name: node1, ranks: 2}")
+            raise custom_error("expected", "expected a host, such as node1 or {name: node1, ranks: 2}")
         if "ranks" in value and "stands_for" in value:
-            raise custom("expected", "expected either ranks or stands_for")
+            raise custom_error("expected", "expected either ranks or stands_for")
         return _with_port(value)
 
     @model_validator(mode="after")
     def _has_one_rule_for_ranks(self) -> Host:
         if WORKER not in self.role and (self.stands_for or isinstance(self.ranks, tuple)):
-            raise custom("expected", "expected the role worker beside stands_for or a list of ranks")
+            raise custom_error("expected", "expected the role worker beside stands_for or a list of ranks")
         return self
 
     @property
-    def room(self) -> int:
+    def num_slots(self) -> int:
         """The number of ranks that fit on this host."""
         return self.ranks if isinstance(self.ranks, int) else len(self.ranks)
 
@@ -246,7 +246,7 @@ class _Content(Settings):
 
 
 @dataclass(frozen=True)
-class Hosts:
+class HostsFile:
     """The machines of a real run.
 
     Attributes:
@@ -283,18 +283,18 @@ class Hosts:
         return {"source": self.source, "hosts": [host.model_dump(exclude_defaults=True) for host in self.hosts]}
 
     @classmethod
-    def from_document(cls, document: Mapping[str, Any]) -> Hosts:
+    def from_document(cls, document: Mapping[str, Any]) -> HostsFile:
         """Return the machines that `document` has written."""
         return cls(document["source"], tuple(map(Host.model_validate, document["hosts"])))
 
-    def place(self, num_ranks: int, what: str = "servers included") -> tuple[Host, ...]:
+    def place(self, num_ranks: int, count_note: str = "servers included") -> tuple[Host, ...]:
         """Return the host of each rank.
 
         Unpinned ranks are assigned in order, so that neighbours stay together.
 
         Args:
             num_ranks: the number of workers and servers; the servers are the last.
-            what: how the error describes that number.
+            count_note: how the error describes that number.
 
         Raises:
             ScenarioError: the hosts have too few slots, or a list names a rank that does not exist.
@@ -312,13 +312,13 @@ class Hosts:
         if missing:
             first = self.hosts[0]
             raise ScenarioError(
-                f"{self.source}: expected room for {num_ranks} ranks, {what}; there is room for "
-                f"{len(places)}: add hosts, or give one more ranks, such as `{first.name}:{first.room + missing}`"
+                f"{self.source}: expected room for {num_ranks} ranks, {count_note}; there is room for "
+                f"{len(places)}: add hosts, or give one more ranks, such as `{first.name}:{first.num_slots + missing}`"
             )
         return tuple(places[rank] for rank in range(num_ranks))
 
 
-def load_hosts(path: str | os.PathLike[str]) -> Hosts:
+def load_hosts(path: str | os.PathLike[str]) -> HostsFile:
     """Read a hosts file: YAML, or text with a host on each line as MPI has it.
 
     Raises:
@@ -335,10 +335,10 @@ def load_hosts(path: str | os.PathLike[str]) -> Hosts:
         for marks in (document.values, document.keys):
             marks |= {("hosts", *place): mark for place, mark in marks.items()}
     hosts = _validate(document, adds_up=lines is not None)
-    return Hosts(str(path), hosts, tuple(itertools.islice(_guesses(document.data["hosts"]), 1)))
+    return HostsFile(str(path), hosts, tuple(itertools.islice(_ambiguity_notes(document.data["hosts"]), 1)))
 
 
-def _guesses(entries: Iterable[object]) -> Iterator[str]:
+def _ambiguity_notes(entries: Iterable[object]) -> Iterator[str]:
     for entry in entries:
         line = _LINE.fullmatch(entry) if isinstance(entry, str) else None
         if line is None or not line["number"] or line["words"]:
@@ -350,48 +350,48 @@ def _guesses(entries: Iterable[object]) -> Iterator[str]:
             yield f"{name}:{number} is read as {number} ranks; for the port of ssh, write port={number}"
 
 
-def _read_lines(text: str, source: str) -> Document | None:
+def _read_lines(text: str, source: str) -> YamlDocument | None:
     """Return the hosts of a text file; None if it is YAML. A host that several lines name has a rank for each."""
     lines = [line.partition("#")[0].strip() for line in text.splitlines()]
     first = next(filter(None, lines), None)
     if first is None:
         raise ScenarioError(f"{source}: expected hosts, such as node1 or node1:4 in a line each; the file is empty")
-    if _YAML.match(first) and (first.startswith("hosts") or not _LINE.fullmatch(first)):
+    if _YAML_START.match(first) and (first.startswith("hosts") or not _LINE.fullmatch(first)):
         return None
     entries: list[str] = []
-    marks: dict[tuple[str | int, ...], Mark] = {}
+    marks: dict[tuple[str | int, ...], SourceMark] = {}
     for number, line in enumerate(lines, 1):
         if _LINE.fullmatch(line):
-            marks["hosts", len(entries)] = Mark(number, 1)
+            marks["hosts", len(entries)] = SourceMark(number, 1)
             entries.append(line)
         elif line:
-            problem = Problem(("line",), f"expected a host, such as node1 or node1:4; got {line[:60]!r}")
-            raise scenario_error([problem], Document(source, text, values={("line",): Mark(number, 1)}))
-    return Document(source, text, {"hosts": entries}, marks)
+            problem = ScenarioProblem(("line",), f"expected a host, such as node1 or node1:4; got {line[:60]!r}")
+            raise scenario_error([problem], YamlDocument(source, text, values={("line",): SourceMark(number, 1)}))
+    return YamlDocument(source, text, {"hosts": entries}, marks)
 
 
-def _validate(document: Document, *, adds_up: bool) -> tuple[Host, ...]:
+def _validate(document: YamlDocument, *, adds_up: bool) -> tuple[Host, ...]:
     """Return the machines of a document; `adds_up` says whether a repeated host gets the ranks of all its entries."""
     try:
         entries = _Content.model_validate(document.data).hosts
     except ValidationError as error:
-        raise scenario_error(_problems(error.errors(include_url=False), document.data), document) from None
-    problems = [] if entries else [Problem(("hosts",), "expected at least one host; got none")]
+        raise scenario_error(_validation_problems(error.errors(include_url=False), document.data), document) from None
+    problems = [] if entries else [ScenarioProblem(("hosts",), "expected at least one host; got none")]
     hosts: list[tuple[int, Host]] = []
     for index, entry in enumerate(entries):
-        names, addresses = expand(entry.name), expand(entry.address or entry.name)
+        names, addresses = expand_hostlist(entry.name), expand_hostlist(entry.address or entry.name)
         if len(names) != len(addresses):
-            problems.append(Problem(("hosts", index), f"expected {len(names)} addresses; got {len(addresses)}"))
+            problems.append(ScenarioProblem(("hosts", index), f"expected {len(names)} addresses; got {len(addresses)}"))
         for name, address in zip(names, addresses, strict=False):
             hosts.append((index, entry.model_copy(update={"name": name, "address": address})))
-    hosts = _added_up(_told_apart(hosts)) if adds_up else _told_apart(hosts)
-    problems += [*_repetitions(hosts), *_role_problems(hosts)]
+    hosts = _merge_repeated(_disambiguate_names(hosts)) if adds_up else _disambiguate_names(hosts)
+    problems += [*_duplicate_problems(hosts), *_role_problems(hosts)]
     if problems:
         raise scenario_error(problems, document)
     return tuple(host for _, host in hosts)
 
 
-def _told_apart(hosts: list[tuple[int, Host]]) -> list[tuple[int, Host]]:
+def _disambiguate_names(hosts: list[tuple[int, Host]]) -> list[tuple[int, Host]]:
     """Add the port to the names of machines that share one address, as rented machines behind a gateway do."""
     ports: dict[str, set[int]] = {}
     for _, host in hosts:
@@ -404,45 +404,47 @@ def _told_apart(hosts: list[tuple[int, Host]]) -> list[tuple[int, Host]]:
     ]
 
 
-def _added_up(hosts: list[tuple[int, Host]]) -> list[tuple[int, Host]]:
-    found: dict[tuple[str, ...], tuple[int, Host]] = {}
+def _merge_repeated(hosts: list[tuple[int, Host]]) -> list[tuple[int, Host]]:
+    merged: dict[tuple[str, ...], tuple[int, Host]] = {}
     for index, host in hosts:
         key = host.name, host.address, *host.role
-        if key in found:
-            first, before = found[key]
-            found[key] = first, before.model_copy(update={"ranks": before.room + host.room})
+        if key in merged:
+            first, before = merged[key]
+            merged[key] = first, before.model_copy(update={"ranks": before.num_slots + host.num_slots})
         else:
-            found[key] = index, host
-    return list(found.values())
+            merged[key] = index, host
+    return list(merged.values())
 
 
-def _problems(details: Iterable[ErrorDetails], data: Any) -> list[Problem]:
+def _validation_problems(details: Iterable[ErrorDetails], data: Any) -> list[ScenarioProblem]:
     unknown = [detail["loc"] for detail in details if detail["type"] == "extra_forbidden"]
     others = [detail for detail in details if detail["type"] != "extra_forbidden"]
     valid = {True: Host.model_fields, False: _Content.model_fields}
-    hints = ((path, nearest(path[-1], valid[len(path) > 1])) for path in unknown)
-    return [Problem(path, f"unknown key; {hint}", is_key=True) for path, hint in hints] + problems_of(others, data)
+    hints = ((path, name_hint(path[-1], valid[len(path) > 1])) for path in unknown)
+    return [ScenarioProblem(path, f"unknown key; {hint}", is_key=True) for path, hint in hints] + convert_errors(
+        others, data
+    )
 
 
-def _role_problems(hosts: list[tuple[int, Host]]) -> Iterator[Problem]:
+def _role_problems(hosts: list[tuple[int, Host]]) -> Iterator[ScenarioProblem]:
     relays = [(index, host.name) for index, host in hosts if RELAY in host.role]
     for index, name in relays[1:2]:
-        yield Problem(("hosts", index), f"expected one relay; got {relays[0][1]!r} and {name!r}")
+        yield ScenarioProblem(("hosts", index), f"expected one relay; got {relays[0][1]!r} and {name!r}")
     if hosts and not any(WORKER in host.role for _, host in hosts):
-        yield Problem(("hosts", hosts[0][0]), "expected a host for workers; got only servers and the relay")
+        yield ScenarioProblem(("hosts", hosts[0][0]), "expected a host for workers; got only servers and the relay")
 
 
-def _repetitions(hosts: Iterable[tuple[int, Host]]) -> Iterator[Problem]:
+def _duplicate_problems(hosts: Iterable[tuple[int, Host]]) -> Iterator[ScenarioProblem]:
     """Yield a problem for each repeated host name or rank."""
     names: set[str] = set()
     places: dict[int, str] = {}
     for index, host in hosts:
         if host.name in names:
-            yield Problem(
+            yield ScenarioProblem(
                 ("hosts", index), f"expected each host once; got {host.name!r} again: say how many ranks it has"
             )
         names.add(host.name)
         for rank in host.ranks if isinstance(host.ranks, tuple) else ():
             if rank in places:
-                yield Problem(("hosts", index, "ranks"), f"rank {rank} lives on {places[rank]!r} already")
+                yield ScenarioProblem(("hosts", index, "ranks"), f"rank {rank} lives on {places[rank]!r} already")
             places[rank] = host.name

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import replace
 
-from psgdsim.base.errors import ScenarioError, nearest
-from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.base.errors import ScenarioError, name_hint
+from psgdsim.scenario.cluster.hosts import Host, HostsFile
 from psgdsim.scenario.schema import Scenario
 from psgdsim.topologies import Topology
 from psgdsim.topologies.roles import SERVER, WORKER
 
 
-def place(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...]:
+def place_ranks(scenario: Scenario, hosts: HostsFile) -> tuple[Host, ...]:
     """Return the machine of each rank; the groups of `hierarchical` and `leaders` stay whole if there is room for that.
 
     Raises:
@@ -21,54 +21,54 @@ def place(scenario: Scenario, hosts: Hosts) -> tuple[Host, ...]:
     if hosts.relay is not None and scenario.real.relay is not None:
         raise ScenarioError(f"real.relay: expected null, as {hosts.source} names {hosts.relay.name}; got local")
     if any(host.stands_for for host in hosts.hosts):
-        hosts = replace(hosts, hosts=tuple(_with_ranks(scenario, hosts)))
-    reserved = [host for host in hosts.with_role(SERVER) for _ in range(host.room)][: scenario.num_servers]
+        hosts = replace(hosts, hosts=tuple(_resolve_stands_for(scenario, hosts)))
+    reserved = [host for host in hosts.with_role(SERVER) for _ in range(host.num_slots)][: scenario.num_servers]
     general = replace(hosts, hosts=hosts.with_role(WORKER))
-    what = "on hosts with the role worker" if hosts.has_roles else "servers included"
-    places = general.place(scenario.num_ranks - len(reserved), what)
+    count_note = "on hosts with the role worker" if hosts.has_roles else "servers included"
+    places = general.place(scenario.num_ranks - len(reserved), count_note)
     if not hosts.is_pinned:
-        places = _in_groups(scenario, general, scenario.num_servers - len(reserved)) or places
+        places = _place_groups(scenario, general, scenario.num_servers - len(reserved)) or places
     return (*places, *reserved)
 
 
-def fits(scenario: Scenario, hosts: Hosts) -> bool:
+def ranks_fit(scenario: Scenario, hosts: HostsFile) -> bool:
     """Return whether `hosts` has room for the ranks of a scenario."""
     try:
-        place(scenario, hosts)
+        place_ranks(scenario, hosts)
     except ScenarioError:
         return False
     return True
 
 
-def differences(scenario: Scenario, hosts: Hosts) -> Iterator[str]:
+def placement_warnings(scenario: Scenario, hosts: HostsFile) -> Iterator[str]:
     """Yield warnings about differences in placement that may make real times differ from simulated ones."""
     yield from (f"{hosts.source}: {guess}" for guess in hosts.guesses)
-    real = [host.name for host in place(scenario, hosts)]
+    real = [host.name for host in place_ranks(scenario, hosts)]
     simulated = list(map(_network(scenario).by_host.host_of, range(scenario.num_ranks)))
     advice = "compare `hosts` in the scenario"
-    if pair := _parted(real, simulated):
+    if pair := _first_split_pair(real, simulated):
         yield (
             f"{hosts.source}: ranks {pair[0]} and {pair[1]} share {real[pair[0]]}, but no host in a simulation: "
             f"{advice}"
         )
-    if pair := _parted(simulated, real):
-        yield f"{hosts.source}: {_apart(pair, real)}, but on one host in a simulation: {advice}"
+    if pair := _first_split_pair(simulated, real):
+        yield f"{hosts.source}: {_describe_split(pair, real)}, but on one host in a simulation: {advice}"
     size = _group_size(scenario)
-    if pair := _parted([rank // size for rank in range(scenario.world_size)], real):
+    if pair := _first_split_pair([rank // size for rank in range(scenario.world_size)], real):
         yield (
-            f"{hosts.source}: {_apart(pair, real)}, but in one group (strategy.group_size): give each machine a "
+            f"{hosts.source}: {_describe_split(pair, real)}, but in one group (strategy.group_size): give each machine a "
             f"multiple of {size} ranks"
         )
 
 
-def _parted(here: Sequence[Hashable], there: Sequence[Hashable]) -> tuple[int, int] | None:
+def _first_split_pair(here: Sequence[Hashable], there: Sequence[Hashable]) -> tuple[int, int] | None:
     """Return the first two ranks that have the same place in one list, but not in another."""
     firsts: dict[Hashable, int] = {}
     pairs = ((firsts.setdefault(where, rank), rank) for rank, where in enumerate(here))
     return next(((first, rank) for first, rank in pairs if there[first] != there[rank]), None)
 
 
-def _apart(pair: tuple[int, int], names: Sequence[str]) -> str:
+def _describe_split(pair: tuple[int, int], names: Sequence[str]) -> str:
     return f"ranks {pair[0]} and {pair[1]} are on {names[pair[0]]} and {names[pair[1]]}"
 
 
@@ -81,10 +81,10 @@ def _group_size(scenario: Scenario) -> int:
     return size if isinstance(size, int) and size > 0 else 1
 
 
-def _in_groups(scenario: Scenario, hosts: Hosts, num_servers: int) -> tuple[Host, ...] | None:
+def _place_groups(scenario: Scenario, hosts: HostsFile, num_servers: int) -> tuple[Host, ...] | None:
     """Return the machine of each rank without splitting any group, or None; each server is one group."""
     size, num = _group_size(scenario), scenario.world_size
-    room = [host.room for host in hosts.hosts]
+    room = [host.num_slots for host in hosts.hosts]
     places: list[Host] = []
     for needed in [min(size, num - first) for first in range(0, num, size)] + [1] * num_servers:
         index = next((index for index, left in enumerate(room) if left >= needed), None)
@@ -95,7 +95,7 @@ def _in_groups(scenario: Scenario, hosts: Hosts, num_servers: int) -> tuple[Host
     return tuple(places)
 
 
-def _with_ranks(scenario: Scenario, hosts: Hosts) -> Iterator[Host]:
+def _resolve_stands_for(scenario: Scenario, hosts: HostsFile) -> Iterator[Host]:
     """Yield the machines; a machine with `stands_for` gets the ranks of those simulated hosts."""
     network = _network(scenario)
     taken = {rank: host.name for host in hosts.hosts if isinstance(host.ranks, tuple) for rank in host.ranks}
@@ -103,7 +103,7 @@ def _with_ranks(scenario: Scenario, hosts: Hosts) -> Iterator[Host]:
         where = f"{hosts.source}: {host.name}: stands_for"
         for name in host.stands_for:
             if name not in network.hosts:
-                raise ScenarioError(f"{where}: the scenario has no host {name!r}; {nearest(name, network.hosts)}")
+                raise ScenarioError(f"{where}: the scenario has no host {name!r}; {name_hint(name, network.hosts)}")
         ranks = [rank for rank in range(scenario.num_ranks) if network.hosts[network.host_of(rank)] in host.stands_for]
         for rank in ranks:
             if taken.setdefault(rank, host.name) != host.name:

@@ -10,7 +10,7 @@ from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.views.protocol import View
 from psgdsim.core.views.quorum import Quorum
 from psgdsim.core.views.rules import Elasticity, QuorumState
-from psgdsim.scenario.disturbances.faults import Fault, Kill
+from psgdsim.scenario.disturbances.faults import Fault, KillEffect
 from psgdsim.scenario.schema import Scenario
 
 
@@ -31,15 +31,15 @@ def start_quorum(
         state.from_step = dict.fromkeys(everyone.difference(saved.ranks), step + 1)
     for fault in faults:
         for rank in fault.ranks or ():
-            _keep_out(state, fault, rank, () if saved is None else saved.ranks)
-    state.members = state.groups.whole(everyone.difference(state.from_step, state.from_time))
+            _delay_admission(state, fault, rank, () if saved is None else saved.ranks)
+    state.members = state.groups.in_complete_groups(everyone.difference(state.from_step, state.from_time))
     state.awaited = state.from_step.keys() - state.gone
     return Quorum(state)
 
 
-def _keep_out(state: QuorumState, fault: Fault, rank: int, saved: Collection[int]) -> None:
+def _delay_admission(state: QuorumState, fault: Fault, rank: int, saved: Collection[int]) -> None:
     """Record when a worker may first take part: it joins late, or had crashed at a fixed step before a checkpoint."""
-    step, kill = fault.when.at_step, fault.effect(Kill)
+    step, kill = fault.when.at_step, fault.effect(KillEffect)
     if rank in fault.latecomers and rank not in saved:
         if step is None:
             state.from_step.pop(rank, None)

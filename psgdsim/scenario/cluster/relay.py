@@ -10,14 +10,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from psgdsim.core.trace import Outcome
-from psgdsim.scenario.cluster.hosts import Hosts
+from psgdsim.scenario.cluster.hosts import HostsFile
 from psgdsim.scenario.schema import Scenario
 from psgdsim.topologies.roles import RELAY
 
-COORDINATOR: Final = "the coordinator's machine"
+COORDINATOR_MACHINE: Final = "the coordinator's machine"
 
 
-def relay_machine(scenario: Scenario, hosts: Hosts | None) -> str | None:
+def relay_machine(scenario: Scenario, hosts: HostsFile | None) -> str | None:
     """Return the name of the machine that runs the relay; None if the senders make the copies."""
     real = scenario.real
     if scenario.topology.build().multicast == "unicast":
@@ -26,10 +26,10 @@ def relay_machine(scenario: Scenario, hosts: Hosts | None) -> str | None:
         return hosts.relay.name
     is_one_machine = hosts is None and real.processes == "local"
     # Emulation gives the relay the links of the scenario, wherever it runs.
-    return COORDINATOR if is_one_machine or real.relay == "local" or real.emulate != "none" else None
+    return COORDINATOR_MACHINE if is_one_machine or real.relay == "local" or real.emulate != "none" else None
 
 
-def relay_remarks(scenario: Scenario, hosts: Hosts | None, outcome: Outcome) -> Iterator[str]:
+def relay_warnings(scenario: Scenario, hosts: HostsFile | None, outcome: Outcome) -> Iterator[str]:
     """Yield warnings if a real run between machines copied multicasts differently from its simulation."""
     multicast = scenario.topology.build().multicast
     is_named = scenario.real.relay is not None or (hosts is not None and hosts.relay is not None)
@@ -40,7 +40,7 @@ def relay_remarks(scenario: Scenario, hosts: Hosts | None, outcome: Outcome) -> 
         return
     if outcome.relay is None:
         naming = "set real.relay: local" if hosts is None else f"give it role: relay in {hosts.source}"
-        machine = COORDINATOR if hosts is None else "a machine"
+        machine = COORDINATOR_MACHINE if hosts is None else "a machine"
         yield (
             f"the senders copied their multicasts, so a simulation predicts this run with topology.multicast: unicast, "
             f"not {multicast}. If {machine} has a much faster link, {naming}"

@@ -14,17 +14,17 @@ from psgdsim.base.lazy import np
 from psgdsim.base.names import also_called
 from psgdsim.base.units import Bandwidth, Duration, Size, since
 from psgdsim.scenario.disturbances.changes import (
-    AS_USUAL,
-    Background,
-    Change,
-    Course,
-    Effect,
+    NO_LINK_EFFECT,
+    BackgroundLoad,
     Jitter,
-    Loss,
-    Moment,
+    LinkEffect,
+    LinkSchedule,
+    LinkUpdate,
+    NetworkChange,
+    PacketLoss,
     register_change,
 )
-from psgdsim.scenario.disturbances.link_rows import MAX_PATH, LinkRow, Rows, read_rows
+from psgdsim.scenario.disturbances.link_rows import MAX_PATH, LinkRow, LinkRows, read_rows
 
 Pattern = Annotated[str, Field(min_length=1, max_length=200)]
 Patterns = Pattern | Annotated[tuple[Pattern, ...], Field(min_length=1, max_length=10_000)]
@@ -32,18 +32,18 @@ TracePath = Annotated[str, Field(min_length=1, max_length=MAX_PATH)]
 PositiveDuration = Annotated[Duration, Field(gt=0)]
 
 
-def _tuple(links: str | tuple[str, ...]) -> tuple[str, ...]:
+def _as_patterns(links: str | tuple[str, ...]) -> tuple[str, ...]:
     return (links,) if isinstance(links, str) else tuple(links)
 
 
-def _from_rows(
-    rows: Rows,
+def _schedule_from_rows(
+    rows: LinkRows,
     path: str | None,
     quantity: Literal["bandwidth", "latency"],
     *,
     from_first_row: bool,
     repeat: float | None,
-) -> Course:
+) -> LinkSchedule:
     if (path is None) == (not rows):
         raise ValueError(f"rows: expected either rows or path; got {'both' if rows else 'neither'}")
     times = [time for time, _, _ in rows]
@@ -52,19 +52,21 @@ def _from_rows(
         raise ValueError(f"rows: expected times in order; got {times[early]:g} s after {times[early - 1]:g} s")
 
     @functools.cache
-    def moments() -> list[Moment]:
-        found: Sequence[LinkRow] = rows if path is None else read_rows(path, quantity)
-        begin = found[0][0] if from_first_row and found else 0.0
-        course = [Moment(since(begin, time), (link,), Effect(**{quantity: value})) for time, link, value in found]
-        if repeat is not None and course and course[-1].time >= repeat:
-            raise ValueError(f"repeat: expected more than {course[-1].time:g} s, the time of the last row")
-        return course
+    def moments() -> list[LinkUpdate]:
+        link_rows: Sequence[LinkRow] = rows if path is None else read_rows(path, quantity)
+        begin = link_rows[0][0] if from_first_row and link_rows else 0.0
+        updates = [
+            LinkUpdate(since(begin, time), (link,), LinkEffect(**{quantity: value})) for time, link, value in link_rows
+        ]
+        if repeat is not None and updates and updates[-1].time >= repeat:
+            raise ValueError(f"repeat: expected more than {updates[-1].time:g} s, the time of the last row")
+        return updates
 
     if path is None:
         moments()
     links = tuple(dict.fromkeys(link for _, link, _ in rows))
     period = math.inf if repeat is None else repeat
-    return Course(links, moments, "rows", period, has_latencies=quantity == "latency")
+    return LinkSchedule(links, moments, "rows", period, has_latencies=quantity == "latency")
 
 
 @register_change("bandwidth_trace")
@@ -74,7 +76,7 @@ def bandwidth_trace(
     *,
     from_first_row: bool = False,
     repeat: PositiveDuration | None = None,
-) -> Change:
+) -> NetworkChange:
     """Change the bandwidth of links at given times.
 
     Each row sets the bandwidth of its links from its time onwards; 0 stops them. Before its first row, a link has the
@@ -87,7 +89,7 @@ def bandwidth_trace(
         from_first_row: whether the run starts at the first row; for absolute times, such as seconds since 1970.
         repeat: period after which the rows start again; null for no repetition.
     """
-    return _from_rows(rows, path, "bandwidth", from_first_row=from_first_row, repeat=repeat)
+    return _schedule_from_rows(rows, path, "bandwidth", from_first_row=from_first_row, repeat=repeat)
 
 
 @register_change("latency_trace")
@@ -97,7 +99,7 @@ def latency_trace(
     *,
     from_first_row: bool = False,
     repeat: PositiveDuration | None = None,
-) -> Change:
+) -> NetworkChange:
     """Change the latency of links at given times, for messages that start from then on.
 
     Args:
@@ -107,7 +109,7 @@ def latency_trace(
         from_first_row: whether the run starts at the first row; for absolute times, such as seconds since 1970.
         repeat: period after which the rows start again; null for no repetition.
     """
-    return _from_rows(rows, path, "latency", from_first_row=from_first_row, repeat=repeat)
+    return _schedule_from_rows(rows, path, "latency", from_first_row=from_first_row, repeat=repeat)
 
 
 @register_change("periodic")
@@ -118,7 +120,7 @@ def periodic(
     shape: Literal["square", "sine"] = "square",
     duty: Annotated[float, Field(gt=0, lt=1)] = 0.5,
     steps: Annotated[int, Field(ge=2, le=1000)] = 16,
-) -> Change:
+) -> NetworkChange:
     """Lower the bandwidth of links periodically.
 
     Args:
@@ -134,18 +136,20 @@ def periodic(
     else:
         wave = [0.5 + 0.5 * math.cos(2 * math.pi * (i + 0.5) / steps) for i in range(steps)]
         levels = [(i / steps, low + (1 - low) * height) for i, height in enumerate(wave)]
-    names = _tuple(links)
+    names = _as_patterns(links)
 
-    def moments() -> Iterator[Moment]:
+    def moments() -> Iterator[LinkUpdate]:
         for round_ in itertools.count():
             for part, factor in levels:
-                yield Moment((round_ + part) * period, names, Effect(factor=factor))
+                yield LinkUpdate((round_ + part) * period, names, LinkEffect(factor=factor))
 
-    return Course(names, moments)
+    return LinkSchedule(names, moments)
 
 
 @register_change("link_down")
-def link_down(links: Patterns, at: Duration, for_: PositiveDuration, every: PositiveDuration | None = None) -> Change:
+def link_down(
+    links: Patterns, at: Duration, for_: PositiveDuration, every: PositiveDuration | None = None
+) -> NetworkChange:
     """Interrupt links for some time; messages on them wait.
 
     Args:
@@ -156,21 +160,21 @@ def link_down(links: Patterns, at: Duration, for_: PositiveDuration, every: Posi
     """
     if every is not None and every <= for_:
         raise ValueError(f"every: expected more than for, {for_:g} s; got {every:g} s")
-    names = _tuple(links)
+    names = _as_patterns(links)
 
-    def moments() -> Iterator[Moment]:
+    def moments() -> Iterator[LinkUpdate]:
         for round_ in [0] if every is None else itertools.count():
             begin = at + round_ * (every or 0.0)
-            yield Moment(begin, names, Effect(factor=0.0))
-            yield Moment(begin + for_, names, AS_USUAL)
+            yield LinkUpdate(begin, names, LinkEffect(factor=0.0))
+            yield LinkUpdate(begin + for_, names, NO_LINK_EFFECT)
 
-    return Course(names, moments)
+    return LinkSchedule(names, moments)
 
 
 @register_change("jitter")
 def jitter(
     mean: PositiveDuration, links: Patterns = "*", distribution: Literal["exponential", "uniform"] = "exponential"
-) -> Change:
+) -> NetworkChange:
     """Delay each message by a random time in addition to the latency.
 
     Each pair of ranks has its own random stream, derived from the seed.
@@ -184,7 +188,7 @@ def jitter(
     def draw(rng: np.random.Generator) -> float:
         return float(rng.exponential(mean) if distribution == "exponential" else rng.uniform(0.0, 2 * mean))
 
-    return Jitter(_tuple(links), draw)
+    return Jitter(_as_patterns(links), draw)
 
 
 @register_change("loss")
@@ -194,7 +198,7 @@ def loss(
     links: Patterns = "*",
     segment: Annotated[Size, Field(gt=0)] = 1460.0,
     timeout: Duration = 0.2,
-) -> Change:
+) -> NetworkChange:
     """Lose TCP segments at random; they are sent again, so messages arrive later.
 
     The delay follows TCP in Linux: one round trip if a later segment reveals the loss, two if TCP must probe for it
@@ -211,7 +215,7 @@ def loss(
         segment: payload of one segment.
         timeout: minimum retransmission timeout, in addition to a round trip; 200 ms in Linux.
     """
-    return Loss(_tuple(links), probability, segment, timeout)
+    return PacketLoss(_as_patterns(links), probability, segment, timeout)
 
 
 @register_change("background")
@@ -224,7 +228,7 @@ def background(
     arrivals: Literal["regular", "poisson"] = "regular",
     at: Duration = 0.0,
     until: Duration | None = None,
-) -> Change:
+) -> NetworkChange:
     """Send background traffic that competes with the ranks for the links.
 
     At most 64 background messages are in flight at once; further ones are skipped.
@@ -246,4 +250,4 @@ def background(
     def gap(rng: np.random.Generator) -> float:
         return float(rng.exponential(mean)) if arrivals == "poisson" else mean
 
-    return Background((), from_, to, size, gap, at, math.inf if until is None else until)
+    return BackgroundLoad((), from_, to, size, gap, at, math.inf if until is None else until)

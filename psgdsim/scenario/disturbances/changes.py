@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.units import BANDWIDTH, TIME
-from psgdsim.scenario.disturbances.link_rows import links_matching, matching
+from psgdsim.scenario.disturbances.link_rows import links_matching, matching_indices
 from psgdsim.scenario.disturbances.other_names import CHANGE_NAMES
 from psgdsim.topologies.base import Topology
 
@@ -34,7 +34,7 @@ MAX_LOSSY_HOSTS: Final = 256
 """With loss, every ordered pair of hosts has its own rate limit, which the simulator models as a link."""
 
 
-class Effect(NamedTuple):
+class LinkEffect(NamedTuple):
     """The effect of a change on a link.
 
     Args:
@@ -57,19 +57,19 @@ class Effect(NamedTuple):
         return ", ".join(filter(None, parts)) or "as usual"
 
 
-AS_USUAL: Final = Effect()
+NO_LINK_EFFECT: Final = LinkEffect()
 
 
-class Moment(NamedTuple):
+class LinkUpdate(NamedTuple):
     """An effect that applies to the matching links from `time` [s] onwards."""
 
     time: float
     links: tuple[str, ...]
-    effect: Effect
+    effect: LinkEffect
 
 
 @dataclass(frozen=True)
-class Change:
+class NetworkChange:
     """Base class of all network changes.
 
     Args:
@@ -97,18 +97,18 @@ class Change:
 
 
 @dataclass(frozen=True)
-class Course(Change):
+class LinkSchedule(NetworkChange):
     """A time series of bandwidths or latencies.
 
     Args:
-        moments: returns the updates in time order. They may be endless, unless they come from a file, in which case
+        updates: returns the updates in time order. They may be endless, unless they come from a file, in which case
             `links` is empty. Raises `ValueError` if the file is invalid.
         key: the scenario key that names the links.
         repeat: the period after which the series repeats [s].
         has_latencies: whether an update may set a latency.
     """
 
-    moments: Callable[[], Iterable[Moment]]
+    updates: Callable[[], Iterable[LinkUpdate]]
     key: str = "links"
     repeat: float = math.inf
     has_latencies: bool = False
@@ -121,7 +121,7 @@ class Course(Change):
     @property
     def begin(self) -> float:
         """The time of the first update [s]; infinite if there is none."""
-        return next((moment.time for moment in self.moments()), math.inf)
+        return next((moment.time for moment in self.updates()), math.inf)
 
     def check(self, topology: Topology, _num_ranks: int) -> None:
         """Raise `ValueError` if a pattern matches no link."""
@@ -130,19 +130,19 @@ class Course(Change):
     def load(self, topology: Topology) -> None:
         """Read the file, if there is one, and check that the links it names exist."""
         if not self.links:
-            named = dict.fromkeys(name for moment in self.moments() for name in moment.links)
+            named = dict.fromkeys(name for moment in self.updates() for name in moment.links)
             links_matching("path", named, topology)
 
-    def unfold(self) -> Iterator[Moment]:
+    def repeated_updates(self) -> Iterator[LinkUpdate]:
         """Yield the updates, including all repetitions."""
-        yield from self.moments()
+        yield from self.updates()
         for round_ in itertools.count(1) if self.repeat < math.inf else ():
-            for moment in self.moments():
+            for moment in self.updates():
                 yield moment._replace(time=moment.time + round_ * self.repeat)
 
 
 @dataclass(frozen=True)
-class Jitter(Change):
+class Jitter(NetworkChange):
     """A random delay for every message that crosses one of the links.
 
     Args:
@@ -153,7 +153,7 @@ class Jitter(Change):
 
 
 @dataclass(frozen=True)
-class Loss(Change):
+class PacketLoss(NetworkChange):
     """Random loss of the segments that cross the links.
 
     Args:
@@ -175,13 +175,13 @@ class Loss(Change):
                 f"most {MAX_LOSSY_HOSTS} hosts, such as with more ranks on each (hosts.ranks_per_host)"
             )
 
-    def _lost(self, num_links: int) -> float:
+    def _path_loss_rate(self, num_links: int) -> float:
         """Return the fraction of segments lost on a path across `num_links` lossy links."""
         return 1 - (1 - self.probability) ** num_links
 
     def window(self, num_links: int) -> float:
         """Return the largest message that is sent in one window [byte]; larger ones are limited to `rate`."""
-        return self.segment * max(FIRST_WINDOW, MATHIS_CONSTANT / math.sqrt(self._lost(num_links)))
+        return self.segment * max(FIRST_WINDOW, MATHIS_CONSTANT / math.sqrt(self._path_loss_rate(num_links)))
 
     def rate(self, num_links: int, rtt: float) -> float:
         """Return the highest rate of a connection [bit/s].
@@ -190,7 +190,11 @@ class Loss(Change):
             num_links: the number of lossy links on its path.
             rtt: its round-trip time [s].
         """
-        return math.inf if rtt == 0 else 8 * self.segment / rtt * MATHIS_CONSTANT / math.sqrt(self._lost(num_links))
+        return (
+            math.inf
+            if rtt == 0
+            else 8 * self.segment / rtt * MATHIS_CONSTANT / math.sqrt(self._path_loss_rate(num_links))
+        )
 
     def delay(self, num_links: int, rtt: float, nbytes: float, rng: np.random.Generator) -> float:
         """Draw the delay of a message caused by lost segments in its last window [s].
@@ -203,7 +207,7 @@ class Loss(Change):
             Linux waits longer before it probes a single-segment message, because the receiver may delay its
             acknowledgement. The model omits this, so that a smaller message is never slower on average.
         """
-        lost, shortest = self._lost(num_links), rtt + self.timeout
+        lost, shortest = self._path_loss_rate(num_links), rtt + self.timeout
         num_sent = math.ceil(min(nbytes, self.window(num_links)) / self.segment)
         num_lost, total, timeout = rng.binomial(num_sent, lost), 0.0, shortest
         while num_lost:
@@ -221,7 +225,7 @@ class Loss(Change):
 
 
 @dataclass(frozen=True)
-class Background(Change):
+class BackgroundLoad(NetworkChange):
     """Background traffic: messages that belong to no rank.
 
     Args:
@@ -248,10 +252,10 @@ class Background(Change):
     def check(self, topology: Topology, _num_ranks: int) -> None:
         """Raise `ValueError` if a host does not exist."""
         for key, host in (("from", self.src), ("to", self.dst)):
-            matching(key, host, topology.hosts, "host")
+            matching_indices(key, host, topology.hosts, "host")
         if self.src == self.dst:
             raise ValueError(f"to: expected another host than from; got {self.dst!r} twice")
 
 
-changes = Family("change", product=Change, names=CHANGE_NAMES)
+changes = PartRegistry("change", product=NetworkChange, names=CHANGE_NAMES)
 register_change = changes.register

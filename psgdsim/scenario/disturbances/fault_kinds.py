@@ -9,36 +9,42 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 from typing_extensions import override
 
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.settings import Positive, Rank
 from psgdsim.base.units import Duration
-from psgdsim.core.views.groups import Groups
-from psgdsim.scenario.disturbances.availability import Outages, Reading, Role, Selection, read_outages
+from psgdsim.core.views.groups import RankGroups
+from psgdsim.scenario.disturbances.availability import (
+    AvailabilityOptions,
+    ColumnRole,
+    Outages,
+    TraceSelection,
+    read_outages,
+)
 from psgdsim.scenario.disturbances.change_kinds import Patterns, PositiveDuration, TracePath
 from psgdsim.scenario.disturbances.faults import (
     NEVER,
-    Disconnect,
-    Draw,
+    DisconnectEffect,
     Fault,
-    Kill,
-    Primitive,
-    Suspend,
-    Throttle,
+    FaultEffect,
+    FaultTiming,
+    KillEffect,
+    RandomFaultValues,
+    SuspendEffect,
+    ThrottleEffect,
     TrainingSettings,
-    When,
     register_fault,
 )
-from psgdsim.scenario.disturbances.other_names import OF_RANKS
+from psgdsim.scenario.disturbances.other_names import RANKS_ALIASES
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.common.attacks import Attack
-from psgdsim.strategies.common.averaging import can_add
-from psgdsim.strategies.common.byzantine import Falsification
+from psgdsim.strategies.common.averaging import can_sum_payloads
+from psgdsim.strategies.common.byzantine import ByzantineBehaviour
 
 Ranks = Annotated[tuple[Rank, ...], Field(min_length=1, max_length=100_000)]
 Step = Annotated[int, Field(ge=1)]
 
 
-def _when(
+def _fault_timing(
     at: float | None,
     at_step: int | None,
     mtbf: float | None,
@@ -46,26 +52,26 @@ def _when(
     mttr: float | None,
     *,
     length_key: str = "for",
-) -> When:
-    given = [key for key, value in (("at", at), ("at_step", at_step), ("mtbf", mtbf)) if value is not None]
-    if len(given) != 1:
-        got = " and ".join(given) or "none of them; for the start of the run, write `at: 0 s`"
+) -> FaultTiming:
+    triggers = [key for key, value in (("at", at), ("at_step", at_step), ("mtbf", mtbf)) if value is not None]
+    if len(triggers) != 1:
+        got = " and ".join(triggers) or "none of them; for the start of the run, write `at: 0 s`"
         raise ValueError(f"at: expected one of at, at_step and mtbf; got {got}")
     if mttr is not None and mtbf is None:
-        raise ValueError(f"mttr: goes with mtbf; with {given[0]}, give {length_key}")
+        raise ValueError(f"mttr: goes with mtbf; with {triggers[0]}, give {length_key}")
     if mttr is not None and length is not None:
         raise ValueError(f"mttr: expected either mttr or {length_key}; got both")
-    return When(at, at_step, mtbf, math.inf if length is None else length, mttr)
+    return FaultTiming(at, at_step, mtbf, math.inf if length is None else length, mttr)
 
 
-def _one(rank: int | None, mtbf: float | None) -> tuple[int, ...] | None:
+def _affected_ranks(rank: int | None, mtbf: float | None) -> tuple[int, ...] | None:
     if rank is None and mtbf is None:
         raise ValueError("rank: required, but with mtbf, where null means each rank on its own")
     return None if rank is None else (rank,)
 
 
 @dataclass(frozen=True)
-class Crash(Fault):
+class CrashFault(Fault):
     """A rank stops immediately, and restarts after the repair."""
 
     kind, search_weight = "crash", 3
@@ -73,16 +79,16 @@ class Crash(Fault):
 
     @property
     @override
-    def effects(self) -> tuple[Primitive, ...]:
-        return (Kill(self.restart_at_step),)
+    def effects(self) -> tuple[FaultEffect, ...]:
+        return (KillEffect(self.restart_at_step),)
 
     @staticmethod
     @override
-    def drawn(draw: Draw) -> dict[str, Any]:
+    def drawn(draw: RandomFaultValues) -> dict[str, Any]:
         return {"rank": draw.ranks[0], "at": draw.at, "restart_after": draw.length}
 
 
-@register_fault(Crash.kind)
+@register_fault(CrashFault.kind)
 @also_called(
     "kill preemption fail failure node_failure", {"recover_after rejoin_after downtime duration for": "restart_after"}
 )
@@ -107,28 +113,28 @@ def crash(
         restart_at_step: with `at_step`, the step at which the worker returns, as with `join`, instead of
             `restart_after`.
     """
-    when = _when(at, at_step, mtbf, restart_after, mttr, length_key="restart_after")
+    when = _fault_timing(at, at_step, mtbf, restart_after, mttr, length_key="restart_after")
     if restart_at_step is None:
-        return Crash(when, _one(rank, mtbf))
+        return CrashFault(when, _affected_ranks(rank, mtbf))
     if at_step is None or restart_at_step <= at_step or restart_after is not None:
         raise ValueError(f"restart_at_step: expected a step after at_step, and no restart_after; got {restart_at_step}")
-    return Crash(replace(when, length=0.0), _one(rank, mtbf), restart_at_step)
+    return CrashFault(replace(when, length=0.0), _affected_ranks(rank, mtbf), restart_at_step)
 
 
 @dataclass(frozen=True)
-class Freeze(Fault):
+class FreezeFault(Fault):
     """A rank stops answering."""
 
     kind, search_weight = "freeze", 1
-    effects = (Suspend(),)
+    effects = (SuspendEffect(),)
 
     @staticmethod
     @override
-    def drawn(draw: Draw) -> dict[str, Any]:
+    def drawn(draw: RandomFaultValues) -> dict[str, Any]:
         return {"rank": draw.ranks[0], "at": draw.at, "for": draw.silence}
 
 
-@register_fault(Freeze.kind)
+@register_fault(FreezeFault.kind)
 @also_called("hang pause stall")
 def freeze(
     rank: Rank | None = None,
@@ -151,11 +157,11 @@ def freeze(
         mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
         mttr: mean duration, exponentially distributed, instead of `for`.
     """
-    return Freeze(_when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf))
+    return FreezeFault(_fault_timing(at, at_step, mtbf, for_, mttr), _affected_ranks(rank, mtbf))
 
 
 @dataclass(frozen=True)
-class Cut(Fault):
+class CutFault(Fault):
     """Links go down, or ranks are separated from the rest."""
 
     kind = "cut"
@@ -165,17 +171,17 @@ class Cut(Fault):
 
     @property
     @override
-    def effects(self) -> tuple[Primitive, ...]:
-        return (Disconnect(self.patterns),)
+    def effects(self) -> tuple[FaultEffect, ...]:
+        return (DisconnectEffect(self.patterns),)
 
     @staticmethod
     @override
-    def drawn(draw: Draw) -> dict[str, Any]:
+    def drawn(draw: RandomFaultValues) -> dict[str, Any]:
         return {"ranks": draw.ranks, "at": draw.at, "for": draw.silence}
 
 
-@register_fault(Cut.kind)
-@also_called("partition network_partition", {"groups": Differs("name the ranks on one side", "ranks: [0, 1]")})
+@register_fault(CutFault.kind)
+@also_called("partition network_partition", {"groups": RejectedAlias("name the ranks on one side", "ranks: [0, 1]")})
 def cut(
     links: Patterns | None = None,
     ranks: Ranks | None = None,
@@ -201,14 +207,14 @@ def cut(
     """
     if (links is None) == (ranks is None):
         raise ValueError(f"links: expected either links or ranks; got {'neither' if links is None else 'both'}")
-    when = _when(at, at_step, mtbf, for_, mttr)
+    when = _fault_timing(at, at_step, mtbf, for_, mttr)
     if links is None:
-        return Cut(when, tuple(dict.fromkeys(ranks or ())))
-    return Cut(when, None, (links,) if isinstance(links, str) else tuple(links))
+        return CutFault(when, tuple(dict.fromkeys(ranks or ())))
+    return CutFault(when, None, (links,) if isinstance(links, str) else tuple(links))
 
 
 @dataclass(frozen=True)
-class Slow(Fault):
+class SlowFault(Fault):
     """A rank computes more slowly."""
 
     kind, search_weight = "slow", 1
@@ -216,17 +222,17 @@ class Slow(Fault):
 
     @property
     @override
-    def effects(self) -> tuple[Primitive, ...]:
-        return (Throttle(self.factor),)
+    def effects(self) -> tuple[FaultEffect, ...]:
+        return (ThrottleEffect(self.factor),)
 
     @staticmethod
     @override
-    def drawn(draw: Draw) -> dict[str, Any]:
+    def drawn(draw: RandomFaultValues) -> dict[str, Any]:
         # Lasting slowdowns would multiply without bound.
         return {"rank": draw.ranks[0], "at": draw.at, "factor": 8, "for": draw.length or draw.whole}
 
 
-@register_fault(Slow.kind)
+@register_fault(SlowFault.kind)
 @also_called("straggler slowdown", {"slowdown": "factor"})
 def slow(
     factor: Positive,
@@ -248,11 +254,11 @@ def slow(
         mtbf: mean time between failures, exponentially distributed, instead of `at` and `at_step`.
         mttr: mean duration, exponentially distributed, instead of `for`.
     """
-    return Slow(_when(at, at_step, mtbf, for_, mttr), _one(rank, mtbf), factor)
+    return SlowFault(_fault_timing(at, at_step, mtbf, for_, mttr), _affected_ranks(rank, mtbf), factor)
 
 
 @dataclass(frozen=True)
-class Join(Fault):
+class JoinFault(Fault):
     """A worker takes no part at first."""
 
     kind, search_weight = "join", 1
@@ -264,11 +270,11 @@ class Join(Fault):
 
     @staticmethod
     @override
-    def drawn(draw: Draw) -> dict[str, Any] | None:
+    def drawn(draw: RandomFaultValues) -> dict[str, Any] | None:
         return {"rank": draw.ranks[0], "at": draw.at} if draw.is_elastic else None
 
 
-@register_fault(Join.kind)
+@register_fault(JoinFault.kind)
 def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) -> Fault:
     """Let a worker take no part at first, and join later; `world_size` counts it.
 
@@ -282,22 +288,22 @@ def join(rank: Rank, at: Duration | None = None, at_step: Step | None = None) ->
     """
     if (at is None) == (at_step is None):
         raise ValueError(f"at: expected either at or at_step; got {'neither' if at is None else 'both'}")
-    return Join(When(at, at_step, None, math.inf, None), (rank,))
+    return JoinFault(FaultTiming(at, at_step, None, math.inf, None), (rank,))
 
 
 @dataclass(frozen=True)
-class Availability(Fault):
+class AvailabilityFault(Fault):
     """Workers go down at the times in a file; `load` reads them into `rows`."""
 
     kind = "availability"
-    down: Primitive
-    reading: Reading
+    down: FaultEffect
+    reading: AvailabilityOptions
     rows: Outages | None = None
     report: tuple[str, ...] = ()
 
     @property
     @override
-    def effects(self) -> tuple[Primitive, ...]:
+    def effects(self) -> tuple[FaultEffect, ...]:
         return (self.down,)
 
     @property
@@ -318,7 +324,7 @@ class Availability(Fault):
         return "an outage in the availability trace"
 
 
-@register_fault(Availability.kind)
+@register_fault(AvailabilityFault.kind)
 def availability(
     path: TracePath,
     *,
@@ -328,7 +334,7 @@ def availability(
     time_unit: Literal["ns", "us", "ms", "s", "min", "h", "d"] | None = None,
     replace_after: Duration | Literal["never"] | None = None,
     workers_per_machine: Annotated[int, Field(ge=1)] = 1,
-    columns: dict[Role, str | list[str]] | None = None,
+    columns: dict[ColumnRole, str | list[str]] | None = None,
     where: dict[str, str | int | bool] | None = None,
 ) -> Fault:
     """Take workers down and up again as a file says, such as a log of spot machines or of federated clients.
@@ -356,20 +362,26 @@ def availability(
     if replace_after == 0:
         raise ValueError("replace_after: expected more than 0 s, or never; got 0 s")
     delay = math.inf if replace_after == "never" else replace_after
-    reading = Reading(
-        path, from_first_row, offset, time_unit, delay, workers_per_machine, Selection.of(columns or {}, where or {})
+    reading = AvailabilityOptions(
+        path,
+        from_first_row,
+        offset,
+        time_unit,
+        delay,
+        workers_per_machine,
+        TraceSelection.from_settings(columns or {}, where or {}),
     )
-    return Availability(NEVER, None, Kill() if down == "crash" else Suspend(), reading)
+    return AvailabilityFault(NEVER, None, KillEffect() if down == "crash" else SuspendEffect(), reading)
 
 
 @dataclass(frozen=True)
-class Byzantine(Fault):
+class ByzantineFault(Fault):
     """Workers send wrong updates."""
 
     kind = "byzantine"
     rank_key = "ranks"
     is_honest = False
-    falsification: Falsification
+    falsification: ByzantineBehaviour
 
     @property
     @override
@@ -379,10 +391,10 @@ class Byzantine(Fault):
 
     @override
     def applied_to(self, strategy: Strategy) -> Strategy:
-        return self.falsification.by(frozenset(self.ranks or ()), strategy)
+        return self.falsification.apply_to(frozenset(self.ranks or ()), strategy)
 
     def __str__(self) -> str:
-        return f"byzantine {self._who} from step {self.falsification.first_step} on"
+        return f"byzantine {self._ranks_text} from step {self.falsification.first_step} on"
 
     @override
     def check_training(self, scenario: TrainingSettings) -> None:
@@ -398,7 +410,7 @@ class Byzantine(Fault):
                 "byzantine workers need a strategy that passes its updates to the scenario's codec, such as "
                 f"all_reduce, parameter_server, local_sgd or fedavg; got {scenario.strategy.kind!r}"
             )
-        elif strategy.updates.is_summed and can_add(codec, scenario.world_size) and not codec.is_summable:
+        elif strategy.updates.is_summed and can_sum_payloads(codec, scenario.world_size) and not codec.is_summable:
             raise ValueError(
                 f"byzantine workers need strategy.algorithm 'broadcast' with codec {scenario.codec.kind!r}, which all "
                 "ranks compute together otherwise"
@@ -408,17 +420,17 @@ class Byzantine(Fault):
 
     def divided_island(self, scenario: TrainingSettings) -> str | None:
         """Describe an island whose ranks falsify updates differently, so that their full model copies diverge."""
-        islands = Groups(scenario.strategy.build().updates.island)
+        islands = RankGroups(scenario.strategy.build().updates.island)
         if islands.size == 1 or not scenario.model.build().facts.has_values:
             return None
-        liars = [fault for spec in scenario.faults if isinstance(fault := spec.build(), Byzantine)]
+        liars = [fault for spec in scenario.faults if isinstance(fault := spec.build(), ByzantineFault)]
 
-        def lies(rank: int) -> list[Falsification]:
-            own = [fault.falsification for fault in liars if rank in (fault.ranks or ())]
-            return [each for each in own if each.attack is None]
+        def lies(rank: int) -> list[ByzantineBehaviour]:
+            falsifications = [fault.falsification for fault in liars if rank in (fault.ranks or ())]
+            return [lie for lie in falsifications if lie.attack is None]
 
         for rank in self.ranks or ():
-            island = islands.of(rank)
+            island = islands.group_of(rank)
             if others := [other for other in island if lies(other) != lies(rank)]:
                 return (
                     f"ranks: expected whole islands of strategy.shard, such as ranks {island[0]} to {island[-1]}, "
@@ -427,8 +439,8 @@ class Byzantine(Fault):
         return None
 
 
-@register_fault(Byzantine.kind)
-@also_called("malicious", OF_RANKS)
+@register_fault(ByzantineFault.kind)
+@also_called("malicious", RANKS_ALIASES)
 def byzantine(
     ranks: Ranks,
     factor: Annotated[float, Field(ge=-1e30, le=1e30)] = -1.0,
@@ -458,7 +470,7 @@ def byzantine(
         raise ValueError("attack: expected either an attack, or factor and noise; got both")
     if attack is not None and attack.relabel is not None and at_step > 1:
         raise ValueError(f"at_step: expected 1 with wrong labels, which hold from the start; got {at_step}")
-    return Byzantine(NEVER, tuple(dict.fromkeys(ranks)), Falsification(factor, noise, at_step, attack))
+    return ByzantineFault(NEVER, tuple(dict.fromkeys(ranks)), ByzantineBehaviour(factor, noise, at_step, attack))
 
 
 def _check_attack(attack: Attack, scenario: TrainingSettings) -> None:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeVar
 
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.units import TIME
 from psgdsim.scenario.disturbances.availability import Outages
 from psgdsim.scenario.disturbances.link_rows import links_matching
@@ -59,7 +59,7 @@ class TrainingSettings(Protocol):
 
 
 @dataclass(frozen=True)
-class When:
+class FaultTiming:
     """The start and duration of a fault.
 
     Args:
@@ -93,41 +93,41 @@ class When:
         return f"every {TIME.format(self.mtbf or 0.0)} on average"
 
 
-NEVER: Final = When(None, None, None, math.inf, None)
+NEVER: Final = FaultTiming(None, None, None, math.inf, None)
 """The timing of a fault that the driver never has to trigger."""
 
 
 @dataclass(frozen=True)
-class Kill:
+class KillEffect:
     """A rank loses its memory. It starts again when the fault ends, and takes part from `restart_at_step` if given."""
 
     restart_at_step: int | None = None
 
 
 @dataclass(frozen=True)
-class Suspend:
+class SuspendEffect:
     """A rank stops answering, and is lost if that outlasts `real.heartbeat_timeout`."""
 
 
 @dataclass(frozen=True)
-class Throttle:
+class ThrottleEffect:
     """A rank's computations take `factor` times as long."""
 
     factor: float
 
 
 @dataclass(frozen=True)
-class Disconnect:
+class DisconnectEffect:
     """No traffic crosses the links that match `links`; without any, none passes between the ranks and the rest."""
 
     links: tuple[str, ...] = ()
 
 
-Primitive = Kill | Suspend | Throttle | Disconnect
-_P = TypeVar("_P", bound=Primitive)
+FaultEffect = KillEffect | SuspendEffect | ThrottleEffect | DisconnectEffect
+_P = TypeVar("_P", bound=FaultEffect)
 
 
-class Draw(NamedTuple):
+class RandomFaultValues(NamedTuple):
     """Random values from which each fault kind builds a fault for `search_faults`; times include a unit.
 
     Attributes:
@@ -165,32 +165,32 @@ class Fault:
     search_weight: ClassVar[int] = 0
     is_honest: ClassVar[bool] = True
 
-    when: When
+    when: FaultTiming
     ranks: tuple[int, ...] | None
 
     @property
-    def effects(self) -> tuple[Primitive, ...]:
+    def effects(self) -> tuple[FaultEffect, ...]:
         """The primitive effects, at most one of each type. They begin and end together."""
         return ()
 
     def effect(self, primitive: type[_P]) -> _P | None:
         """Return the effect of this type, if there is one."""
-        return next((each for each in self.effects if isinstance(each, primitive)), None)
+        return next((effect for effect in self.effects if isinstance(effect, primitive)), None)
 
     @property
     def links(self) -> tuple[str, ...]:
         """The patterns of the links that go down."""
-        return (self.effect(Disconnect) or Disconnect()).links
+        return (self.effect(DisconnectEffect) or DisconnectEffect()).links
 
     @property
     def is_partition(self) -> bool:
         """Whether the fault separates its ranks from the rest."""
-        return Disconnect() in self.effects
+        return DisconnectEffect() in self.effects
 
     @property
     def may_lose_ranks(self) -> bool:
         """Whether a rank may lose its memory."""
-        return bool(self.effect(Kill) or self.effect(Suspend))
+        return bool(self.effect(KillEffect) or self.effect(SuspendEffect))
 
     @property
     def latecomers(self) -> tuple[int, ...]:
@@ -210,7 +210,7 @@ class Fault:
     @property
     def lacks_workers_at_start(self) -> bool:
         """Whether the fault is a trace that has a worker down at time 0."""
-        return any(own and own[0].start <= 0 for own in (self.outages or {}).values())
+        return any(outages and outages[0].start <= 0 for outages in (self.outages or {}).values())
 
     @property
     def is_temporary(self) -> bool:
@@ -220,7 +220,9 @@ class Fault:
     @property
     def begin(self) -> float:
         """The earliest time at which the fault may occur [s]."""
-        return self.when.at or min((own[0].start for own in (self.outages or {}).values() if own), default=0.0)
+        return self.when.at or min(
+            (outages[0].start for outages in (self.outages or {}).values() if outages), default=0.0
+        )
 
     def load(self, _world_size: int, /) -> Fault:
         """Return the fault with its file read; raise `ValueError` if that is not valid."""
@@ -240,18 +242,18 @@ class Fault:
         return strategy
 
     @staticmethod
-    def drawn(_draw: Draw, /) -> dict[str, Any] | None:
+    def drawn(_draw: RandomFaultValues, /) -> dict[str, Any] | None:
         """Return the factory's parameters for a random fault, or None if the kind does not suit the run."""
         return None
 
     @property
-    def _who(self) -> str:
+    def _ranks_text(self) -> str:
         if not self.ranks:
             return "ranks"
         return f"rank{'s' if len(self.ranks) > 1 else ''} {', '.join(map(str, self.ranks))}"
 
     def __str__(self) -> str:
-        return f"{self.kind} of {', '.join(self.links) or self._who} {self.when}"
+        return f"{self.kind} of {', '.join(self.links) or self._ranks_text} {self.when}"
 
     def check(self, topology: Topology, num_ranks: int) -> None:
         """Raise `ValueError` if a rank or link does not exist; the message begins with the offending key."""
@@ -259,17 +261,17 @@ class Fault:
             raise ValueError(f"{self.rank_key}: expected ranks of 0 to {num_ranks - 1}; got {beyond[0]}")
         links_matching("links", self.links, topology)
         if self.is_partition:
-            _check_sides(self.rank_key, set(self.ranks or ()), topology.by_host, num_ranks)
+            _check_partition(self.rank_key, set(self.ranks or ()), topology.by_host, num_ranks)
 
     def check_training(self, scenario: TrainingSettings) -> None:
         """Raise `ValueError` if the scenario's training does not allow this fault; the message is as in `check`."""
         if self.latecomers:
             _check_admission(self.rank_key, scenario)
-        elif (kill := self.effect(Kill)) and kill.restart_at_step is not None:
+        elif (kill := self.effect(KillEffect)) and kill.restart_at_step is not None:
             _check_admission("restart_at_step", scenario)
 
 
-faults = Family("fault", product=Fault, names=FAULT_NAMES)
+faults = PartRegistry("fault", product=Fault, names=FAULT_NAMES)
 register_fault = faults.register
 
 
@@ -290,14 +292,14 @@ def _check_admission(key: str, scenario: TrainingSettings) -> None:
     late = {rank for spec in scenario.faults for rank in spec.build().latecomers}
     if len(late) >= scenario.world_size:
         raise ValueError("rank: expected a worker that is there from the start; all of them join later")
-    if len(elasticity.groups.around(late)) >= scenario.world_size:
+    if len(elasticity.groups.expand_to_groups(late)) >= scenario.world_size:
         raise ValueError(
             f"rank: expected a whole group of {elasticity.groups.size} ranks that is there from the start; "
             "each has a rank that joins later"
         )
 
 
-def _check_sides(key: str, inside: set[int], topology: Topology, num_ranks: int) -> None:
+def _check_partition(key: str, inside: set[int], topology: Topology, num_ranks: int) -> None:
     if len(inside) == num_ranks:
         raise ValueError(f"{key}: expected some of the ranks, so that there is a rest; got all of them")
     hosts = {topology.host_of(rank): rank for rank in inside}

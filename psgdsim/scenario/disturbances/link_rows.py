@@ -7,27 +7,27 @@ from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, Literal, NoReturn
 
-from psgdsim.base.errors import nearest, shown
-from psgdsim.base.tables.schema import Column, read_table
+from psgdsim.base.errors import format_value, name_hint
+from psgdsim.base.tables.schema import ColumnSpec, read_table
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.topologies.base import Topology
 
 LinkRow = tuple[float, str, float]
 """`(time, link, value)`: from this time [s] on the link, or all that match the pattern, have this value."""
 
-Rows = Sequence[LinkRow]
+LinkRows = Sequence[LinkRow]
 
 MAX_NBYTES: Final = 2**26
 MAX_ROWS: Final = 1_000_000
 MAX_PATH: Final = 4096
 
-_LISTED: Final = 12
+_MAX_LISTED: Final = 12
 
-_TIME: Final = Column("time", TIME.parse, ("t", "timestamp"))
-_LINK: Final = Column("link", str, ("links",), has_numbers=False)
+_TIME: Final = ColumnSpec("time", TIME.parse, ("t", "timestamp"))
+_LINK: Final = ColumnSpec("link", str, ("links",), has_numbers=False)
 _VALUES: Final = {
-    "bandwidth": Column("bandwidth", BANDWIDTH.parse, ("capacity", "throughput", "rate", "speed")),
-    "latency": Column("latency", TIME.parse, ("delay",)),
+    "bandwidth": ColumnSpec("bandwidth", BANDWIDTH.parse, ("capacity", "throughput", "rate", "speed")),
+    "latency": ColumnSpec("latency", TIME.parse, ("delay",)),
 }
 
 
@@ -55,26 +55,26 @@ def read_rows(path: str, quantity: Literal["bandwidth", "latency"]) -> list[Link
     return rows
 
 
-def matching(key: str, pattern: str, names: Sequence[str], what: str) -> list[int]:
+def matching_indices(key: str, pattern: str, names: Sequence[str], noun: str) -> list[int]:
     """Return the indices of the names that match a name or a pattern.
 
     Raises:
         ValueError: nothing matches; the message begins with the offending key.
     """
-    found = [i for i, name in enumerate(names) if name == pattern] or [
+    indices = [i for i, name in enumerate(names) if name == pattern] or [
         i for i, name in enumerate(names) if fnmatchcase(name, pattern)
     ]
-    return found or _refuse(key, pattern, names, what)
+    return indices or _raise_no_match(key, pattern, names, noun)
 
 
-def _refuse(key: str, pattern: str, names: Sequence[str], what: str) -> NoReturn:
-    hint = nearest(pattern, names) if len(names) <= _LISTED else _short_hint(pattern, names)
-    raise ValueError(f"{key}: no {what} is called {shown(pattern)}; {hint}")
+def _raise_no_match(key: str, pattern: str, names: Sequence[str], noun: str) -> NoReturn:
+    hint = name_hint(pattern, names) if len(names) <= _MAX_LISTED else _short_hint(pattern, names)
+    raise ValueError(f"{key}: no {noun} is called {format_value(pattern)}; {hint}")
 
 
 def _short_hint(wrong: str, names: Sequence[str]) -> str:
-    close, pattern = nearest(wrong, names), f"{names[0].split('.')[0]}.*"
-    listed = f"valid: {', '.join(itertools.islice(names, _LISTED))}, ... or a pattern such as {pattern}"
+    close, pattern = name_hint(wrong, names), f"{names[0].split('.')[0]}.*"
+    listed = f"valid: {', '.join(itertools.islice(names, _MAX_LISTED))}, ... or a pattern such as {pattern}"
     return f"{close.split(' (')[0]} ({listed})" if close.startswith("did you") else listed
 
 
@@ -84,8 +84,8 @@ def links_matching(key: str, patterns: Iterable[str], topology: Topology) -> tup
     Raises:
         ValueError: a pattern matches nothing; the message begins with the offending key.
     """
-    found: dict[int, None] = {}
+    indices: dict[int, None] = {}
     for pattern in patterns:
         links = topology.names.matching(pattern)
-        found |= dict.fromkeys(links or _refuse(key, pattern, [link.name for link in topology.links], "link"))
-    return tuple(found)
+        indices |= dict.fromkeys(links or _raise_no_match(key, pattern, [link.name for link in topology.links], "link"))
+    return tuple(indices)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from psgdsim.base.names import Differs, FamilyNames, Meaning, as_list
+from psgdsim.base.names import AliasTarget, FamilyAliases, RejectedAlias, as_list
 
-FAULT_NAMES: Final = FamilyNames(
+FAULT_NAMES: Final = FamilyAliases(
     {
-        "dropout client_dropout churn spot": Differs(
+        "dropout client_dropout churn spot": RejectedAlias(
             "workers that come and go crash at random; the strategy needs on_peer_loss: drop",
             "{kind: crash, mtbf: 10 min, mttr: 1 min}",
         ),
@@ -21,16 +21,18 @@ FAULT_NAMES: Final = FamilyNames(
         "duration": "for",
         "mttf": "mtbf",
         "recovery_time repair_time": "mttr",
-        "probability prob p rate": Differs("random faults have a mean time between them", "mtbf: 10 min"),
-        "epoch at_epoch round at_round": Differs("a fault begins at a time or a step", "at_step: 100"),
-        "count fraction num_workers num_clients num_ranks": Differs(
+        "probability prob p rate": RejectedAlias("random faults have a mean time between them", "mtbf: 10 min"),
+        "epoch at_epoch round at_round": RejectedAlias("a fault begins at a time or a step", "at_step: 100"),
+        "count fraction num_workers num_clients num_ranks": RejectedAlias(
             "name the workers: a fault has a rank, or a list of ranks"
         ),
     },
-    line="faults: [$value]",
+    usage_line="faults: [$value]",
 )
 
-OF_RANKS: Final[dict[str, Meaning]] = {"ranks": as_list("ranks"), "rank worker": "ranks"}
+RANKS_ALIASES: Final[dict[str, AliasTarget]] = {"ranks": as_list("ranks"), "rank worker": "ranks"}
 """For a fault that has a list of ranks."""
 
-CHANGE_NAMES: Final = FamilyNames(keys={"duration": "for", "start": "at", "link": "links"}, line="changes: [$value]")
+CHANGE_NAMES: Final = FamilyAliases(
+    keys={"duration": "for", "start": "at", "link": "links"}, usage_line="changes: [$value]"
+)

@@ -14,7 +14,7 @@ from typing import Final
 
 from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.base.registry import Family, Part
+from psgdsim.base.registry import PartRegistry, RegisteredPart
 from psgdsim.codecs.base import codecs
 from psgdsim.core.compute_times import compute_times
 from psgdsim.core.metrics.base import metrics
@@ -36,7 +36,7 @@ from psgdsim.strategies.delay_compensation import delay_compensations
 from psgdsim.strategies.federated.selection import client_selections
 from psgdsim.topologies.base import topologies
 
-FAMILIES: Final[dict[str, Family]] = {
+FAMILIES: Final[dict[str, PartRegistry]] = {
     "models": models,
     "datasets": datasets,
     "partitions": partitions,
@@ -58,10 +58,10 @@ FAMILIES: Final[dict[str, Family]] = {
 }
 """Every family, under the name that `psgdsim list` gives it."""
 
-BY_PRODUCT: Final[dict[type, Family]] = {family.product: family for family in FAMILIES.values()}
+FAMILY_BY_PRODUCT: Final[dict[type, PartRegistry]] = {family.product: family for family in FAMILIES.values()}
 """The family for each product class; a parameter annotated with such a class is a nested spec."""
 
-BY_NAME: Final[dict[str, Family]] = {family.name: family for family in FAMILIES.values()}
+FAMILY_BY_NAME: Final[dict[str, PartRegistry]] = {family.name: family for family in FAMILIES.values()}
 """Every family, under the name that its parts have as `family`."""
 
 ENTRY_POINT_GROUP: Final = "psgdsim.plugins"
@@ -84,8 +84,12 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
     """
     try:
         if not (has_objects and module == script_name()):
-            _find(module, (folder, Path()))
-            with _undone_on_error(), edits.importing(module), _as_library(module) if has_objects else nullcontext():
+            _add_to_sys_path(module, (folder, Path()))
+            with (
+                _unregister_on_error(),
+                edits.recording_import(module),
+                _as_library(module) if has_objects else nullcontext(),
+            ):
                 importlib.import_module(module)
     except PsgdsimError:
         raise
@@ -94,13 +98,13 @@ def import_plugin(module: str, folder: Path | None = None, *, has_objects: bool 
         raise PsgdsimError(f"cannot import {module!r}: {type(error).__name__}: {error}{advice}") from error
 
 
-def registered_parts() -> list[Part]:
+def registered_parts() -> list[RegisteredPart]:
     """Return the parts of all families that are not built in."""
     return [part for family in FAMILIES.values() for part in family if not part.is_built_in]
 
 
 @contextmanager
-def _undone_on_error() -> Iterator[None]:
+def _unregister_on_error() -> Iterator[None]:
     """Remove the parts that a module has registered before its import fails."""
     before = set(registered_parts())
     try:
@@ -108,7 +112,7 @@ def _undone_on_error() -> Iterator[None]:
     except BaseException:
         for part in set(registered_parts()) - before:
             if part.home not in sys.modules:
-                BY_NAME[part.family].forget(part.name)
+                FAMILY_BY_NAME[part.family].unregister(part.name)
         raise
 
 
@@ -141,7 +145,7 @@ def plugin_module(module: str) -> ModuleType | None:
     return sys.modules.get("__main__" if module == script_name() else module)
 
 
-def _find(module: str, folders: Iterable[Path | None]) -> None:
+def _add_to_sys_path(module: str, folders: Iterable[Path | None]) -> None:
     """Append the module's folder to `sys.path`, so that the processes of a real run can import it too."""
     top = module.partition(".")[0]
     if module not in sys.modules:

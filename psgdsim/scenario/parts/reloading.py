@@ -15,28 +15,28 @@ from typing import Final, NamedTuple
 from psgdsim.base import edits
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.log import logger
-from psgdsim.base.registry import Part
-from psgdsim.base.sources import place_of, top_of
-from psgdsim.scenario.parts.families import BY_NAME, import_plugin, registered_parts
-from psgdsim.scenario.parts.local_code import release
+from psgdsim.base.registry import RegisteredPart
+from psgdsim.base.sources import module_path, top_level_name
+from psgdsim.scenario.parts.families import FAMILY_BY_NAME, import_plugin, registered_parts
+from psgdsim.scenario.parts.local_code import unpin_digests
 
 
-class _Dropped(NamedTuple):
+class _DroppedModule(NamedTuple):
     """A module that awaits its next import, and the parts that it had registered."""
 
     module: ModuleType
-    parts: list[Part]
+    parts: list[RegisteredPart]
 
 
-_dropped: Final[dict[str, _Dropped]] = {}
+_dropped: Final[dict[str, _DroppedModule]] = {}
 
 
 def prefer_plugins(plugins: Iterable[str]) -> None:
     """Let plugins take their names back from notebook cells, as their first import does."""
-    tops = set(map(top_of, plugins))
+    tops = set(map(top_level_name, plugins))
     for part in registered_parts() if tops else ():
-        if part.hidden is not None and top_of(part.hidden.home) in tops:
-            BY_NAME[part.family].restore(part.hidden)
+        if part.hidden is not None and top_level_name(part.hidden.home) in tops:
+            FAMILY_BY_NAME[part.family].restore(part.hidden)
 
 
 def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
@@ -45,22 +45,22 @@ def drop_edited(plugins: Iterable[str], settings: object) -> set[str]:
     All are dropped before any is imported, because an edit may have moved a part between modules.
     """
     parts = [part for part in registered_parts() if part.home]
-    homes = set(map(top_of, _homes_to_check(parts, settings)))
-    tops = set(map(top_of, plugins)) | {home for home in homes if not edits.is_gone(home)}
-    edited = {unit for top in tops for unit in edits.edited(top)}
+    homes = set(map(top_level_name, _modules_to_check(parts, settings)))
+    tops = set(map(top_level_name, plugins)) | {home for home in homes if not edits.is_file_missing(home)}
+    edited = {unit for top in tops for unit in edits.edited_modules(top)}
     for top in edited:
         _keep_findable(top)
         edits.remove_old_bytecode(top)
-    names = {name for name in list(sys.modules) if top_of(name) in edited}
+    names = {name for name in list(sys.modules) if top_level_name(name) in edited}
     for name in names:
-        _dropped[name] = _Dropped(sys.modules.pop(name), [part for part in parts if part.home == name])
+        _dropped[name] = _DroppedModule(sys.modules.pop(name), [part for part in parts if part.home == name])
     for part in parts:
-        if part.home in names or _is_of_earlier_import(part):
-            BY_NAME[part.family].forget(part.name)
+        if part.home in names or _is_stale_part(part):
+            FAMILY_BY_NAME[part.family].unregister(part.name)
     return names
 
 
-def _homes_to_check(parts: Collection[Part], settings: object) -> set[str]:
+def _modules_to_check(parts: Collection[RegisteredPart], settings: object) -> set[str]:
     """Return the modules whose parts a scenario names, and those that may have got a new part.
 
     Other modules are skipped, because checking a module reads all files of its package.
@@ -75,7 +75,7 @@ def _words(settings: object) -> set[str]:
     return set(re.findall(r"\w+", repr(settings)))
 
 
-def _is_of_earlier_import(part: Part) -> bool:
+def _is_stale_part(part: RegisteredPart) -> bool:
     """Whether the user has reloaded a part's module, and the reload did not register the part."""
     spec = edits.spec_of(part.home)
     return spec is not None and spec is not part.origin and not getattr(spec, "_initializing", False)
@@ -83,7 +83,7 @@ def _is_of_earlier_import(part: Part) -> bool:
 
 def _keep_findable(top: str) -> None:
     """Put a module's folder on the search path; it may have been found in an earlier working directory."""
-    place = place_of(top)
+    place = module_path(top)
     if place is not None and place.exists() and str(place.parent) not in sys.path:
         sys.path.append(str(place.parent))
 
@@ -107,22 +107,22 @@ def import_dropped(fresh: Collection[str], settings: object) -> list[str]:
             except PsgdsimError as error:
                 if is_needed:
                     errors.append(str(error))
-    _announce(fresh)
+    _finish_reload(fresh)
     return errors
 
 
-def _is_needed(dropped: _Dropped, settings: object) -> bool:
+def _is_needed(dropped: _DroppedModule, settings: object) -> bool:
     """Whether a scenario names a part of a dropped module that no other code has registered since."""
-    missing = {part.name for part in dropped.parts if part.name not in BY_NAME[part.family]}
+    missing = {part.name for part in dropped.parts if part.name not in FAMILY_BY_NAME[part.family]}
     return bool(missing) and not missing.isdisjoint(_words(settings))
 
 
-def _announce(fresh: Collection[str]) -> None:
+def _finish_reload(fresh: Collection[str]) -> None:
     """Rebind the modules that were imported again, and log them, except helpers that a function imported."""
     back = {name: _dropped.pop(name) for name in list(_dropped) if name in sys.modules}
     for name, dropped in back.items():
         _rebind(dropped.module, sys.modules[name])
-    if tops := {top_of(name) for name, dropped in back.items() if dropped.parts or name in fresh}:
+    if tops := {top_level_name(name) for name, dropped in back.items() if dropped.parts or name in fresh}:
         logger.info(f"reloaded after an edit: {', '.join(sorted(tops))}")
 
 
@@ -130,4 +130,4 @@ def _rebind(old: ModuleType, new: ModuleType) -> None:
     """Let the variables of the notebook or script refer to a module's new version, as after `importlib.reload`."""
     variables = vars(sys.modules["__main__"])
     variables.update({name: new for name, value in variables.items() if value is old})
-    release()  # a local part may read the module through such a variable
+    unpin_digests()  # a local part may read the module through such a variable

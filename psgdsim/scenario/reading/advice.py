@@ -7,133 +7,135 @@ from collections.abc import Iterable, Iterator, Mapping
 from string import Template
 from typing import Any, Final
 
-from psgdsim.base.errors import listed, misspelt, shown
-from psgdsim.base.names import Differs, Preset, each_name, key_of, names_of, plain
-from psgdsim.base.registry import Family, Part
+from psgdsim.base.errors import correct_typo, format_list, format_value
+from psgdsim.base.names import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases, normalize_name
+from psgdsim.base.registry import PartRegistry, RegisteredPart
 from psgdsim.scenario.parallel_sgd import advice_on_method, foreign_codec
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.keys import (
     KIND,
-    Keys,
+    MappingSchema,
     family_at,
+    find_part,
+    key_schema_at,
     keys_at,
     keys_of_part,
     part_at,
-    part_called,
-    slot_at,
     suggested_names_at,
     value_at,
 )
-from psgdsim.scenario.yaml.document import Path, path_text
+from psgdsim.scenario.yaml.document import KeyPath, path_text
 from psgdsim.scenario.yaml.writer import as_yaml
 
-_MAX_VALUE: Final = 80
+_MAX_VALUE_LENGTH: Final = 80
 """The longest value that advice repeats [character]."""
 
 _NUMBER: Final = re.compile(r": \[?\d")
 
-_WRAPPERS: Final = ("params", "args", "kwargs", "config", "options")
+_WRAPPER_KEYS: Final = ("params", "args", "kwargs", "config", "options")
 """The keys under which other tools collect the parameters of a part."""
 
 
-def refusal(differs: Differs, value: Any) -> str:
+def format_key_refusal(alias: RejectedAlias, value: Any) -> str:
     """Return the message for a key that is refused."""
-    lines = [f"`{differs.write}` instead"] if differs.write else []
-    if differs.at_top:
-        lines.append(f"`{differs.at_top}` at the top level")
-    is_example = not differs.is_exact and _NUMBER.search(differs.write + differs.at_top)
+    lines = [f"`{alias.write}` instead"] if alias.write else []
+    if alias.top_level:
+        lines.append(f"`{alias.top_level}` at the top level")
+    is_example = not alias.is_exact and _NUMBER.search(alias.write + alias.top_level)
     verb = "write something like" if is_example else "write"
-    separator = "" if differs.why.endswith(",") else ";"
+    separator = "" if alias.reason.endswith(",") else ";"
     advice = f"{separator} {verb} {', and '.join(lines)}" if lines else ""
-    return Template(differs.why + advice).safe_substitute(value=in_advice(value))
+    return Template(alias.reason + advice).safe_substitute(value=short_yaml(value))
 
 
-def refusal_of_kind(differs: Differs, kind: str) -> str:
+def format_kind_refusal(alias: RejectedAlias, kind: str) -> str:
     """Return the message for a kind that is refused."""
-    return f"got {kind!r}: {refusal(differs, kind)}"
+    return f"got {kind!r}: {format_key_refusal(alias, kind)}"
 
 
-def in_advice(value: Any) -> str:
+def short_yaml(value: Any) -> str:
     """Return a value as YAML, or three dots if it is too long or is no plain data."""
     try:
         text = as_yaml(value)
     except (TypeError, ValueError):
         return "..."
-    return text if len(text) <= _MAX_VALUE and text.isprintable() else "..."
+    return text if len(text) <= _MAX_VALUE_LENGTH and text.isprintable() else "..."
 
 
 # --- keys -----------------------------------------------------------------------------------------------------
 
 
-def about_unknown_key(path: Path, data: Any) -> str:
+def unknown_key_advice(path: KeyPath, data: Any) -> str:
     """Return advice on an unknown key: its proper place, or the nearest and all valid keys."""
-    name, value = path[-1], in_advice(value_at(path, data))
+    name, value = path[-1], short_yaml(value_at(path, data))
     valid = f"valid: {', '.join(sorted(suggested_names_at(path[:-1], data)))}"
-    if plain(name) in _WRAPPERS and isinstance(value_at(path, data), Mapping) and part_at(path[:-1], data):
+    if normalize_name(name) in _WRAPPER_KEYS and isinstance(value_at(path, data), Mapping) and part_at(path[:-1], data):
         return "write its keys directly beside `kind`"
-    if homes := [home for home in dict.fromkeys(_homes(path, data)) if path_text(home) != path_text(path)]:
+    if homes := [home for home in dict.fromkeys(_valid_locations(path, data)) if path_text(home) != path_text(path)]:
         lines = " or ".join(f"`{path_text(home)}: {value}`" for home in homes[:3])
         return f"it belongs elsewhere; write {lines} at the top level"
     if meant := _misspelt_key(name, path[:-1], data):
         return f"did you mean {meant!r}? ({valid})"
     part = part_at(path[:-1], data)
-    if part is not None and (kinds := _kinds_with([name], family_at(path[:-1], data))):
-        return f"{part.name} has none, unlike {listed(kinds, 6)} ({valid})"
+    if part is not None and (kinds := _kinds_with_keys([name], family_at(path[:-1], data))):
+        return f"{part.name} has none, unlike {format_list(kinds, 6)} ({valid})"
     return valid
 
 
-def _homes(path: Path, data: Any) -> Iterator[Path]:
+def _valid_locations(path: KeyPath, data: Any) -> Iterator[KeyPath]:
     """Yield the paths where a misplaced key is valid: below its mapping, or else at the top level.
 
     Only standard keys count, because another name may mean something else here, as `num_workers` does in a fault.
     """
-    inside = list(_inside(path[:-1], data))
-    below = [(*inner, key) for inner in inside if (key := _own_key(path[-1], keys_at(inner, data)))]
+    inside = list(_nested_paths(path[:-1], data))
+    below = [(*inner, key) for inner in inside if (key := _match_standard_key(path[-1], keys_at(inner, data)))]
     yield from below
-    at_top = _own_key(path[-1], keys_at((), data))
-    if at_top not in (None, "name") and not below and not _is_of_family(path, data):
+    at_top = _match_standard_key(path[-1], keys_at((), data))
+    if at_top not in (None, "name") and not below and not _is_family_key(path, data):
         yield (str(at_top),)
 
 
-def _inside(path: Path, data: Any) -> Iterator[Path]:
+def _nested_paths(path: KeyPath, data: Any) -> Iterator[KeyPath]:
     """Yield the paths of the sections and specs in a mapping, and of the specs in these."""
     for name in keys_at(path, data).slots:
         if keys_at((*path, name), data).slots:
             yield (*path, name)
-            yield from _inside((*path, name), data) if part_at((*path, name), data) else ()
+            yield from _nested_paths((*path, name), data) if part_at((*path, name), data) else ()
 
 
-def _own_key(name: object, keys: Keys) -> str | None:
-    return next((key for key in keys.slots if plain(key) == plain(name)), None)
+def _match_standard_key(name: object, keys: MappingSchema) -> str | None:
+    return next((key for key in keys.slots if normalize_name(key) == normalize_name(name)), None)
 
 
-def _is_of_family(path: Path, data: Any) -> bool:
-    return bool(_kinds_with([path[-1]], family_at(path[:-1], data)))
+def _is_family_key(path: KeyPath, data: Any) -> bool:
+    return bool(_kinds_with_keys([path[-1]], family_at(path[:-1], data)))
 
 
-def _misspelt_key(name: object, path: Path, data: Any) -> str | None:
+def _misspelt_key(name: object, path: KeyPath, data: Any) -> str | None:
     """Return the standard key of which `name` is a typo, directly or through an alias."""
     keys, valid = keys_at(path, data), suggested_names_at(path, data)
-    others = {other: key for other, meaning in keys.meanings.items() if isinstance(key := meaning, str)}
-    found = misspelt(name, valid) or others.get(misspelt(name, others) or "")
-    return found if found is not None and found.partition(".")[0] in valid else None
+    aliases = {other: key for other, meaning in keys.meanings.items() if isinstance(key := meaning, str)}
+    match = correct_typo(name, valid) or aliases.get(correct_typo(name, aliases) or "")
+    return match if match is not None and match.partition(".")[0] in valid else None
 
 
-def _kinds_with(names: Iterable[object], family: Family | None) -> list[str]:
+def _kinds_with_keys(names: Iterable[object], family: PartRegistry | None) -> list[str]:
     """Return the built-in kinds of a family that accept all keys in `names`, aliases included."""
     parts = [] if family is None else [(part, keys_of_part(family, part)) for part in family if part.is_built_in]
-    return [part.name for part, keys in parts if all(_is_taken(name, keys, part) for name in names)]
+    return [part.name for part, keys in parts if all(_accepts_key(name, keys, part) for name in names)]
 
 
-def _is_taken(name: object, keys: Keys, part: Part) -> bool:
+def _accepts_key(name: object, keys: MappingSchema, part: RegisteredPart) -> bool:
     """Whether a part has a key. The translations of its family do not count, because they are tried on every part."""
-    own = (plain(other) for other, meaning in each_name(names_of(part.factory).keys) if callable(meaning))
-    return key_of(keys.meaning_of(name)) is not None or plain(name) in own
+    translated = (
+        normalize_name(other) for other, meaning in iter_aliases(aliases_of(part.factory).keys) if callable(meaning)
+    )
+    return aliased_key(keys.meaning_of(name)) is not None or normalize_name(name) in translated
 
 
-def about_missing_key(path: Path, data: Any) -> str:
+def missing_key_advice(path: KeyPath, data: Any) -> str:
     """Return the end of the message for a required key: its help, and an example if it has one."""
-    slot = slot_at(path, data)
+    slot = key_schema_at(path, data)
     text = "" if slot is None else re.sub(r"(?<!\.)\.$", "", slot.field.description or "")
     example = f"; write, for example, `{path[-1]}: {slot.example}`" if slot and slot.example else ""
     return f": {text}{example}" if text else example
@@ -142,51 +144,53 @@ def about_missing_key(path: Path, data: Any) -> str:
 # --- kinds ----------------------------------------------------------------------------------------------------
 
 
-def about_missing_kind(path: Path, data: Any) -> str | None:
+def missing_kind_advice(path: KeyPath, data: Any) -> str | None:
     """Return the message for a spec without a kind, if its keys narrow the choice."""
     spec, family = value_at(path, data), family_at(path, data)
-    kinds = _kinds_with(spec, family) if isinstance(spec, Mapping) and spec else []
+    kinds = _kinds_with_keys(spec, family) if isinstance(spec, Mapping) and spec else []
     if family is None or not kinds:
         return None
     return f"required: which {family.name} it is; your keys fit these kinds: {', '.join(kinds)}"
 
 
-def about_unknown_kind(path: Path, data: Any) -> str | None:
+def unknown_kind_advice(path: KeyPath, data: Any) -> str | None:
     """Return the message for the spec at a path, whose kind is unknown; None if no spec belongs there."""
     family, kind = family_at(path, data), value_at((*path, KIND), data)
     if family is None:
         return None
     if path == ("codec",) and foreign_codec(data):  # before the strategies, whose `ccdc` is another algorithm
-        return refusal_of_kind(advice_on_method(data), kind)
-    unknown, valid = f"no {family.name} is called {shown(kind)}", ", ".join(part.name for part in family)
+        return format_kind_refusal(advice_on_method(data), kind)
+    unknown, valid = f"no {family.name} is called {format_value(kind)}", ", ".join(part.name for part in family)
     for other in FAMILIES.values():
-        if other.names.line and other is not family and (part := part_called(other, kind)):
-            line = Template(other.names.line).substitute(value=f"{{kind: {_spelling(other, kind, part)}}}")
+        if other.names.usage_line and other is not family and (part := find_part(other, kind)):
+            line = Template(other.names.usage_line).substitute(value=f"{{kind: {_spelling(other, kind, part)}}}")
             return f"{unknown}; that is a kind of {other.name}: write `{line}` at the top level"
     if spec := next(_specs_with_choice(family, kind), None):
         return f"{unknown}; that is a choice within a {family.name}: write `{spec}` instead"
     if meant := misspelt_kind(family, kind):
         return f"{unknown}; did you mean {meant!r}? (valid: {valid})"
-    return f"{unknown}; valid: {valid}{family.names.others and f'; {family.names.others}'}"
+    return f"{unknown}; valid: {valid}{family.names.unknown_advice and f'; {family.names.unknown_advice}'}"
 
 
-def _specs_with_choice(family: Family, word: str) -> Iterator[str]:
+def _specs_with_choice(family: PartRegistry, word: str) -> Iterator[str]:
     """Yield the specs in which a word is the value of a part's first parameter that has choices, its main one."""
     for part in family:
         slots = keys_of_part(family, part).slots if part.is_built_in else {}
         key = next((key for key, slot in slots.items() if slot.choices), None)
         if key is not None:
             yield from (
-                f"{{kind: {part.name}, {key}: {each}}}" for each in slots[key].choices if plain(each) == plain(word)
+                f"{{kind: {part.name}, {key}: {choice}}}"
+                for choice in slots[key].choices
+                if normalize_name(choice) == normalize_name(word)
             )
 
 
-def _spelling(family: Family, kind: str, part: Part) -> str:
-    return kind.lower() if isinstance(family.meaning_of(kind), Preset) else part.name
+def _spelling(family: PartRegistry, kind: str, part: RegisteredPart) -> str:
+    return kind.lower() if isinstance(family.resolve_kind(kind), PartPreset) else part.name
 
 
-def misspelt_kind(family: Family, kind: object) -> str | None:
+def misspelt_kind(family: PartRegistry, kind: object) -> str | None:
     """Return the part or preset that a name is a typing error of."""
-    known = {name: part.name for part in family for name in (*names_of(part.factory).kinds.split(), part.name)}
-    known |= {name: name for name, entry in each_name(family.names.kinds) if isinstance(entry, Preset)}
-    return known.get(misspelt(kind, known) or "")
+    known = {name: part.name for part in family for name in (*aliases_of(part.factory).kinds.split(), part.name)}
+    known |= {name: name for name, entry in iter_aliases(family.names.kinds) if isinstance(entry, PartPreset)}
+    return known.get(correct_typo(kind, known) or "")

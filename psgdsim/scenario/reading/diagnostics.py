@@ -9,17 +9,17 @@ from typing import Any, Final
 
 from pydantic_core import ErrorDetails
 
-from psgdsim.base.errors import ScenarioError, misspelt, shown
-from psgdsim.base.wording import for_caller
+from psgdsim.base.errors import ScenarioError, correct_typo, format_value
+from psgdsim.base.wording import cli_or_python
 from psgdsim.scenario.reading import advice
-from psgdsim.scenario.reading.keys import ABSENT, child, slot_at, suggested_names_at
-from psgdsim.scenario.yaml.document import Document, Path, path_text, quote
+from psgdsim.scenario.reading.keys import ABSENT, child_at, key_schema_at, suggested_names_at
+from psgdsim.scenario.yaml.document import KeyPath, YamlDocument, path_text, quote_line
 
 MAX_SHOWN: Final = 50
 
 _MISSPELT: Final = "unknown key; did you mean {!r}"
 
-_ABOUT_KIND: Final = {"no_such_kind": advice.about_unknown_kind, "required": advice.about_missing_kind}
+_KIND_ADVICE: Final = {"no_such_kind": advice.unknown_kind_advice, "required": advice.missing_kind_advice}
 
 _EXPECTED: Final[dict[str, str]] = {
     "int_type": "an integer",
@@ -50,7 +50,7 @@ _EXPECTED: Final[dict[str, str]] = {
 
 
 @dataclass(frozen=True)
-class Problem:
+class ScenarioProblem:
     """One validation problem.
 
     Args:
@@ -59,32 +59,32 @@ class Problem:
         is_key: whether the key itself is wrong, not its value.
     """
 
-    path: Path
+    path: KeyPath
     message: str
     is_key: bool = False
 
-    def render(self, document: Document) -> str:
+    def render(self, document: YamlDocument) -> str:
         """Return `file:line:column: path: message` and the quoted line, omitting unknown parts."""
-        source, mark = document.place(self.path, is_key=self.is_key)
+        source, mark = document.locate(self.path, is_key=self.is_key)
         place = source if mark is None else f"{source}:{mark.line}:{mark.column}"
         path = path_text(self.path)
         labels = [place] if place else []
         if path and place != override_label(path):
             labels.append(path)
         line = ": ".join([*labels, self.message])
-        return line if mark is None else f"{line}{quote(mark.text or document.text, mark)}"
+        return line if mark is None else f"{line}{quote_line(mark.text or document.text, mark)}"
 
 
 def override_label(key: str) -> str:
     """Return the location that messages show for a value set by an override."""
-    return f"{for_caller('--set', 'override')} {key}"
+    return f"{cli_or_python('--set', 'override')} {key}"
 
 
-def scenario_error(problems: Iterable[Problem], document: Document) -> ScenarioError:
+def scenario_error(problems: Iterable[ScenarioProblem], document: YamlDocument) -> ScenarioError:
     """Return the error that reports all problems, in document order."""
 
-    def position(problem: Problem) -> tuple[bool, int, int]:
-        _, mark = document.place(problem.path, is_key=problem.is_key)
+    def position(problem: ScenarioProblem) -> tuple[bool, int, int]:
+        _, mark = document.locate(problem.path, is_key=problem.is_key)
         return (mark is None, mark.line, mark.column) if mark is not None else (True, 0, 0)
 
     ordered = sorted(dict.fromkeys(problems), key=position)
@@ -94,26 +94,28 @@ def scenario_error(problems: Iterable[Problem], document: Document) -> ScenarioE
     return ScenarioError("\n".join(lines))
 
 
-def problems_of(details: Iterable[ErrorDetails], data: Any) -> list[Problem]:
+def convert_errors(details: Iterable[ErrorDetails], data: Any) -> list[ScenarioProblem]:
     """Convert pydantic's errors about a raw document to problems with psgdsim's wording."""
-    alternatives: dict[Path, list[tuple[ErrorDetails, Any]]] = {}
+    alternatives: dict[KeyPath, list[tuple[ErrorDetails, Any]]] = {}
     for detail in details:
         path, value = _locate(detail, data)
         alternatives.setdefault(path, []).append((detail, value))
-    problems = [_problem(path, group, data) for path, group in alternatives.items()]
-    meant = {(each.path[:-1], each.message.partition("?")[0]) for each in problems if each.is_key}
+    problems = [_problem_at(path, group, data) for path, group in alternatives.items()]
+    meant = {(problem.path[:-1], problem.message.partition("?")[0]) for problem in problems if problem.is_key}
     return [  # a key that is only misspelt is not missing as well
-        each for each in problems if not each.path or (each.path[:-1], _MISSPELT.format(each.path[-1])) not in meant
+        problem
+        for problem in problems
+        if not problem.path or (problem.path[:-1], _MISSPELT.format(problem.path[-1])) not in meant
     ]
 
 
-def _locate(detail: ErrorDetails, data: Any) -> tuple[Path, Any]:
+def _locate(detail: ErrorDetails, data: Any) -> tuple[KeyPath, Any]:
     """Return a problem's path in the document, without pydantic's own labels, and the value there."""
     path: list[str | int] = []
     value = data
     is_missing = detail["type"] in {"missing", "required"}
     for part in detail["loc"]:
-        below = child(value, part)
+        below = child_at(value, part)
         if below is ABSENT and not ((is_missing or not path) and part == detail["loc"][-1]):
             continue
         value = below
@@ -121,44 +123,44 @@ def _locate(detail: ErrorDetails, data: Any) -> tuple[Path, Any]:
     return tuple(path), value
 
 
-def _problem(path: Path, group: list[tuple[ErrorDetails, Any]], data: Any) -> Problem:
+def _problem_at(path: KeyPath, group: list[tuple[ErrorDetails, Any]], data: Any) -> ScenarioProblem:
     """Return the problem at one path; the alternatives of a union are joined by "or"."""
     detail, _ = group[0]
     kind = detail["type"]
     if kind in {"extra_forbidden", "invalid_key"}:
-        return Problem(path, f"unknown key; {advice.about_unknown_key(path, data)}", is_key=True)
+        return ScenarioProblem(path, f"unknown key; {advice.unknown_key_advice(path, data)}", is_key=True)
     if kind == "missing":
-        return Problem(path, f"required{advice.about_missing_key(path, data)}")
-    if kind in _ABOUT_KIND:
-        return Problem(path, _ABOUT_KIND[kind](path[:-1], data) or detail["msg"])
-    return Problem(path, _about_value(path, group, data))
+        return ScenarioProblem(path, f"required{advice.missing_key_advice(path, data)}")
+    if kind in _KIND_ADVICE:
+        return ScenarioProblem(path, _KIND_ADVICE[kind](path[:-1], data) or detail["msg"])
+    return ScenarioProblem(path, _value_message(path, group, data))
 
 
-def _about_value(path: Path, group: list[tuple[ErrorDetails, Any]], data: Any) -> str:
+def _value_message(path: KeyPath, group: list[tuple[ErrorDetails, Any]], data: Any) -> str:
     detail, value = group[0]
     kind, context = detail["type"], detail.get("ctx", {})
     if kind == "value_error":
         return str(context["error"])
     if kind == "literal_error":
         valid = re.findall(r"[^', ]+(?=')|\b\d+\b", str(context["expected"]))
-        got = f" {shown(value)};" if value is not ABSENT else ""
-        return f"expected one of {', '.join(valid)}; got{got} {_hint(value, valid)}".rstrip("; ")
+        got = f" {format_value(value)};" if value is not ABSENT else ""
+        return f"expected one of {', '.join(valid)}; got{got} {_typo_hint(value, valid)}".rstrip("; ")
     if kind not in _EXPECTED and kind != "expected":
         return detail["msg"]
-    expected = " or ".join(dict.fromkeys(_expectation(each) for each, _ in group))
+    expected = " or ".join(dict.fromkeys(_expectation(error) for error, _ in group))
     if expected == _EXPECTED["model_type"] and (names := suggested_names_at(path, data)):
         expected += f" of {', '.join(names)}"
-    is_grid = kind in {"int_type", "float_type"} and isinstance(value, list) and slot_at(path, data) is not None
+    is_grid = kind in {"int_type", "float_type"} and isinstance(value, list) and key_schema_at(path, data) is not None
     grid = (
         f"; all workers share one value, and a sweep tries several: `sweep: {{grid: {{{path_text(path)}: [...]}}}}`"
         if is_grid
         else ""
     )
-    return f"expected {expected}{_got(value)}{grid}"
+    return f"expected {expected}{_got_clause(value)}{grid}"
 
 
-def _hint(value: Any, valid: list[str]) -> str:
-    meant = misspelt(value, valid)
+def _typo_hint(value: Any, valid: list[str]) -> str:
+    meant = correct_typo(value, valid)
     return "" if meant is None else f"did you mean {meant!r}?"
 
 
@@ -172,5 +174,5 @@ def _expectation(detail: ErrorDetails) -> str:
     )
 
 
-def _got(value: Any) -> str:
-    return "" if value is ABSENT else f"; got {shown(value)}"
+def _got_clause(value: Any) -> str:
+    return "" if value is ABSENT else f"; got {format_value(value)}"

@@ -9,24 +9,24 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from psgdsim.base.sources import is_users, place_of, source_files, top_of
+from psgdsim.base.sources import is_users, module_path, source_files, top_level_name
 from psgdsim.data.reading.files import is_visible
 from psgdsim.scenario.building.model import model_files
-from psgdsim.scenario.file_digests import Files, named
+from psgdsim.scenario.file_digests import FilesByName, name_input_files
 from psgdsim.scenario.reading import script_files
 from psgdsim.scenario.reading.own_parts import specs_of, unlisted_modules
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import DataSpec, PartSpec
 
-PLUGIN: Final = "plugin "
+PLUGIN_PREFIX: Final = "plugin "
 """The prefix before a plugin's module name in the list of inputs."""
 
 _PATH_KEY: Final = re.compile(r"(.*_)?(path|file|folder|dir|directory|tokenizer)s?")
-_RESULTS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
+_RESULT_MARKERS: Final = frozenset({"fingerprint.json", "link_series.csv", "sweep.csv"})
 """Files that mark a folder as results rather than input, even inside the data folder."""
 
 
-def input_files(scenario: Scenario) -> dict[str, Files]:
+def input_files(scenario: Scenario) -> dict[str, FilesByName]:
     """Return the files of each input, keyed by its path as written, by `script PATH` or by `plugin NAME`."""
     paths = data_files(scenario)
     if scenario.script is not None:
@@ -34,46 +34,48 @@ def input_files(scenario: Scenario) -> dict[str, Files]:
     return dict(sorted(paths.items())) | plugin_files(scenario)
 
 
-def data_files(scenario: Scenario) -> dict[str, Files]:
+def data_files(scenario: Scenario) -> dict[str, FilesByName]:
     """Return the files of each input that is no code, keyed by its path as written in the scenario."""
-    paths = {path: _files(path) for spec in specs_of(scenario) for path in _paths(spec)}
-    return paths | {name: named(name, files) for name, files in model_files(scenario).items()}
+    paths = {path: _files_at(path) for spec in specs_of(scenario) for path in _path_parameters(spec)}
+    return paths | {name: name_input_files(name, files) for name, files in model_files(scenario).items()}
 
 
-def plugin_files(scenario: Scenario) -> dict[str, Files]:
+def plugin_files(scenario: Scenario) -> dict[str, FilesByName]:
     """Return the source files of each plugin, keyed by `plugin NAME`."""
     specs = specs_of(scenario)
-    modules = set(map(top_of, (*scenario.plugins, *(spec.part.module for spec in specs))))
-    found = {module: source_files(module) for module in modules - {"psgdsim", "__main__"}}
-    covered = {file for files in found.values() for file in files.values()}
-    for module in set(map(top_of, unlisted_modules(scenario))) - modules:  # registered another module's factory
+    modules = set(map(top_level_name, (*scenario.plugins, *(spec.part.module for spec in specs))))
+    sources = {module: source_files(module) for module in modules - {"psgdsim", "__main__"}}
+    covered = {file for files in sources.values() for file in files.values()}
+    for module in set(map(top_level_name, unlisted_modules(scenario))) - modules:  # registered another module's factory
         files = source_files(module) if is_users(module) else {}
         if not covered.issuperset(files.values()):
-            found[module] = files
-    return {PLUGIN + module: found[module] for module in sorted(found)}
+            sources[module] = files
+    return {PLUGIN_PREFIX + module: sources[module] for module in sorted(sources)}
 
 
 def plugin_folders(scenario: Scenario) -> dict[str, str]:
     """Return the folder from which each plugin was imported, and each other module that has registered a part."""
-    places = {module: place_of(top_of(module)) for module in (*scenario.plugins, *unlisted_modules(scenario))}
+    places = {
+        module: module_path(top_level_name(module)) for module in (*scenario.plugins, *unlisted_modules(scenario))
+    }
     return {module: str(place.parent) for module, place in places.items() if place is not None}
 
 
-def _paths(spec: PartSpec) -> Iterator[str]:
+def _path_parameters(spec: PartSpec) -> Iterator[str]:
     """Yield the parameters of a part that name files; a plugin's data set may use any parameter name."""
     is_foreign_data = isinstance(spec, DataSpec) and not spec.part.module.startswith("psgdsim.")
     for key, value in spec.parameters.items():
-        for each in value if isinstance(value, list | tuple) else [value]:
-            is_text = isinstance(each, str | Path) and str(each)
-            if is_text and (_PATH_KEY.fullmatch(key) or (is_foreign_data and _is_named_file(str(each)))):
-                yield str(each)
+        for item in value if isinstance(value, list | tuple) else [value]:
+            is_text = isinstance(item, str | Path) and str(item)
+            if is_text and (_PATH_KEY.fullmatch(key) or (is_foreign_data and _is_named_file(str(item)))):
+                yield str(item)
 
 
 def _is_named_file(text: str) -> bool:
     return any(map(str.isalnum, text)) and os.path.exists(text)  # noqa: PTH110 - any text, without an error
 
 
-def _files(text: str) -> Files:
+def _files_at(text: str) -> FilesByName:
     """Return the regular files at a path or pattern. Pipes are excluded because they can be read only once."""
     path = os.path.expanduser(text)  # noqa: PTH111 - likewise
     if os.path.isdir(path):  # noqa: PTH112 - likewise
@@ -88,7 +90,7 @@ def _walk(top: Path) -> Iterator[Path]:
     seen = set[Path]()
     for folder, below, names in os.walk(top, followlinks=True):
         place = Path(folder).resolve()
-        if place in seen or (seen and _RESULTS.intersection(names)):
+        if place in seen or (seen and _RESULT_MARKERS.intersection(names)):
             below.clear()
             continue
         seen.add(place)

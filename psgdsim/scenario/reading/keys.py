@@ -13,22 +13,30 @@ from pydantic import WithJsonSchema
 from pydantic.fields import FieldInfo
 from typing_extensions import get_type_hints, is_typeddict
 
-from psgdsim.base.names import FamilyNames, Meaning, Preset, each_name, key_of, names_of, plain
-from psgdsim.base.registry import Family, Part
+from psgdsim.base.names import (
+    AliasTarget,
+    FamilyAliases,
+    PartPreset,
+    aliased_key,
+    aliases_of,
+    iter_aliases,
+    normalize_name,
+)
+from psgdsim.base.registry import PartRegistry, RegisteredPart
 from psgdsim.base.settings import Settings
-from psgdsim.compat.keys import is_old_field
+from psgdsim.compat.keys import is_legacy_field
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec, SpecOf, parameters_model, shorthand_kind
-from psgdsim.scenario.yaml.document import Path
+from psgdsim.scenario.yaml.document import KeyPath
 
 ABSENT: Final = object()
-"""The result of `child` for a missing entry, as distinct from null."""
+"""The result of `child_at` for a missing entry, as distinct from null."""
 
 KIND: Final = "kind"
 
 
 @dataclass(frozen=True)
-class Slot:
+class KeySchema:
     """The values that one key accepts.
 
     Attributes:
@@ -43,7 +51,7 @@ class Slot:
     """
 
     field: FieldInfo
-    family: Family | None
+    family: PartRegistry | None
     section: type | None
     collection: type | None
     choices: tuple[str, ...]
@@ -53,7 +61,7 @@ class Slot:
 
 
 @dataclass(frozen=True)
-class Keys:
+class MappingSchema:
     """The keys of a mapping, except `kind`.
 
     Attributes:
@@ -62,73 +70,73 @@ class Keys:
         values: the standard choice for each alias of a choice, by normalised name.
     """
 
-    slots: Mapping[str, Slot] = field(default_factory=dict)
-    meanings: Mapping[str, Meaning] = field(default_factory=dict)
+    slots: Mapping[str, KeySchema] = field(default_factory=dict)
+    meanings: Mapping[str, AliasTarget] = field(default_factory=dict)
     values: Mapping[str, str] = field(default_factory=dict)
 
-    def meaning_of(self, name: object) -> Meaning | None:
+    def meaning_of(self, name: object) -> AliasTarget | None:
         """Return the standard key or other meaning of a name; None if the name is unknown."""
-        meaning = self.meanings.get(plain(name))
+        meaning = self.meanings.get(normalize_name(name))
         return str(name) if name in self.slots and not callable(meaning) else meaning
 
 
-_OF_PARTS: Final = WeakKeyDictionary[Part, Keys]()
+_KEYS_BY_PART: Final = WeakKeyDictionary[RegisteredPart, MappingSchema]()
 
 
-def keys_of_part(family: Family, part: Part) -> Keys:
+def keys_of_part(family: PartRegistry, part: RegisteredPart) -> MappingSchema:
     """Return the parameters of a part."""
-    if part not in _OF_PARTS:
-        _OF_PARTS[part] = _keys(parameters_model(part).model_fields, part.factory, family.names)
-    return _OF_PARTS[part]
+    if part not in _KEYS_BY_PART:
+        _KEYS_BY_PART[part] = _mapping_schema(parameters_model(part).model_fields, part.factory, family.names)
+    return _KEYS_BY_PART[part]
 
 
 @cache
-def keys_of_section(section: type) -> Keys:
+def keys_of_section(section: type) -> MappingSchema:
     """Return the keys of a section's class, or of `Scenario`."""
     if is_typeddict(section):
         hints = get_type_hints(section, include_extras=True)
-        fields = {name: FieldInfo.from_annotation(_given(hint)) for name, hint in hints.items()}
+        fields = {name: FieldInfo.from_annotation(_unwrap_optional(hint)) for name, hint in hints.items()}
     else:
         fields = section.model_fields  # type: ignore[attr-defined]
-    return _keys(fields, section, FamilyNames())
+    return _mapping_schema(fields, section, FamilyAliases())
 
 
-def _given(hint: Any) -> Any:
+def _unwrap_optional(hint: Any) -> Any:
     """Unwrap `NotRequired` from a type hint."""
     return get_args(hint)[0] if get_origin(hint) is NotRequired else hint
 
 
-def _keys(fields: Mapping[str, FieldInfo], owner: object, shared: FamilyNames) -> Keys:
+def _mapping_schema(fields: Mapping[str, FieldInfo], owner: object, shared: FamilyAliases) -> MappingSchema:
     """Build the schema of `fields`. The owner's keys and aliases override the family's aliases."""
-    of_family = [(name, each) for name, each in each_name(shared.keys) if _applies(each, fields)]
-    declared = [*of_family, *zip(fields, fields, strict=True), *each_name(names_of(owner).keys)]
-    return Keys(
-        {name: _slot(each) for name, each in fields.items()},
-        {plain(name): meaning for name, meaning in declared},
-        {plain(name): value for name, value in each_name(shared.values)},
+    family_aliases = [(name, meaning) for name, meaning in iter_aliases(shared.keys) if _applies(meaning, fields)]
+    declared = [*family_aliases, *zip(fields, fields, strict=True), *iter_aliases(aliases_of(owner).keys)]
+    return MappingSchema(
+        {name: _key_schema(info) for name, info in fields.items()},
+        {normalize_name(name): meaning for name, meaning in declared},
+        {normalize_name(name): value for name, value in iter_aliases(shared.values)},
     )
 
 
-def _applies(meaning: Meaning, fields: Mapping[str, FieldInfo]) -> bool:
-    key = key_of(meaning)
+def _applies(meaning: AliasTarget, fields: Mapping[str, FieldInfo]) -> bool:
+    key = aliased_key(meaning)
     return key is None or key.partition(".")[0] in fields
 
 
-def _slot(info: FieldInfo) -> Slot:
+def _key_schema(info: FieldInfo) -> KeySchema:
     inside = list(_types_in(Annotated[(info.annotation, None, *info.metadata)]))
-    family = next((each.family for each in inside if isinstance(each, SpecOf)), None)
+    family = next((hint.family for hint in inside if isinstance(hint, SpecOf)), None)
     sections = (
-        each for each in inside if isinstance(each, type) and (issubclass(each, Settings) or is_typeddict(each))
+        hint for hint in inside if isinstance(hint, type) and (issubclass(hint, Settings) or is_typeddict(hint))
     )
     section = next(sections, None)
-    origins = {get_origin(each) for each in inside} if family or section else set()
-    words = (word for each in inside if get_origin(each) is Literal for word in get_args(each))
-    bounds = {getattr(each, name, None) for each in inside for name in ("le", "lt")}
-    schemas = (each.json_schema or {} for each in inside if isinstance(each, WithJsonSchema))
+    origins = {get_origin(hint) for hint in inside} if family or section else set()
+    words = (word for hint in inside if get_origin(hint) is Literal for word in get_args(hint))
+    bounds = {getattr(hint, name, None) for hint in inside for name in ("le", "lt")}
+    schemas = (hint.json_schema or {} for hint in inside if isinstance(hint, WithJsonSchema))
     collection: type | None = dict if dict in origins else None
     if origins & {list, tuple}:
         collection = list
-    return Slot(
+    return KeySchema(
         info,
         family,
         section,
@@ -141,8 +149,8 @@ def _slot(info: FieldInfo) -> Slot:
 
 
 def _is_mixed(inside: list[Any]) -> bool:
-    unions = (get_args(each) for each in inside if get_origin(each) in (Union, UnionType))
-    collections = [each for each in inside if get_origin(each) in (list, tuple, dict)]
+    unions = (get_args(hint) for hint in inside if get_origin(hint) in (Union, UnionType))
+    collections = [hint for hint in inside if get_origin(hint) in (list, tuple, dict)]
     return len(collections) > 1 or any(len(members) - (NoneType in members) > 1 for members in unions)
 
 
@@ -150,11 +158,11 @@ def _types_in(annotation: Any) -> Iterator[Any]:
     """Yield an annotation, and all types and markers inside it."""
     yield annotation
     if get_origin(annotation) is not Literal:
-        for each in annotation.metadata if isinstance(annotation, FieldInfo) else get_args(annotation):
-            yield from _types_in(each)
+        for hint in annotation.metadata if isinstance(annotation, FieldInfo) else get_args(annotation):
+            yield from _types_in(hint)
 
 
-def keys_at(path: Path, data: Any) -> Keys:
+def keys_at(path: KeyPath, data: Any) -> MappingSchema:
     """Return the keys of the mapping that belongs at a path; none if that is unknown.
 
     Args:
@@ -163,50 +171,50 @@ def keys_at(path: Path, data: Any) -> Keys:
     """
     if not path:
         return keys_of_section(Scenario)
-    slot = _slot_of_mapping(path, data)
+    slot = _item_schema_at(path, data)
     if slot is not None and slot.family is not None:
-        part = part_called(slot.family, _written_kind(slot, value_at(path, data)))
-        return Keys() if part is None else keys_of_part(slot.family, part)
-    return Keys() if slot is None or slot.section is None else keys_of_section(slot.section)
+        part = find_part(slot.family, _written_kind(slot, value_at(path, data)))
+        return MappingSchema() if part is None else keys_of_part(slot.family, part)
+    return MappingSchema() if slot is None or slot.section is None else keys_of_section(slot.section)
 
 
-def slot_at(path: Path, data: Any) -> Slot | None:
+def key_schema_at(path: KeyPath, data: Any) -> KeySchema | None:
     """Return the schema of the key at a path; None if the key is not a standard one."""
     return keys_at(path[:-1], data).slots.get(str(path[-1])) if path else None
 
 
-def _slot_of_mapping(path: Path, data: Any) -> Slot | None:
+def _item_schema_at(path: KeyPath, data: Any) -> KeySchema | None:
     """Return the schema of a single value at a path; an item has its collection's schema."""
-    outer = slot_at(path[:-1], data)
+    outer = key_schema_at(path[:-1], data)
     if outer is not None and outer.collection is not None:
         return outer
-    slot = slot_at(path, data)
+    slot = key_schema_at(path, data)
     return None if slot is None or slot.collection is not None else slot
 
 
-def family_at(path: Path, data: Any) -> Family | None:
+def family_at(path: KeyPath, data: Any) -> PartRegistry | None:
     """Return the family of the spec that belongs at a path, or None if no spec belongs there."""
-    slot = _slot_of_mapping(path, data)
+    slot = _item_schema_at(path, data)
     return None if slot is None else slot.family
 
 
-def part_at(path: Path, data: Any) -> Part | None:
+def part_at(path: KeyPath, data: Any) -> RegisteredPart | None:
     """Return the part of the spec at a path, or of the key's default if it is missing; otherwise None."""
-    slot = _slot_of_mapping(path, data)
+    slot = _item_schema_at(path, data)
     if slot is None or slot.family is None:
         return None
-    return part_called(slot.family, _written_kind(slot, value_at(path, data)))
+    return find_part(slot.family, _written_kind(slot, value_at(path, data)))
 
 
-def part_called(family: Family, kind: object) -> Part | None:
+def find_part(family: PartRegistry, kind: object) -> RegisteredPart | None:
     """Return the part that a kind names, also as a preset; otherwise None."""
-    found = family.meaning_of(kind) if isinstance(kind, str) else None
-    if isinstance(found, Preset):
-        return family[found.kind]
-    return found if isinstance(found, Part) else None
+    meaning = family.resolve_kind(kind) if isinstance(kind, str) else None
+    if isinstance(meaning, PartPreset):
+        return family[meaning.kind]
+    return meaning if isinstance(meaning, RegisteredPart) else None
 
 
-def _written_kind(slot: Slot, value: Any) -> object:
+def _written_kind(slot: KeySchema, value: Any) -> object:
     value = slot.field.default if value is None else value
     if isinstance(value, PartSpec):
         return value.kind
@@ -215,14 +223,14 @@ def _written_kind(slot: Slot, value: Any) -> object:
     return None
 
 
-def value_at(path: Path, data: Any) -> Any:
+def value_at(path: KeyPath, data: Any) -> Any:
     """Return the value at a path, or None."""
     for part in path:
-        data = child(data, part)
+        data = child_at(data, part)
     return None if data is ABSENT else data
 
 
-def child(value: Any, part: str | int) -> Any:
+def child_at(value: Any, part: str | int) -> Any:
     """Return the entry of a mapping or list at a key or index, or `ABSENT` if there is none."""
     if isinstance(value, Mapping):
         return value.get(part, ABSENT)
@@ -231,13 +239,13 @@ def child(value: Any, part: str | int) -> Any:
     return ABSENT
 
 
-def names_at(path: Path, data: Any) -> list[str]:
+def names_at(path: KeyPath, data: Any) -> list[str]:
     """Return the standard keys of the mapping at a path."""
     names = list(keys_at(path, data).slots)
     return names if family_at(path, data) is None else [KIND, *names]
 
 
-def suggested_names_at(path: Path, data: Any) -> list[str]:
+def suggested_names_at(path: KeyPath, data: Any) -> list[str]:
     """Return the keys that a message may suggest at a path, which excludes deprecated keys."""
-    old = {name for name, slot in keys_at(path, data).slots.items() if is_old_field(slot.field)}
+    old = {name for name, slot in keys_at(path, data).slots.items() if is_legacy_field(slot.field)}
     return [name for name in names_at(path, data) if name not in old]

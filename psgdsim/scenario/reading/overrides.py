@@ -5,17 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from psgdsim.base.errors import ScenarioError, shown
-from psgdsim.base.names import Differs, In, Preset, key_of, plain
-from psgdsim.scenario.reading.advice import about_unknown_key
+from psgdsim.base.errors import ScenarioError, format_value
+from psgdsim.base.names import PartPreset, RejectedAlias, UnitAlias, aliased_key, normalize_name
+from psgdsim.scenario.reading.advice import unknown_key_advice
 from psgdsim.scenario.reading.diagnostics import override_label
-from psgdsim.scenario.reading.keys import KIND, Keys, family_at, keys_at, keys_of_part, names_at, part_called, value_at
-from psgdsim.scenario.reading.spelling import NAMES_OF_KIND, respell, standard_key
-from psgdsim.scenario.yaml.document import Document, Path, path_of, path_text
+from psgdsim.scenario.reading.keys import (
+    KIND,
+    MappingSchema,
+    family_at,
+    find_part,
+    keys_at,
+    keys_of_part,
+    names_at,
+    value_at,
+)
+from psgdsim.scenario.reading.spelling import KIND_ALIASES, respell, standard_key
+from psgdsim.scenario.yaml.document import KeyPath, YamlDocument, parse_key_path, path_text
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.scenario.yaml.writer import as_yaml, without_numpy
 
-_EXCLUSIVE: Final = {"batch_size": "global_batch_size", "global_batch_size": "batch_size"}
+_EXCLUSIVE_KEYS: Final = {"batch_size": "global_batch_size", "global_batch_size": "batch_size"}
 _VALUE_KEY: Final = "value"
 
 Overrides = str | Iterable[str] | Mapping[str, Any]
@@ -36,11 +45,13 @@ def assignments_of(overrides: Overrides | None) -> list[str]:
         return [f"{key}={as_yaml(without_numpy(value))}" for key, value in overrides.items()]
     if overrides is None:
         return []
-    found = list(overrides) if isinstance(overrides, Iterable) and not isinstance(overrides, str) else [overrides]
-    for each in found:
-        if not isinstance(each, str):
-            raise ScenarioError(f'overrides: expected a mapping such as {{"world_size": 4}}; got {shown(each)}')
-    return found
+    assignments = list(overrides) if isinstance(overrides, Iterable) and not isinstance(overrides, str) else [overrides]
+    for assignment in assignments:
+        if not isinstance(assignment, str):
+            raise ScenarioError(
+                f'overrides: expected a mapping such as {{"world_size": 4}}; got {format_value(assignment)}'
+            )
+    return assignments
 
 
 def section_of(assignment: str) -> str:
@@ -53,7 +64,7 @@ def section_of(assignment: str) -> str:
     return standard_key(assignment.partition("=")[0].strip()).partition(".")[0]
 
 
-def apply_overrides(document: Document, assignments: Iterable[str], *, respells: bool = False) -> None:
+def apply_overrides(document: YamlDocument, assignments: Iterable[str], *, respells: bool = False) -> None:
     """Change a document in place.
 
     The value is YAML (`8`, `10 ms`, `[64, 64]`, `{kind: top_k, ratio: 0.1}`). Mappings on the way that are
@@ -72,7 +83,7 @@ def apply_overrides(document: Document, assignments: Iterable[str], *, respells:
     errors = []
     for assignment in assignments:
         try:
-            path, value = _split(assignment)
+            path, value = _parse_assignment(assignment)
             if respells:
                 respell(document)
             standard = _standard_path(path, document.data) if respells else path
@@ -83,7 +94,7 @@ def apply_overrides(document: Document, assignments: Iterable[str], *, respells:
         raise ScenarioError("\n".join(errors))
 
 
-def _split(assignment: str) -> tuple[Path, Any]:
+def _parse_assignment(assignment: str) -> tuple[KeyPath, Any]:
     """Return the path and the value of `a.b=value`."""
     key, equals, text = assignment.partition("=")
     key = key.strip()
@@ -93,25 +104,27 @@ def _split(assignment: str) -> tuple[Path, Any]:
         )
     if not text.strip():
         raise ScenarioError(f"{override_label(key)}: the value is empty; expected a value such as 8, 10 ms or null")
-    return path_of(key), _value(text, key)
+    return parse_key_path(key), _parse_value(text, key)
 
 
-def _standard_path(path: Path, data: Any) -> Path:
+def _standard_path(path: KeyPath, data: Any) -> KeyPath:
     """Return a path with standard keys. A last key that implies a unit or nesting stays as written."""
-    found: Path = ()
+    result: KeyPath = ()
     for length, part in enumerate(path, start=1):
-        meaning = keys_at(found, data).meaning_of(part)
-        key, is_last = key_of(meaning), length == len(path)
-        if meaning is None and plain(part) in NAMES_OF_KIND[:2] and family_at(found, data) is not None:
+        meaning = keys_at(result, data).meaning_of(part)
+        key, is_last = aliased_key(meaning), length == len(path)
+        if meaning is None and normalize_name(part) in KIND_ALIASES[:2] and family_at(result, data) is not None:
             key = KIND
-        if key is None or (is_last and (isinstance(meaning, In) or "." in key)):
-            found = (*found, part)
+        if key is None or (is_last and (isinstance(meaning, UnitAlias) or "." in key)):
+            result = (*result, part)
         else:
-            found = (*found, part) if not is_last and value_at((*found, part), data) else (*found, *path_of(key))
-    return found
+            result = (
+                (*result, part) if not is_last and value_at((*result, part), data) else (*result, *parse_key_path(key))
+            )
+    return result
 
 
-def _value(text: str, key: str) -> Any:
+def _parse_value(text: str, key: str) -> Any:
     """Return the value of a YAML scalar or flow collection."""
     # On a line of its own so that the value may be anything that fits below a key.
     indented = "\n".join(f"  {line}" for line in text.splitlines())
@@ -122,9 +135,9 @@ def _value(text: str, key: str) -> Any:
         raise ScenarioError(f"{override_label(key)}: {reason}; got {text!r}") from None
 
 
-def _assign(document: Document, path: Path, value: Any, label: str) -> None:
+def _assign(document: YamlDocument, path: KeyPath, value: Any, label: str) -> None:
     """Set the value at a path, and forget earlier overrides at or below that path."""
-    parent = _parent(document, path, label)
+    parent = _ensure_parent(document, path, label)
     last = path[-1]
     if isinstance(parent, list):
         if not isinstance(last, int) or last >= len(parent):
@@ -134,14 +147,14 @@ def _assign(document: Document, path: Path, value: Any, label: str) -> None:
         if last == KIND:
             _change_kind(document, path[:-1], value, label)
         parent[str(last)] = value
-        if len(path) == 1 and last in _EXCLUSIVE and (_EXCLUSIVE[str(last)],) not in document.overrides:
-            parent.pop(_EXCLUSIVE[str(last)], None)
+        if len(path) == 1 and last in _EXCLUSIVE_KEYS and (_EXCLUSIVE_KEYS[str(last)],) not in document.overrides:
+            parent.pop(_EXCLUSIVE_KEYS[str(last)], None)
     for known in [known for known in document.overrides if known[: len(path)] == path]:
         del document.overrides[known]
     document.overrides[path] = label
 
 
-def _parent(document: Document, path: Path, label: str) -> Any:
+def _ensure_parent(document: YamlDocument, path: KeyPath, label: str) -> Any:
     """Return the mapping or list that holds a path's end; absent mappings are made."""
     value = document.data
     for length, part in enumerate(path[:-1], start=1):
@@ -151,7 +164,7 @@ def _parent(document: Document, path: Path, label: str) -> Any:
             names = names_at(path[: length - 1], document.data)
             if str(part) not in names and part not in value:
                 where = path_text(path[: length - 1]) or "a scenario"
-                hint = about_unknown_key(path[:length], document.data)
+                hint = unknown_key_advice(path[:length], document.data)
                 raise ScenarioError(f"{label}: {where} has no key {part!r}; {hint}")
             if value.get(part) is None:
                 if not names_at(path[:length], document.data):
@@ -159,26 +172,30 @@ def _parent(document: Document, path: Path, label: str) -> Any:
                 value[part] = {}
             value = value[part]
         else:
-            raise ScenarioError(f"{label}: expected a mapping at {path_text(path[: length - 1])}; got {shown(value)}")
+            raise ScenarioError(
+                f"{label}: expected a mapping at {path_text(path[: length - 1])}; got {format_value(value)}"
+            )
     if not isinstance(value, dict | list):
-        raise ScenarioError(f"{label}: expected a mapping at {path_text(path[:-1])}; got {shown(value)}")
+        raise ScenarioError(f"{label}: expected a mapping at {path_text(path[:-1])}; got {format_value(value)}")
     return value
 
 
-def _change_kind(document: Document, path: Path, kind: object, label: str) -> None:
+def _change_kind(document: YamlDocument, path: KeyPath, kind: object, label: str) -> None:
     """Drop the parameters of a spec that the new kind does not use, and note the dropped non-default values.
 
     A parameter that an override has set stays, so that validation sees it.
     """
     family, spec = family_at(path, document.data), value_at(path, document.data)
-    part = None if family is None else part_called(family, kind)
+    part = None if family is None else find_part(family, kind)
     if family is None or part is None:
         return
     before, after = keys_at(path, document.data), keys_of_part(family, part)
-    old, new = family.meaning_of(str(spec.get(KIND))), family.meaning_of(str(kind))
-    dropped = {key for key in spec if key != KIND and not _is_kept(key, before, after)}
-    dropped |= _keys_of(old) - _keys_of(new)
-    dropped |= {key for key in _keys_of(new) if _is_default(key, spec, before) or _contradicts(key, spec, new)}
+    old, new = family.resolve_kind(str(spec.get(KIND))), family.resolve_kind(str(kind))
+    dropped = {key for key in spec if key != KIND and not _new_part_accepts(key, before, after)}
+    dropped |= _preset_keys(old) - _preset_keys(new)
+    dropped |= {
+        key for key in _preset_keys(new) if _is_default(key, spec, before) or _contradicts_preset(key, spec, new)
+    }
     is_set = {known[len(path)] for known in document.overrides if known[: len(path)] == path and known != path}
     gone = [key for key in spec if key in dropped - is_set]
     if named := [str(key) for key in gone if not _is_default(key, spec, before)]:
@@ -187,24 +204,27 @@ def _change_kind(document: Document, path: Path, kind: object, label: str) -> No
         del spec[key]
 
 
-def _is_kept(key: str, before: Keys, after: Keys) -> bool:
+def _new_part_accepts(key: str, before: MappingSchema, after: MappingSchema) -> bool:
     """Whether the new part accepts a key. A standard key of the old part is never read as an alias."""
     if key in after.slots or key in before.slots:
         return key in after.slots
     meaning = after.meaning_of(key)
-    return meaning is not None and not isinstance(meaning, Differs)
+    return meaning is not None and not isinstance(meaning, RejectedAlias)
 
 
-def _keys_of(meaning: object) -> set[str]:
-    return meaning.keys if isinstance(meaning, Preset) else set()
+def _preset_keys(meaning: object) -> set[str]:
+    return meaning.keys if isinstance(meaning, PartPreset) else set()
 
 
-def _is_default(key: str, spec: Mapping[str, Any], keys: Keys) -> bool:
+def _is_default(key: str, spec: Mapping[str, Any], keys: MappingSchema) -> bool:
     """Whether a key has its default value, as most keys do in a run's `scenario.yaml`."""
     default = keys.slots[key].field.default if key in keys.slots else None
     return spec.get(key) == (list(default) if isinstance(default, tuple) else default)
 
 
-def _contradicts(key: str, spec: Mapping[str, Any], preset: object) -> bool:
-    fixed = preset.fixed.items() if isinstance(preset, Preset) else ()
-    return any(path_of(name)[0] == key and value_at(path_of(name), spec) not in (None, value) for name, value in fixed)
+def _contradicts_preset(key: str, spec: Mapping[str, Any], preset: object) -> bool:
+    fixed = preset.fixed.items() if isinstance(preset, PartPreset) else ()
+    return any(
+        parse_key_path(name)[0] == key and value_at(parse_key_path(name), spec) not in (None, value)
+        for name, value in fixed
+    )

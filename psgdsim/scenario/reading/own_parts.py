@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from psgdsim.base import edits
-from psgdsim.base.registry import Part
-from psgdsim.base.sources import top_of
+from psgdsim.base.registry import RegisteredPart
+from psgdsim.base.sources import top_level_name
 from psgdsim.scenario.parts.families import plugin_module
 from psgdsim.scenario.parts.local_code import is_local
 from psgdsim.scenario.reading.objects import ANONYMOUS, objects_of
@@ -17,20 +17,20 @@ def specs_of(scenario: Scenario) -> list[PartSpec]:
     return list(specs_in([*dict(scenario).values(), scenario.evaluate.metrics]))
 
 
-def own_parts(scenario: Scenario) -> list[Part]:
+def user_parts_of(scenario: Scenario) -> list[RegisteredPart]:
     """Return the registered parts of a scenario that are not built in, each once."""
     parts = {spec.part for spec in specs_of(scenario) if not spec.part.is_built_in and spec.kind.isidentifier()}
     return sorted(parts, key=lambda part: (part.family, part.name))
 
 
-def local_parts(scenario: Scenario) -> list[Part]:
+def local_parts(scenario: Scenario) -> list[RegisteredPart]:
     """Return the parts of a scenario that a notebook cell or a script has defined."""
-    return list(filter(is_local, own_parts(scenario)))
+    return list(filter(is_local, user_parts_of(scenario)))
 
 
 def unlisted_modules(scenario: Scenario) -> list[str]:
     """Return the modules that have registered parts of a scenario, and are not among its `plugins`."""
-    return sorted({part.home for part in own_parts(scenario) if not is_local(part)} - {*scenario.plugins})
+    return sorted({part.home for part in user_parts_of(scenario) if not is_local(part)} - {*scenario.plugins})
 
 
 def with_all_plugins(scenario: Scenario) -> Scenario:
@@ -38,12 +38,12 @@ def with_all_plugins(scenario: Scenario) -> Scenario:
     return scenario.model_copy(update={"plugins": (*scenario.plugins, *unlisted_modules(scenario))})
 
 
-def is_current(scenario: Scenario) -> bool:
+def is_code_current(scenario: Scenario) -> bool:
     """Whether the code of a scenario's parts and plugins is unchanged since the scenario was loaded."""
-    if any(map(is_outdated, own_parts(scenario))):
+    if any(map(is_outdated, user_parts_of(scenario))):
         return False
-    for given in objects_of(scenario).values():
-        module, _, name = given.kind.rpartition(".")
-        if given.kind != ANONYMOUS and getattr(plugin_module(module), name, None) is not given.value:
+    for wrapper in objects_of(scenario).values():
+        module, _, name = wrapper.kind.rpartition(".")
+        if wrapper.kind != ANONYMOUS and getattr(plugin_module(module), name, None) is not wrapper.value:
             return False
-    return not any(edits.edited(top_of(module)) for module in with_all_plugins(scenario).plugins)
+    return not any(edits.edited_modules(top_level_name(module)) for module in with_all_plugins(scenario).plugins)

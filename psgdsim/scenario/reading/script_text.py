@@ -6,12 +6,12 @@ import re
 from pathlib import Path
 from typing import Final
 
-from psgdsim.scenario.yaml.document import Document
+from psgdsim.scenario.yaml.document import YamlDocument
 
 _WORD: Final = re.compile(r"[^\s,\]]+")
 
 
-def read_script_as_written(document: Document, folder: Path | None) -> None:
+def read_script_as_written(document: YamlDocument, folder: Path | None) -> None:
     """Find the script beside the scenario's file, and keep arguments such as `1e3`, `007` and `true` as they are."""
     section = document.data.get("script")
     if not isinstance(section, dict):
@@ -23,7 +23,7 @@ def read_script_as_written(document: Document, folder: Path | None) -> None:
         section["args"] = [_as_written(document, i, value) for i, value in enumerate(section["args"])]
 
 
-def _as_written(document: Document, index: int, value: object) -> object:
+def _as_written(document: YamlDocument, index: int, value: object) -> object:
     is_converted = value is None or isinstance(value, int | float)
     return (is_converted and document.word_at(("script", "args", index), _WORD)) or value
 

@@ -7,17 +7,17 @@ from typing import Final
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
-EARLY: Final = 0.8
+EARLY_FRACTION: Final = 0.8
 """A last evaluation before this fraction of a run's time counts as early."""
 
 
-def early_model(experiment: Experiment, outcome: Outcome) -> str | None:
+def early_model_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Return a warning if the evaluated worker finished its steps long before the slowest one."""
     has_servers = experiment.num_ranks > experiment.scenario.world_size
     if experiment.strategy.is_lock_step or has_servers or not outcome.evals:
         return None
     last = outcome.evals[-1]
-    if last["step"] != experiment.task.schedule.last_step or last["time"] >= EARLY * outcome.time:
+    if last["step"] != experiment.task.schedule.last_step or last["time"] >= EARLY_FRACTION * outcome.time:
         return None
     return (
         f"the metrics are those of a worker that finished after {last['time']:.3g} s, and the slowest one took "

@@ -11,30 +11,30 @@ from psgdsim.topologies.placement import Loopback
 from psgdsim.topologies.roles import RELAY
 
 
-def idle_keys(scenario: Scenario) -> Iterator[Diagnostic]:
+def idle_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
     """Yield a warning for each key without effect; these are no errors, because older scenarios have them."""
     strategy, hosts, has_servers = scenario.strategy, scenario.hosts, scenario.num_servers > 0
     for name, reason in strategy.build().needs.idle_keys.items():
         field = parameters_model(strategy.part).model_fields.get(name)  # a user's strategy may wrap another
         if field is not None and strategy.parameters[name] != field.default:
             yield no_effect(f"strategy.{name}", reason)
-    yield from _of_rings(scenario)
+    yield from _ring_key_warnings(scenario)
     if not has_servers:
         is_of_machines = bool(hosts.kinds)  # as in a calibration, which serves all strategies
-        given = {
+        is_set = {
             "server_rate": scenario.server_rate is not None and not is_of_machines,
             "hosts.servers": hosts.servers != "own",
         }
-        yield from (no_effect(key, f"with {strategy.kind}, which has no server") for key in given if given[key])
+        yield from (no_effect(key, f"with {strategy.kind}, which has no server") for key in is_set if is_set[key])
     shares_hosts = hosts.ranks_per_host > 1 or (has_servers and hosts.servers == "beside")
     shares_hosts |= any((kind.ranks or 1) > 1 for kind in hosts.kinds)
     if hosts.loopback != Loopback() and not shares_hosts:
         yield no_effect("hosts.loopback", "with one rank per host: set hosts.ranks_per_host")
     if hosts.kinds:
-        yield from _of_kinds(scenario)
+        yield from _host_kind_warnings(scenario)
 
 
-def _of_kinds(scenario: Scenario) -> Iterator[Diagnostic]:
+def _host_kind_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
     hosts, topology = scenario.hosts, scenario.topology
     multicast = topology.build().multicast
     if multicast != "relay" and any(RELAY in kind.role for kind in hosts.kinds):
@@ -53,11 +53,11 @@ def _of_kinds(scenario: Scenario) -> Iterator[Diagnostic]:
         )
 
 
-def _of_rings(scenario: Scenario) -> Iterator[Diagnostic]:
+def _ring_key_warnings(scenario: Scenario) -> Iterator[Diagnostic]:
     """Warn about ring keys where no ring is used. With `shard`, any algorithm accepts them for its groups."""
     parameters, shard = scenario.strategy.parameters, scenario.strategy.build().models.shard
     if shard is None or shard.group_size(scenario.world_size) > 1 or parameters.get("replicas", 1) > 1:
         return
     if (algorithm := parameters.get("algorithm", "ring")) != "ring":
-        given = [key for key in ("chunk", "channels") if parameters.get(key) is not None]
-        yield from (no_effect(f"strategy.{key}", f"with algorithm {algorithm} and groups of one rank") for key in given)
+        keys = [key for key in ("chunk", "channels") if parameters.get(key) is not None]
+        yield from (no_effect(f"strategy.{key}", f"with algorithm {algorithm} and groups of one rank") for key in keys)

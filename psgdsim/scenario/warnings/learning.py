@@ -12,10 +12,10 @@ from psgdsim.codecs.shapes import payload_shapes
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
-FAR_ABOVE: Final = 3.0
+LOSS_RISE_FACTOR: Final = 3.0
 """A final loss this many times the first counts as a rise; a smaller ratio may be noise in the first batches."""
 
-FAR_ABOVE_CHANCE: Final = 1.5
+CLASSIFIER_RISE_FACTOR: Final = 1.5
 """The same for a classifier after `MIN_STEPS`: its first loss is near that of guessing, with little noise."""
 
 MIN_STEPS: Final = 30
@@ -31,27 +31,31 @@ ADAM_RATE: Final = 0.005
 """The largest learning rate that usually suits steps of a fixed size per parameter."""
 
 
-def has_not_learnt(experiment: Experiment, outcome: Outcome) -> str | None:
+def no_learning_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Return a warning if the training loss ends far above where it began, or at chance level."""
     last = [row for row in outcome.evals if row["step"] == outcome.evals[-1]["step"] and row["train_loss"] is not None]
     if not last or not all(math.isfinite(row["train_loss"]) for row in last):
         return None  # NaN has its own message
     best = min(last, key=lambda row: row["train_loss"])
     loss, first, chance = best["train_loss"], _first_loss(experiment, outcome), _loss_of_guessing(experiment)
-    factor = FAR_ABOVE_CHANCE if chance and best["step"] >= MIN_STEPS else FAR_ABOVE
+    factor = CLASSIFIER_RISE_FACTOR if chance and best["step"] >= MIN_STEPS else LOSS_RISE_FACTOR
     if first is not None and first > 0 and loss > factor * max(first, chance or 0.0):
         code = "diverged"
-        found = f"the training loss rose from {first:.3g} to {loss:.3g}"
-    elif chance and best["step"] >= MIN_STEPS and loss > NEAR_CHANCE * chance and _guesses(experiment, best):
+        symptom = f"the training loss rose from {first:.3g} to {loss:.3g}"
+    elif (
+        chance and best["step"] >= MIN_STEPS and loss > NEAR_CHANCE * chance and _has_chance_accuracy(experiment, best)
+    ):
         code = "not-learning"
-        found = f"the model is at chance level (training loss {loss:.3g}, guessing gives {chance:.3g})"
+        symptom = f"the model is at chance level (training loss {loss:.3g}, guessing gives {chance:.3g})"
     else:
         return None
-    cause = _noise(experiment) or _likely_cause(experiment, outcome, has_risen=loss > 1.2 * (first or 0.0))
-    return Diagnostic(code, f"{found}; likely cause: {cause}")
+    cause = _privacy_noise_cause(experiment) or _likely_cause(
+        experiment, outcome, has_risen=loss > 1.2 * (first or 0.0)
+    )
+    return Diagnostic(code, f"{symptom}; likely cause: {cause}")
 
 
-def _noise(experiment: Experiment) -> str | None:
+def _privacy_noise_cause(experiment: Experiment) -> str | None:
     accountant = experiment.task.measures.accountant
     if accountant is None or not accountant.noise:
         return None
@@ -73,7 +77,7 @@ def _loss_of_guessing(experiment: Experiment) -> float | None:
     return None if task.model.is_correct is None else math.log(task.dataset.num_outputs)
 
 
-def _guesses(experiment: Experiment, evaluation: dict[str, float | None]) -> bool:
+def _has_chance_accuracy(experiment: Experiment, evaluation: dict[str, float | None]) -> bool:
     """Whether the test accuracy, if there is one, is no better than guessing would be."""
     accuracy, share = evaluation["test_accuracy"], 1 / experiment.task.dataset.num_outputs
     return accuracy is None or accuracy < share + 0.15 * (1 - share)

@@ -10,22 +10,22 @@ from typing import Final, NamedTuple
 from psgdsim.base.units import BANDWIDTH, TIME
 from psgdsim.core.network_model import LINUX_WINDOW
 from psgdsim.core.trace import Outcome
-from psgdsim.scenario.experiment import Experiment, network
+from psgdsim.scenario.experiment import Experiment, placed_topology
 from psgdsim.scenario.schema import Scenario
 from psgdsim.topologies.base import TopologyPart
 
 REMEDY: Final = "write network: {tcp: linux} (or nccl, or gloo), or {tcp: unlimited} for RDMA or tuned windows"
 
-NEAR: Final = 1e-3
+MIN_WAN_ROUND_TRIP: Final = 1e-3
 """A shorter round trip is within a data centre, where links that outrun a window use RDMA [s]."""
 
-MOST_HOPS: Final = 16
+MAX_LOCAL_HOPS: Final = 16
 """The links of a route within a data centre, at most."""
 
-SHARE: Final = 0.2
+MIN_ADDED_SHARE: Final = 0.2
 """The window matters if it would add this share to the time of a run."""
 
-MOST_RANKS: Final = 16
+MAX_SAMPLED_RANKS: Final = 16
 """The routes between this many ranks, and from each rank to the next, stand for all."""
 
 
@@ -45,7 +45,7 @@ class LongRoute(NamedTuple):
     @property
     def warning(self) -> str:
         """The warning that the TCP window is not simulated, with the setting that adds it."""
-        rate, bandwidth = (BANDWIDTH.format(_rounded(each)) for each in (self.tcp_rate, self.bandwidth))
+        rate, bandwidth = (BANDWIDTH.format(_rounded(value)) for value in (self.tcp_rate, self.bandwidth))
         return (
             f"network.tcp: times may be far too short: at a round trip of {TIME.format(_rounded(self.round_trip))}, "
             f"one TCP connection carries {rate}, not the route's {bandwidth}; {REMEDY}"
@@ -54,16 +54,16 @@ class LongRoute(NamedTuple):
 
 def lacks_tcp(scenario: Scenario) -> bool:
     """Whether a route leaves a data centre, and the scenario has made no choice about TCP."""
-    return any(_long_routes(scenario, network(scenario)))
+    return any(_long_routes(scenario, placed_topology(scenario)))
 
 
 def longest_route(scenario: Scenario) -> LongRoute | None:
     """Return the route that a window would slow down most, whatever is sent; None if none, or if `tcp` is chosen."""
-    routes = _beyond_window(scenario, network(scenario))
+    routes = _window_limited_routes(scenario, placed_topology(scenario))
     return max(routes, key=lambda route: route.bandwidth * route.round_trip, default=None)
 
 
-def long_links(experiment: Experiment, outcome: Outcome) -> str | None:
+def long_link_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn if the bytes that a simulation has sent over a long route would take much longer in one connection."""
     if not outcome.links:
         return None
@@ -73,13 +73,13 @@ def long_links(experiment: Experiment, outcome: Outcome) -> str | None:
         nbytes = min(sent.get(route.src, 0), *(outcome.links[link].nbytes for link in route.links))
         return 8 * nbytes * (1 / route.tcp_rate - 1 / route.bandwidth)
 
-    worst = max(_beyond_window(experiment.scenario, experiment.topology), key=added_seconds, default=None)
-    if worst is None or added_seconds(worst) <= SHARE * outcome.time:
+    worst = max(_window_limited_routes(experiment.scenario, experiment.topology), key=added_seconds, default=None)
+    if worst is None or added_seconds(worst) <= MIN_ADDED_SHARE * outcome.time:
         return None
     return worst.warning
 
 
-def _beyond_window(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:
+def _window_limited_routes(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:
     return (route for route in _long_routes(scenario, part) if route.tcp_rate < route.bandwidth < math.inf)
 
 
@@ -87,19 +87,19 @@ def _long_routes(scenario: Scenario, part: TopologyPart) -> Iterator[LongRoute]:
     if scenario.network.tcp != "none" or scenario.network.model != "fluid":
         return
     topology = part.build(scenario.num_ranks)
-    if all(2 * MOST_HOPS * link.latency < NEAR for link in topology.links):
+    if all(2 * MAX_LOCAL_HOPS * link.latency < MIN_WAN_ROUND_TRIP for link in topology.links):
         return
-    for src, dst in _pairs(scenario.num_ranks):
+    for src, dst in _sample_rank_pairs(scenario.num_ranks):
         links = topology.route(topology.host_of(src), topology.host_of(dst))
         route = LongRoute(src, links, topology.bandwidth(links), 2 * topology.latency(links))
-        if route.round_trip >= NEAR:
+        if route.round_trip >= MIN_WAN_ROUND_TRIP:
             yield route
 
 
-def _pairs(num_ranks: int) -> Iterator[tuple[int, int]]:
+def _sample_rank_pairs(num_ranks: int) -> Iterator[tuple[int, int]]:
     """Yield the pairs of ranks to look at; the last rank may be a server."""
-    some = {i * (num_ranks - 1) // (MOST_RANKS - 1) for i in range(MOST_RANKS)}
-    yield from itertools.permutations(sorted(some), 2)
+    sampled = {i * (num_ranks - 1) // (MAX_SAMPLED_RANKS - 1) for i in range(MAX_SAMPLED_RANKS)}
+    yield from itertools.permutations(sorted(sampled), 2)
     yield from itertools.pairwise(range(num_ranks))
 
 

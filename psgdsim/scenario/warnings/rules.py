@@ -14,33 +14,33 @@ from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.base.functions import code_names
 from psgdsim.base.lazy import np
 from psgdsim.base.units import TIME, horizon
-from psgdsim.base.wording import for_caller
-from psgdsim.codecs.oriented import for_layout
+from psgdsim.base.wording import cli_or_python
+from psgdsim.codecs.oriented import adapt_to_layout
 from psgdsim.codecs.shapes import size_ratio
-from psgdsim.core.columns import RECORDED, RENAMED
+from psgdsim.core.columns import PREFIXED_COLUMNS, RECORDED_PREFIX
 from psgdsim.core.task import Task
 from psgdsim.core.trace import Outcome
-from psgdsim.data.report import warnings
+from psgdsim.data.report import dataset_warnings
 from psgdsim.models import tuning
 from psgdsim.models.base import split_state
-from psgdsim.models.weights import run_of
-from psgdsim.scenario.building.own_training import idle_optimizer_keys
+from psgdsim.models.weights import run_folder_of
+from psgdsim.scenario.building.own_training import unused_optimizer_keys
 from psgdsim.scenario.building.privacy import privacy_warnings
-from psgdsim.scenario.codec_facts import kinds_for_matrices, own_facts
-from psgdsim.scenario.disturbances.fault_kinds import Byzantine
+from psgdsim.scenario.codec_facts import declared_facts, kinds_for_matrices
+from psgdsim.scenario.disturbances.fault_kinds import ByzantineFault
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.schema import Scenario
 from psgdsim.scenario.spec import PartSpec
 from psgdsim.scenario.stored import has_personal_models
 from psgdsim.scenario.sweep import count_settings
-from psgdsim.scenario.warnings.early_model import early_model
-from psgdsim.scenario.warnings.idle_keys import idle_keys
-from psgdsim.scenario.warnings.learning import has_batches_of_one, has_not_learnt
-from psgdsim.scenario.warnings.long_links import long_links
-from psgdsim.scenario.warnings.skipped_faults import skipped_faults
-from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast
-from psgdsim.scenario.warnings.uncertain_times import uncertain_time
-from psgdsim.strategies.federated.sharing import Sharing
+from psgdsim.scenario.warnings.early_model import early_model_warning
+from psgdsim.scenario.warnings.idle_keys import idle_key_warnings
+from psgdsim.scenario.warnings.learning import has_batches_of_one, no_learning_warning
+from psgdsim.scenario.warnings.long_links import long_link_warning
+from psgdsim.scenario.warnings.skipped_faults import skipped_fault_warning
+from psgdsim.scenario.warnings.slow_broadcast import slow_broadcast_warning
+from psgdsim.scenario.warnings.uncertain_times import uncertain_time_warning
+from psgdsim.strategies.federated.sharing import ParameterSharing
 
 MAX_LISTED: Final = 3
 """The maximum number of items listed in one warning."""
@@ -51,7 +51,7 @@ CheckBefore = Callable[[Experiment], str | None]
 CheckAfter = Callable[[Experiment, Outcome], str | None]
 
 
-def _is_one_of_many(experiment: Experiment) -> str | None:
+def _ignored_sweep(experiment: Experiment) -> str | None:
     sweep = experiment.scenario.sweep
     if sweep is None:
         return None
@@ -59,10 +59,10 @@ def _is_one_of_many(experiment: Experiment) -> str | None:
         num = f"{count_settings(sweep)} settings"
     except ScenarioError:  # a file that only the sweep needs
         num = "other settings"
-    return f"this is the scenario alone; {for_caller('`psgdsim sweep`', 'psgdsim.sweep')} runs it with {num}"
+    return f"this is the scenario alone; {cli_or_python('`psgdsim sweep`', 'psgdsim.sweep')} runs it with {num}"
 
 
-def _steps_by_hand(experiment: Experiment) -> str | None:
+def _bypassed_optimizer(experiment: Experiment) -> str | None:
     """Warn if a user's strategy reads only the learning rate, ignoring the optimizer's kind or schedule."""
     scenario, optimizer = experiment.scenario, experiment.task.optimizer
     if scenario.strategy.part.is_built_in or (optimizer.is_plain_sgd and optimizer.schedule is None):
@@ -79,7 +79,7 @@ def _steps_by_hand(experiment: Experiment) -> str | None:
     )
 
 
-def _names_almost_alike(experiment: Experiment) -> str | None:
+def _similar_host_names(experiment: Experiment) -> str | None:
     """Warn about nearly identical names in a network file, which may be typos."""
     if not experiment.topology.has_written_names:
         return None
@@ -95,8 +95,8 @@ def _names_almost_alike(experiment: Experiment) -> str | None:
 def _momentum_twice(experiment: Experiment) -> str | None:
     """Warn if both the codec and the optimizer or strategy apply momentum."""
     scenario = experiment.scenario
-    first = next(_momenta(scenario.codec, "codec"), None)
-    others = [*_momenta(scenario.optimizer, "optimizer"), *_momenta(scenario.strategy, "strategy")]
+    first = next(_momentum_paths(scenario.codec, "codec"), None)
+    others = [*_momentum_paths(scenario.optimizer, "optimizer"), *_momentum_paths(scenario.strategy, "strategy")]
     if first is None or not others:
         return None
     return (
@@ -105,26 +105,26 @@ def _momentum_twice(experiment: Experiment) -> str | None:
     )
 
 
-def _momenta(spec: PartSpec, path: str) -> Iterator[str]:
+def _momentum_paths(spec: PartSpec, path: str) -> Iterator[str]:
     """Yield the paths in a spec and its nested specs that set a momentum."""
     for name, value in spec.parameters.items():
         if (name == "b1" or "momentum" in name) and isinstance(value, int | float) and value:
             yield f"{path}.{name} ({value:g})"
-    for name, inner in _inside(spec):
-        yield from _momenta(inner, f"{path}.{name}")
+    for name, inner in _nested_specs(spec):
+        yield from _momentum_paths(inner, f"{path}.{name}")
 
 
-def _inside(spec: PartSpec) -> Iterator[tuple[str, PartSpec]]:
+def _nested_specs(spec: PartSpec) -> Iterator[tuple[str, PartSpec]]:
     """Yield the specs nested in a spec, each with its relative path."""
     for name, value in spec.parameters.items():
         if isinstance(value, PartSpec):
             yield name, value
         elif isinstance(value, list | tuple | Mapping):
             items = value.items() if isinstance(value, Mapping) else enumerate(value)
-            yield from ((f"{name}.{key}", each) for key, each in items if isinstance(each, PartSpec))
+            yield from ((f"{name}.{key}", item) for key, item in items if isinstance(item, PartSpec))
 
 
-def compute_of_any_batch(experiment: Experiment) -> str | None:
+def unscaled_compute_warning(experiment: Experiment) -> str | None:
     """Warn that a worker's share of the global batch takes the full compute time, unless `compute.rows` is set."""
     scenario, compute = experiment.scenario, experiment.compute
     is_shared = scenario.global_batch_size is not None and experiment.world_size > 1
@@ -140,25 +140,27 @@ def compute_of_any_batch(experiment: Experiment) -> str | None:
 def _feedback_twice(experiment: Experiment) -> str | None:
     """Warn if error feedback is applied twice, which makes the error grow from step to step."""
     scenario, strategy = experiment.scenario, experiment.strategy
-    own = f"strategy.kind ({scenario.strategy.kind})"
-    pairs = [*_feedbacks(scenario.codec, "codec", own if strategy.updates.has_feedback else None)]
-    for name, inner in _inside(scenario.strategy):
-        pairs += _feedbacks(inner, f"strategy.{name}", own if strategy.updates.has_downlink_feedback else None)
+    label = f"strategy.kind ({scenario.strategy.kind})"
+    pairs = [*_nested_feedback_pairs(scenario.codec, "codec", label if strategy.updates.has_feedback else None)]
+    for name, inner in _nested_specs(scenario.strategy):
+        pairs += _nested_feedback_pairs(
+            inner, f"strategy.{name}", label if strategy.updates.has_downlink_feedback else None
+        )
     if not pairs:
         return None
     return f"error feedback acts twice, by {pairs[0][0]} and by {pairs[0][1]}, so the error grows: leave one out"
 
 
-def _feedbacks(spec: PartSpec, path: str, outer: str | None) -> Iterator[tuple[str, str]]:
+def _nested_feedback_pairs(spec: PartSpec, path: str, outer: str | None) -> Iterator[tuple[str, str]]:
     """Yield pairs of paths that both apply error feedback, the outer one first."""
     place = f"{path}.kind ({spec.kind})"
-    facts = own_facts(spec)
+    facts = declared_facts(spec)
     if facts.has_feedback and outer is not None:
         yield outer, place
     if facts.has_feedback or facts.sends_differences:
         outer = place
-    for name, inner in _inside(spec):
-        yield from _feedbacks(inner, f"{path}.{name}", outer)
+    for name, inner in _nested_specs(spec):
+        yield from _nested_feedback_pairs(inner, f"{path}.{name}", outer)
 
 
 def _unequal_weights(experiment: Experiment) -> str | None:
@@ -181,7 +183,7 @@ def _unequal_weights(experiment: Experiment) -> str | None:
     return None
 
 
-def lacking_matrices(scenario: Scenario) -> str | None:
+def kind_needing_matrices(scenario: Scenario) -> str | None:
     """Return the kind of a part that is designed for matrices, if the model has no values and declares no width."""
     facts = scenario.model.build().facts
     if facts.has_values or facts.blocks is not None:
@@ -193,24 +195,26 @@ def lacking_matrices(scenario: Scenario) -> str | None:
 
 def _vectors_for_matrices(experiment: Experiment) -> str | None:
     """Warn that methods designed for matrices compress vectors far less."""
-    kind = lacking_matrices(experiment.scenario)
+    kind = kind_needing_matrices(experiment.scenario)
     if kind is None or any(leaf.ndim > 1 for _, leaf in trees.named_leaves(experiment.task.backward.shapes)):
         return None
     fix = ": set model.width" if "width" in experiment.scenario.model.parameters else ""
     return f"model: its arrays are vectors, of which {kind} sends more than of matrices{fix}"
 
 
-MOST_SENT: Final = 0.9
+MAX_SENT_SHARE: Final = 0.9
 """A codec for matrices that sends more than this share of a model's bytes compresses next to nothing."""
 
 
-def _next_to_no_compression(experiment: Experiment) -> str | None:
+def _negligible_compression(experiment: Experiment) -> str | None:
     """Warn if a codec such as PowerSGD finds few matrices that are larger than their factors."""
     scenario = experiment.scenario
-    inner = [(f"strategy.{name}", spec) for name, spec in _inside(scenario.strategy) if spec.part.family == "codec"]
+    inner = [
+        (f"strategy.{name}", spec) for name, spec in _nested_specs(scenario.strategy) if spec.part.family == "codec"
+    ]
     for path, spec in [] if _vectors_for_matrices(experiment) else [("codec", scenario.codec), *inner]:
         kind = min(kinds_for_matrices(spec), default=None)
-        if kind and (share := _share_sent(spec, experiment.task)) > MOST_SENT:
+        if kind and (share := _share_sent(spec, experiment.task)) > MAX_SENT_SHARE:
             return (
                 f"{path}: {kind} sends {100 * share:.3g} % of the model's bytes, as it compresses only matrices with "
                 "many more inputs and outputs than its rank: lower the rank, or check the model's layout"
@@ -220,7 +224,7 @@ def _next_to_no_compression(experiment: Experiment) -> str | None:
 
 def _share_sent(codec: PartSpec, task: Task) -> float:
     try:
-        return size_ratio(for_layout(codec.build(), task.model.layout), task.backward.shapes)
+        return size_ratio(adapt_to_layout(codec.build(), task.model.layout), task.backward.shapes)
     except CodecError:  # a downlink's; the run reports it
         return 0.0
 
@@ -245,7 +249,7 @@ def _batches_of_one(experiment: Experiment) -> str | None:
 
 def _clients_without_a_batch(experiment: Experiment) -> str | None:
     sizes = experiment.strategy.steps.batches(experiment.task, experiment.world_size)
-    num = sum(not own for own in sizes)
+    num = sum(not batches for batches in sizes)
     if not num:
         return None
     return (
@@ -272,15 +276,15 @@ def _numbered_state_is_averaged(experiment: Experiment) -> str | None:
         return None
     state = split_state(task.backward.shapes)[1]
     are_numbered = all(name.partition("/")[2].partition("/")[0].isdecimal() for name in state)
-    if not are_numbered or state.keys() - Sharing(local).shared(task.backward.shapes):
+    if not are_numbered or state.keys() - ParameterSharing(local).shared_params(task.backward.shapes):
         return None
     return (
-        f"strategy.local_parameters: the model's state is not named after its layers ({tuning.listed(state, 2)}), "
+        f"strategy.local_parameters: the model's state is not named after its layers ({tuning.format_names(state, 2)}), "
         "so all of it is averaged; add the pattern 'state' to keep it on the clients, as in FedBN"
     )
 
 
-def _exceeds_device(experiment: Experiment) -> str | None:
+def _exceeds_device_memory(experiment: Experiment) -> str | None:
     """Warn if the model's state alone is larger than a device's memory."""
     device = experiment.compute.device
     if device is None or device.memory is None or experiment.memory.total <= device.memory:
@@ -307,14 +311,14 @@ def _single_group(experiment: Experiment) -> str | None:
 def _divided_island(experiment: Experiment) -> str | None:
     """Warn that the models within an island diverge if only part of the island is byzantine."""
     for i, fault in enumerate(experiment.faults):
-        if isinstance(fault, Byzantine) and (problem := fault.divided_island(experiment.scenario)):
+        if isinstance(fault, ByzantineFault) and (problem := fault.divided_island(experiment.scenario)):
             return f"faults.{i}.{problem}, so their models will differ"
     return None
 
 
 def _without_personal_models(experiment: Experiment) -> str | None:
     """Warn that a run as `weights` brings only its server's model."""
-    folder = run_of(experiment.task.model.setup.tuning.weights)
+    folder = run_folder_of(experiment.task.model.setup.tuning.weights)
     if folder is None or not has_personal_models(folder):
         return None
     return f"model.weights: the personal models of {folder} are not loaded; its local_parameters start untrained"
@@ -332,22 +336,22 @@ def _rounded_period(experiment: Experiment) -> str | None:
 
 
 CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
-    _names_almost_alike: "similar-names",
-    _steps_by_hand: "no-effect",
-    _is_one_of_many: "sweep-not-run",
+    _similar_host_names: "similar-names",
+    _bypassed_optimizer: "no-effect",
+    _ignored_sweep: "sweep-not-run",
     _momentum_twice: "momentum-twice",
     _feedback_twice: "feedback-twice",
-    compute_of_any_batch: "unscaled-compute",
+    unscaled_compute_warning: "unscaled-compute",
     _unequal_weights: "unequal-weights",
     _vectors_for_matrices: "weak-compression",
-    _next_to_no_compression: "weak-compression",
+    _negligible_compression: "weak-compression",
     _state_not_averaged: "state-not-averaged",
     _batches_of_one: "batch-of-one",
     _clients_without_a_batch: "idle-clients",
     _buckets_without_stages: "no-overlap",
     _numbered_state_is_averaged: "personal-models",
-    slow_broadcast: "slow-broadcast",
-    _exceeds_device: "low-memory",
+    slow_broadcast_warning: "slow-broadcast",
+    _exceeds_device_memory: "low-memory",
     _single_group: "single-group",
     _divided_island: "divided-island",
     _without_personal_models: "personal-models",
@@ -358,29 +362,29 @@ CHECKS_BEFORE: Final[dict[CheckBefore, str]] = {
 
 def warnings_before(experiment: Experiment) -> Iterator[Diagnostic]:
     """Yield the warnings about an experiment before it runs."""
-    yield from warnings(experiment.task.dataset)
+    yield from dataset_warnings(experiment.task.dataset)
     yield from (line.prefixed("model: ") for line in with_code("suspect-model", experiment.task.model.setup.warnings))
     yield from experiment.assumptions
-    yield from idle_keys(experiment.scenario)
-    yield from with_code("no-effect", idle_optimizer_keys(experiment.scenario, experiment.task.model))
+    yield from idle_key_warnings(experiment.scenario)
+    yield from with_code("no-effect", unused_optimizer_keys(experiment.scenario, experiment.task.model))
     yield from with_code("privacy", privacy_warnings(experiment.scenario, experiment.task))
     for check, code in CHECKS_BEFORE.items():
         yield from with_code(code, [check(experiment)])
 
 
-def divergence(experiment: Experiment, outcome: Outcome) -> str | None:
+def divergence_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Return a warning if a run completed with a diverged model, otherwise None."""
     where = next(_nonfinite_results(outcome), None)
     if where is None:
         return None
     rows = (row for report in outcome.reports for row in report.rows)
-    odd = min(((row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))), default=None)
-    if where == _EVALUATION and not odd and experiment.task.model.has_shared_state:
+    first_bad = min(((row["step"], row["rank"]) for row in rows if not _is_finite(row.get("loss"))), default=None)
+    if where == _EVALUATION and not first_bad and experiment.task.model.has_shared_state:
         return Diagnostic(
             "state-not-averaged",
             "the evaluation is NaN, but the training is not: a shared variance may be negative; use state recomputed",
         )
-    since = f", since step {odd[0]} of rank {odd[1]}" if odd else ""
+    since = f", since step {first_bad[0]} of rank {first_bad[1]}" if first_bad else ""
     advice = (
         "for on_nonfinite: skip leaves out what is not finite, but not what is only too large"
         if experiment.scenario.on_nonfinite == "skip"
@@ -438,11 +442,11 @@ def _unused_codec_rate(experiment: Experiment, outcome: Outcome) -> str | None:
     return None if has_coded else no_effect("codec_rate", "without a codec: nothing was encoded")
 
 
-def after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
+def late_event_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn about events scheduled after the end of the run, such as a trace with absolute timestamps."""
     late = [
         f"{place} ({spec.kind}) {'has no row that holds' if math.isinf(begin) else f'begins at {begin:.12g} s'}"
-        for place, spec, begin in _dated(experiment)
+        for place, spec, begin in _scheduled_parts(experiment)
         if begin > horizon(outcome.time)
     ]
     if not late or not outcome.engine:  # real mode ignores all of these
@@ -454,7 +458,7 @@ def after_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
     return f"the run ended at {outcome.time:.6g} s, so this has changed nothing: {listed}{advice}"
 
 
-def paused_past_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
+def long_pause_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn if an elastic run has waited for workers so long that it cannot be compared with others of its length."""
     limit = experiment.task.schedule.max_time
     if limit is None or outcome.membership is None:
@@ -468,7 +472,7 @@ def paused_past_the_end(experiment: Experiment, outcome: Outcome) -> str | None:
     )
 
 
-def _dated(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
+def _scheduled_parts(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
     """Yield the path, spec and start time [s] of each part that starts at a given time."""
     scenario = experiment.scenario
     yield "compute", scenario.compute, experiment.compute.begin(experiment.world_size)
@@ -478,7 +482,7 @@ def _dated(experiment: Experiment) -> Iterator[tuple[str, PartSpec, float]]:
         yield f"faults.{i}", spec, fault.begin
 
 
-def _arriving_together(experiment: Experiment, outcome: Outcome) -> str | None:
+def _simultaneous_uploads(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn that identical workers always use the server's link simultaneously, whereas real ones drift apart."""
     strategy, workers = experiment.strategy, outcome.reports[: experiment.world_size]
     is_free = strategy.num_servers and not strategy.is_lock_step and len(workers) > 1
@@ -489,7 +493,7 @@ def _arriving_together(experiment: Experiment, outcome: Outcome) -> str | None:
     are_alike = len(set(firsts)) < len(firsts)
     shares = [
         workers[0].seconds["compute"] / (outcome.time or 1),
-        max((each.utilisation for each in outcome.links), default=0),
+        max((link.utilisation for link in outcome.links), default=0),
     ]
     if not are_alike or min(shares) < 0.1 or not any(outcome.reports[-1].staleness):
         return None
@@ -505,7 +509,11 @@ def _renamed_columns(experiment: Experiment, outcome: Outcome) -> str | None:
     if experiment.scenario.strategy.part.module.startswith("psgdsim."):  # spares reading millions of rows
         return None
     columns = {name for row in outcome.rows for name in row}
-    moved = [f"{name} is in {RECORDED}{name}" for name in sorted({*RENAMED, "members"}) if RECORDED + name in columns]
+    moved = [
+        f"{name} is in {RECORDED_PREFIX}{name}"
+        for name in sorted({*PREFIXED_COLUMNS, "members"})
+        if RECORDED_PREFIX + name in columns
+    ]
     return f"steps.csv: the strategy records names that psgdsim uses too; its {', '.join(moved)}" if moved else None
 
 
@@ -532,7 +540,7 @@ def _guessed_redundancy(experiment: Experiment, outcome: Outcome) -> str | None:
 
 def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
     """Say which ranks have started again without the state of a user's strategy or `train` function."""
-    lost = _lost_in_a_crash(experiment, outcome)
+    lost = _lost_state_template(experiment, outcome)
     if lost is None:
         return None
     restarted = {row["rank"] for row in outcome.rows if row.get("incarnation", 1) > 1}
@@ -546,7 +554,7 @@ def _reset_programs(experiment: Experiment, outcome: Outcome) -> str | None:
     return lost.format(ranks)
 
 
-def _lost_in_a_crash(experiment: Experiment, outcome: Outcome) -> str | None:
+def _lost_state_template(experiment: Experiment, outcome: Outcome) -> str | None:
     """Return the warning for crashed ranks whose user code has state, with `{}` in place of the ranks."""
     is_elastic = experiment.strategy.recovery.elasticity is not None  # a new member gets a copy of the state
     if not (is_elastic or experiment.scenario.strategy.part.is_built_in):
@@ -554,25 +562,25 @@ def _lost_in_a_crash(experiment: Experiment, outcome: Outcome) -> str | None:
             "strategy: after a crash, the program of rank {} started again from its first line; what it had kept in "
             "its variables, such as momentum, residuals or its count of steps, was reset"
         )
-    own = experiment.task.model.own_round
-    if own is None or own.is_optimizer or outcome.restarts:  # a checkpoint has restored all states
+    custom_round = experiment.task.model.own_round
+    if custom_round is None or custom_round.is_optimizer or outcome.restarts:  # a checkpoint has restored all states
         return None
     state = "a copy of another worker's worker.state" if is_elastic else "an empty worker.state"
     return f"model: after a crash, train continued on rank {{}} with {state}"
 
 
 CHECKS_AFTER: Final[dict[CheckAfter, str]] = {
-    divergence: "diverged",
-    has_not_learnt: "not-learning",
-    early_model: "early-model",
+    divergence_warning: "diverged",
+    no_learning_warning: "not-learning",
+    early_model_warning: "early-model",
     _unused_codec: "no-effect",
     _unused_codec_rate: "no-effect",
-    after_the_end: "late-events",
-    skipped_faults: "skipped-faults",
-    long_links: "long-links",
-    uncertain_time: "uncertain-time",
-    paused_past_the_end: "out-of-time",
-    _arriving_together: "constant-compute",
+    late_event_warning: "late-events",
+    skipped_fault_warning: "skipped-faults",
+    long_link_warning: "long-links",
+    uncertain_time_warning: "uncertain-time",
+    long_pause_warning: "out-of-time",
+    _simultaneous_uploads: "constant-compute",
     _renamed_columns: "renamed-columns",
     _estimated_codec_time: "assumed-codec-time",
     _guessed_redundancy: "undeclared-redundancy",

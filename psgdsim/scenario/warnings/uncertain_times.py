@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from psgdsim.base.wording import for_caller
+from psgdsim.base.wording import cli_or_python
 from psgdsim.core.trace import Outcome
 from psgdsim.scenario.experiment import Experiment
 
-BUSY: Final = 0.6
+BUSY_UTILISATION: Final = 0.6
 """The utilisation from which connections that share a link slow each other down."""
 
 MIN_BUSY_HOSTS: Final = 3
@@ -20,7 +20,7 @@ PARTLY_BUSY: Final = (0.3, 0.85)
 """Within these utilisations of a server's link, it matters whether its workers take turns."""
 
 
-def uncertain_time(experiment: Experiment, outcome: Outcome) -> str | None:
+def uncertain_time_warning(experiment: Experiment, outcome: Outcome) -> str | None:
     """Warn if a simulation of measured hosts, which has their `burst`, depends on details of TCP."""
     if not (outcome.engine and outcome.links and experiment.scenario.network.burst) or experiment.world_size < 2:
         return None
@@ -30,7 +30,7 @@ def uncertain_time(experiment: Experiment, outcome: Outcome) -> str | None:
         cause = "the workers may use the server's link together or in turn, which changes it by up to 40 %"
     else:
         return None
-    command = for_caller("`psgdsim fidelity --hosts FILE`", "psgdsim.fidelity.compare_curves")
+    command = cli_or_python("`psgdsim fidelity --hosts FILE`", "psgdsim.fidelity.compare_curves")
     return f"the time is uncertain: {cause}; {command} measures it"
 
 
@@ -38,7 +38,7 @@ def _fills_links_both_ways(experiment: Experiment, outcome: Outcome) -> bool:
     if experiment.scenario.strategy.parameters.get("algorithm") != "broadcast":
         return False
     loads = _two_way_utilisation(experiment, outcome, range(experiment.world_size))
-    return sum(load > BUSY for load in loads) >= MIN_BUSY_HOSTS
+    return sum(load > BUSY_UTILISATION for load in loads) >= MIN_BUSY_HOSTS
 
 
 def _may_take_turns(experiment: Experiment, outcome: Outcome) -> bool:

@@ -1,5 +1,5 @@
 """YAML text to plain data with line numbers, and back.
 
-`reader` parses text into a `document.Document`, and `writer` turns plain data into text. Both follow the rules in
+`reader` parses text into a `document.YamlDocument`, and `writer` turns plain data into text. Both follow the rules in
 `scalars`. Read `reader` first.
 """

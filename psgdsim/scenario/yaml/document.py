@@ -8,12 +8,12 @@ from typing import Any, Final
 
 _SHOWN_WIDTH: Final = 100
 
-Path = tuple[str | int, ...]
+KeyPath = tuple[str | int, ...]
 """Keys and list indices from the top of a document."""
 
 
 @dataclass(frozen=True)
-class Mark:
+class SourceMark:
     """A position in a text, counted from 1. `text` and `source` are set only for an included file."""
 
     line: int
@@ -23,7 +23,7 @@ class Mark:
 
 
 @dataclass
-class Document:
+class YamlDocument:
     """A document's plain data, with the position of each key and value.
 
     Args:
@@ -40,13 +40,13 @@ class Document:
     source: str = ""
     text: str = ""
     data: Any = None
-    values: dict[Path, Mark] = field(default_factory=dict)
-    keys: dict[Path, Mark] = field(default_factory=dict)
-    overrides: dict[Path, str] = field(default_factory=dict)
-    notes: dict[Path, str] = field(default_factory=dict)
+    values: dict[KeyPath, SourceMark] = field(default_factory=dict)
+    keys: dict[KeyPath, SourceMark] = field(default_factory=dict)
+    overrides: dict[KeyPath, str] = field(default_factory=dict)
+    notes: dict[KeyPath, str] = field(default_factory=dict)
     is_respelled: bool = False
 
-    def place(self, path: Path, *, is_key: bool) -> tuple[str, Mark | None]:
+    def locate(self, path: KeyPath, *, is_key: bool) -> tuple[str, SourceMark | None]:
         """Return the source of a value (or of its key), and its mark there if that is known."""
         for length in range(len(path), 0, -1):
             if path[:length] in self.overrides:
@@ -59,59 +59,59 @@ class Document:
                 return mark.source or self.source, mark
         return self.source, None
 
-    def precedence(self, path: Path) -> int:
+    def precedence(self, path: KeyPath) -> int:
         """Return the number of the last override that has set a path, counted from 1; 0 if it is as in the text."""
         return max((i for i, known in enumerate(self.overrides, 1) if _is_within(path, known)), default=0)
 
-    def include(self, key: str, other: Document) -> None:
+    def include(self, key: str, other: YamlDocument) -> None:
         """Take a top-level key from another document, with its marks."""
         self.data[key] = other.data[key]
-        for mine, others in ((self.keys, other.keys), (self.values, other.values)):
-            for path in [path for path in mine if _is_within(path, (key,))]:
-                del mine[path]
-            for path, mark in others.items():
+        for marks, other_marks in ((self.keys, other.keys), (self.values, other.values)):
+            for path in [path for path in marks if _is_within(path, (key,))]:
+                del marks[path]
+            for path, mark in other_marks.items():
                 if _is_within(path, (key,)):
-                    mine[path] = mark if mark.text else replace(mark, text=other.text, source=other.source)
+                    marks[path] = mark if mark.text else replace(mark, text=other.text, source=other.source)
 
-    def move(self, src: Path, dst: Path) -> None:
+    def move(self, src: KeyPath, dst: KeyPath) -> None:
         """Record that a value has moved, so that messages point to where the user wrote it."""
         self.copy_marks(src, dst)
         if any(_is_within(path, src) for path in self.overrides):
-            self.overrides = {_moved(path, src, dst): label for path, label in self.overrides.items()}
+            self.overrides = {_rebase_path(path, src, dst): label for path, label in self.overrides.items()}
 
-    def copy_marks(self, src: Path, dst: Path) -> None:
+    def copy_marks(self, src: KeyPath, dst: KeyPath) -> None:
         """Copy the marks of `src`, and of all paths below it, to `dst`."""
         for marks in (self.keys, self.values):
-            marks.update({_moved(path, src, dst): mark for path, mark in marks.items() if _is_within(path, src)})
+            marks.update({_rebase_path(path, src, dst): mark for path, mark in marks.items() if _is_within(path, src)})
         self.is_respelled = True
 
-    def word_at(self, path: Path, word: re.Pattern[str]) -> str | None:
+    def word_at(self, path: KeyPath, word: re.Pattern[str]) -> str | None:
         """Return the beginning of a value as it is written; None if that is unknown, or does not match."""
-        mark = self.place(path, is_key=False)[1]
+        mark = self.locate(path, is_key=False)[1]
         line = "" if mark is None else (mark.text or self.text).splitlines()[mark.line - 1]
-        found = mark and word.match(line, mark.column - 1)
-        return found[0] if found else None
+        match = mark and word.match(line, mark.column - 1)
+        return match[0] if match else None
 
 
-def _is_within(path: Path, outer: Path) -> bool:
+def _is_within(path: KeyPath, outer: KeyPath) -> bool:
     return path[: len(outer)] == outer
 
 
-def _moved(path: Path, src: Path, dst: Path) -> Path:
+def _rebase_path(path: KeyPath, src: KeyPath, dst: KeyPath) -> KeyPath:
     return (*dst, *path[len(src) :]) if _is_within(path, src) else path
 
 
-def path_of(key: str) -> Path:
+def parse_key_path(key: str) -> KeyPath:
     """Return the path of a key as on the command line: `codec.codecs.0.ratio`."""
     return tuple(int(part) if part.isdecimal() else part for part in key.split("."))
 
 
-def path_text(path: Path) -> str:
+def path_text(path: KeyPath) -> str:
     """Format a path as on the command line."""
     return ".".join(str(part) if str(part).isprintable() else ascii(part)[1:-1] for part in path)
 
 
-def quote(text: str, mark: Mark) -> str:
+def quote_line(text: str, mark: SourceMark) -> str:
     """Return a newline, one line of a text (cut to a readable width), and a caret under a column; '' if it is empty."""
     lines = text.splitlines()
     line = lines[mark.line - 1] if mark.line <= len(lines) else ""

@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 from psgdsim.base.errors import ScenarioError
 from psgdsim.base.io import files
 from psgdsim.base.system.files import BACKSLASH_ADVICE
-from psgdsim.scenario.yaml.document import Document, Mark, Path, quote
+from psgdsim.scenario.yaml.document import KeyPath, SourceMark, YamlDocument, quote_line
 from psgdsim.scenario.yaml.scalars import scalar
 from psgdsim.scenario.yaml.writer import write
 
@@ -45,7 +45,7 @@ def decode(data: bytes, source: str) -> str:
         raise ScenarioError(f"{source}:{error}") from None
 
 
-def parse(text: str, source: str, *, is_list: bool = False) -> Document:
+def parse(text: str, source: str, *, is_list: bool = False) -> YamlDocument:
     """Read a YAML document.
 
     Args:
@@ -62,91 +62,91 @@ def parse(text: str, source: str, *, is_list: bool = False) -> Document:
     if len(text) > MAX_NBYTES:
         raise ScenarioError(f"{source}: expected a scenario of at most {MAX_NBYTES} bytes; got a larger text")
     text = text.replace(_NO_BREAK_SPACE, " ")
-    reader = _Reader(text, source, is_list=is_list)
+    reader = _YamlComposer(text, source, is_list=is_list)
     reader.refuse_control_characters()
     root = reader.read()
-    document = Document(source, text)
-    document.data = _Expansion(reader, document).expand(root, (), 0)
+    document = YamlDocument(source, text)
+    document.data = _AliasExpander(reader, document).expand(root, (), 0)
     return document
 
 
 @dataclass
-class _Node:
+class _YamlNode:
     """A parsed value: a scalar, a list of nodes, or a list of pairs of nodes."""
 
     value: Any
-    mark: Mark
+    mark: SourceMark
     kind: str = "scalar"
 
 
-class _Reader:
+class _YamlComposer:
     """Compose nodes from the parser's events; each anchor refers to one node."""
 
     def __init__(self, text: str, source: str, *, is_list: bool) -> None:
         self.text = text
         self.source = source
         self._is_list = is_list
-        self._anchors: dict[str, _Node] = {}
+        self._anchors: dict[str, _YamlNode] = {}
         self._num_nodes = 0
         self._event: Any = None
         self._events: Iterator[Any] = iter(())
 
-    def fail(self, mark: Mark, message: str) -> NoReturn:
+    def fail(self, mark: SourceMark, message: str) -> NoReturn:
         """Raise an error at a position in the text."""
         place = f"{self.source}:{mark.line}:{mark.column}"
-        raise ScenarioError(f"{place}: {message}{quote(self.text, mark)}")
+        raise ScenarioError(f"{place}: {message}{quote_line(self.text, mark)}")
 
     def refuse_control_characters(self) -> None:
         """Reject characters that YAML does not allow."""
-        found = _NOT_YAML.search(self.text)
-        if found is not None:
-            before = self.text[: found.start()]
-            mark = Mark(before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1)
-            self.fail(mark, f"expected printable text; got the control character U+{ord(found.group()):04X}")
+        match = _NOT_YAML.search(self.text)
+        if match is not None:
+            before = self.text[: match.start()]
+            mark = SourceMark(before.count("\n") + 1, len(before) - (before.rfind("\n") + 1) + 1)
+            self.fail(mark, f"expected printable text; got the control character U+{ord(match.group()):04X}")
 
-    def read(self) -> _Node:
+    def read(self) -> _YamlNode:
         """Return the root node of the only document."""
         from ruamel.yaml import YAML
         from ruamel.yaml.error import MarkedYAMLError, YAMLError
 
         self._events = YAML(typ="safe", pure=True).parse(self.text)
         try:
-            return self._document()
+            return self._read_document()
         except MarkedYAMLError as error:
             mark = error.problem_mark or error.context_mark
-            place = Mark(1, 1) if mark is None else Mark(mark.line + 1, mark.column + 1)
+            place = SourceMark(1, 1) if mark is None else SourceMark(mark.line + 1, mark.column + 1)
             reason = ", ".join(part for part in (error.context, error.problem) if part)
             if "escape" in reason:
                 reason += f"; {BACKSLASH_ADVICE}"
             self.fail(place, f"not valid YAML: {' '.join(reason.split())}")
         except (YAMLError, RecursionError) as error:
-            self.fail(Mark(1, 1), f"not valid YAML: {' '.join(str(error).split())[:200]}")
+            self.fail(SourceMark(1, 1), f"not valid YAML: {' '.join(str(error).split())[:200]}")
 
     def _advance(self) -> str:
         """Go to the next event and return its name."""
         self._event = next(self._events)
         return type(self._event).__name__
 
-    def _mark(self) -> Mark:
-        return Mark(self._event.start_mark.line + 1, self._event.start_mark.column + 1)
+    def _mark(self) -> SourceMark:
+        return SourceMark(self._event.start_mark.line + 1, self._event.start_mark.column + 1)
 
-    def _document(self) -> _Node:
+    def _read_document(self) -> _YamlNode:
         self._advance()
         if self._advance() == "StreamEndEvent":
-            self.fail(Mark(1, 1), "expected a scenario; the file is empty")
+            self.fail(SourceMark(1, 1), "expected a scenario; the file is empty")
         if self._event.version not in (None, (1, 2)):
-            self.fail(Mark(1, 1), "expected YAML 1.2; remove the %YAML line")
+            self.fail(SourceMark(1, 1), "expected YAML 1.2; remove the %YAML line")
         self._advance()
-        root = self._node(0)
+        root = self._read_node(0)
         if root.kind != "mapping" and not (self._is_list and root.kind == "sequence"):
-            what = "list" if root.kind == "sequence" else "single value"
-            self.fail(root.mark, f"expected a mapping (`name: ...`, `model: ...`) at the top level; got a {what}")
+            shape = "list" if root.kind == "sequence" else "single value"
+            self.fail(root.mark, f"expected a mapping (`name: ...`, `model: ...`) at the top level; got a {shape}")
         self._advance()
         if self._advance() != "StreamEndEvent":
             self.fail(self._mark(), "expected one document; a second begins here")
         return root
 
-    def _node(self, depth: int) -> _Node:
+    def _read_node(self, depth: int) -> _YamlNode:
         """Return the node that begins with the current event."""
         event, mark, name = self._event, self._mark(), type(self._event).__name__
         self._num_nodes += 1
@@ -157,39 +157,41 @@ class _Reader:
         if name == "AliasEvent":
             if event.anchor not in self._anchors:
                 self.fail(mark, f"no anchor &{event.anchor} stands before this alias")
-            return _Node(self._anchors[event.anchor], mark, "alias")
+            return _YamlNode(self._anchors[event.anchor], mark, "alias")
         if event.tag is not None:
             self.fail(mark, f"tags are not allowed; got the tag {event.tag[:60]!r}")
-        node = {"ScalarEvent": self._scalar, "SequenceStartEvent": self._sequence}.get(name, self._mapping)(mark, depth)
+        node = {"ScalarEvent": self._read_scalar, "SequenceStartEvent": self._read_sequence}.get(
+            name, self._read_mapping
+        )(mark, depth)
         if event.anchor is not None:
             self._anchors[event.anchor] = node
         return node
 
-    def _scalar(self, mark: Mark, _depth: int) -> _Node:
+    def _read_scalar(self, mark: SourceMark, _depth: int) -> _YamlNode:
         if not self._event.implicit[0]:
-            return _Node(self._event.value, mark)
+            return _YamlNode(self._event.value, mark)
         try:
-            return _Node(scalar(self._event.value), mark)
+            return _YamlNode(scalar(self._event.value), mark)
         except ValueError as error:
             self.fail(mark, str(error))
 
-    def _sequence(self, mark: Mark, depth: int) -> _Node:
+    def _read_sequence(self, mark: SourceMark, depth: int) -> _YamlNode:
         items = []
         while self._advance() != "SequenceEndEvent":
-            items.append(self._node(depth + 1))
-        return _Node(items, mark, "sequence")
+            items.append(self._read_node(depth + 1))
+        return _YamlNode(items, mark, "sequence")
 
-    def _mapping(self, mark: Mark, depth: int) -> _Node:
-        pairs: dict[Any, tuple[_Node, _Node]] = {}
+    def _read_mapping(self, mark: SourceMark, depth: int) -> _YamlNode:
+        pairs: dict[Any, tuple[_YamlNode, _YamlNode]] = {}
         while self._advance() != "MappingEndEvent":
-            key = self._node(depth + 1)
+            key = self._read_node(depth + 1)
             if key.kind != "scalar":
                 self.fail(key.mark, "expected a plain word as a key; got a list, mapping or alias")
             if key.value in pairs:
                 first = pairs[key.value][0].mark.line
                 self.fail(key.mark, f"expected each key once; got {key.value!r} again (first in line {first})")
             self._advance()
-            value = self._node(depth + 1)
+            value = self._read_node(depth + 1)
             is_left_out = value.value is None and getattr(self._event, "value", None) == ""
             if is_left_out and isinstance(key.value, str) and ":" in key.value:
                 meant = ": ".join(key.value.split(":", maxsplit=1))
@@ -197,18 +199,18 @@ class _Reader:
             if value.mark == self._mark() and value.value is None and value.mark.line > key.mark.line:
                 value.mark = key.mark
             pairs[key.value] = (key, value)
-        return _Node(list(pairs.values()), mark, "mapping")
+        return _YamlNode(list(pairs.values()), mark, "mapping")
 
 
-class _Expansion:
+class _AliasExpander:
     """Convert nodes to plain data, counting the values that aliases expand to."""
 
-    def __init__(self, reader: _Reader, document: Document) -> None:
+    def __init__(self, reader: _YamlComposer, document: YamlDocument) -> None:
         self._reader = reader
         self._document = document
         self._num_nodes = 0
 
-    def expand(self, node: _Node, path: Path, depth: int) -> Any:
+    def expand(self, node: _YamlNode, path: KeyPath, depth: int) -> Any:
         """Return a node's data, and record the positions of the node and its keys."""
         self._num_nodes += 1
         if self._num_nodes > MAX_NODES:

@@ -13,10 +13,10 @@ from psgdsim.scenario.yaml.scalars import scalar
 _WIDTH: Final = 2**20
 """Wider than any line, so that none is folded."""
 
-_FLOW: Final = {*",[]{}"}
+_FLOW_CHARACTERS: Final = {*",[]{}"}
 """Characters that delimit flow collections unless they are quoted."""
 
-_TEXT: Final = "tag:yaml.org,2002:str"
+_STRING_TAG: Final = "tag:yaml.org,2002:str"
 
 
 def without_numpy(data: Any, depth: int = 32) -> Any:
@@ -29,7 +29,7 @@ def without_numpy(data: Any, depth: int = 32) -> Any:
         return list(data) if isinstance(data, range) else data.tolist()
     if type(data) is dict:
         return {key: without_numpy(value, depth - 1) for key, value in data.items()}
-    return type(data)(without_numpy(each, depth - 1) for each in data) if type(data) in (list, tuple) else data
+    return type(data)(without_numpy(item, depth - 1) for item in data) if type(data) in (list, tuple) else data
 
 
 def as_yaml(value: Any) -> str:
@@ -45,9 +45,9 @@ def write(data: Any) -> str:
 
     def lines(value: Any) -> list[str]:
         if isinstance(value, dict) and value:
-            return [line for key, each in value.items() for line in entry(texts[repr(key)], each)]
+            return [line for key, item in value.items() for line in entry(texts[repr(key)], item)]
         if isinstance(value, list) and value:
-            return [("  " if i else "- ") + line for each in value for i, line in enumerate(lines(each))]
+            return [("  " if i else "- ") + line for item in value for i, line in enumerate(lines(item))]
         return [str(value) if isinstance(value, dict | list) else texts[repr(value)]]
 
     def entry(key: str, value: Any) -> list[str]:
@@ -63,13 +63,13 @@ def write_flow(data: Any) -> str:
     """Write plain data as YAML on one line, such as `{kind: top_k, ratio: 0.1}`."""
     data = json.loads(json.dumps(without_numpy(data), default=_path_text))  # tuples are lists, and paths are text
     texts = {
-        key: _quoted(text) if text[0] not in "'\"" and (text[0] == ":" or _FLOW & {*text}) else text
+        key: _single_quote(text) if text[0] not in "'\"" and (text[0] == ":" or _FLOW_CHARACTERS & {*text}) else text
         for key, text in _scalar_texts({repr(value): value for value in _scalars(data)}).items()
     }
 
     def text(value: Any) -> str:
         if isinstance(value, dict):
-            return f"{{{', '.join(f'{texts[repr(key)]}: {text(each)}' for key, each in value.items())}}}"
+            return f"{{{', '.join(f'{texts[repr(key)]}: {text(item)}' for key, item in value.items())}}}"
         return f"[{', '.join(map(text, value))}]" if isinstance(value, list) else texts[repr(value)]
 
     return text(data)
@@ -85,7 +85,7 @@ def _path_text(value: object) -> str:
     return str(os.fspath(value))
 
 
-def _quoted(text: str) -> str:
+def _single_quote(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
@@ -111,7 +111,10 @@ def _scalar_texts(scalars: Mapping[str, Any]) -> dict[str, str]:
         """Quote each text that `scalar` would take for something else."""
 
     Representer.add_representer(
-        str, lambda representer, text: representer.represent_scalar(_TEXT, text, style=None if _is_plain(text) else "'")
+        str,
+        lambda representer, text: representer.represent_scalar(
+            _STRING_TAG, text, style=None if _is_plain(text) else "'"
+        ),
     )
     writer: Any = YAML(typ="safe", pure=True)
     writer.Representer = Representer

@@ -11,8 +11,8 @@ from psgdsim.base.lazy import jnp
 from psgdsim.base.types import Array
 from psgdsim.core import collectives
 from psgdsim.core.collectives import direct
-from psgdsim.core.collectives.base import Group
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.collectives.base import CollectiveGroup
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.scripts.record import Call, Op
 
@@ -21,7 +21,7 @@ _ZEROS: Final = Kernel("zeros", lambda shape, dtype: jnp.zeros(shape, dtype), is
 
 
 @dataclass(frozen=True)
-class Exchange:
+class CallContext:
     """One member's view of a collective or a point-to-point call.
 
     Attributes:
@@ -33,12 +33,12 @@ class Exchange:
         in_flight: for gloo, the segments that each member of a pair is sending, with the tags of their calls.
     """
 
-    group: Group
+    group: CollectiveGroup
     call: Call
     peer: int
     tag: str
     is_even: bool
-    in_flight: dict[Group, dict[Job, str]] = field(default_factory=dict)
+    in_flight: dict[CollectiveGroup, dict[Job, str]] = field(default_factory=dict)
 
     @property
     def node(self) -> Node:
@@ -63,61 +63,69 @@ class Exchange:
         return await self.node.compute(_ZEROS, shape, _DTYPES[itemsize])
 
 
-Algorithm = Callable[[Exchange], Coroutine[Any, Any, Any]]
+CallAlgorithm = Callable[[CallContext], Coroutine[Any, Any, Any]]
 
 
 @dataclass(frozen=True)
-class Backend:
+class CollectiveLibrary:
     """A library of collectives.
 
     Attributes:
         algorithms: the algorithm for each kind of call.
         has_streams: whether calls on other streams run beside the script; if not, all is in line.
-        num_at_once: how many collectives of one group can be in flight.
+        max_in_flight: how many collectives of one group can be in flight.
     """
 
-    algorithms: Mapping[Op, Algorithm]
+    algorithms: Mapping[Op, CallAlgorithm]
     has_streams: bool
-    num_at_once: int
+    max_in_flight: int
 
 
-async def ring_all_reduce(it: Exchange) -> None:
+async def ring_all_reduce(context: CallContext) -> None:
     """Sum around a ring, in whole parts."""
-    await collectives.ring_all_reduce(it.node, await it.vector(), tag=it.tag, ranks=it.group.ranks)
+    await collectives.ring_all_reduce(context.node, await context.vector(), tag=context.tag, ranks=context.group.ranks)
 
 
-async def ring_all_gather(it: Exchange) -> None:
+async def ring_all_gather(context: CallContext) -> None:
     """Pass the members' parts around a ring."""
-    await collectives.ring_all_gather(it.node, await it.vector(it.part_nbytes), tag=it.tag, ranks=it.group.ranks)
+    await collectives.ring_all_gather(
+        context.node, await context.vector(context.part_nbytes), tag=context.tag, ranks=context.group.ranks
+    )
 
 
-async def ring_reduce(it: Exchange) -> None:
+async def ring_reduce(context: CallContext) -> None:
     """Sum around a ring, and send the parts to the root."""
-    await collectives.ring_reduce_scatter(it.node, await it.vector(), tag=it.tag, ranks=it.group.ranks)
-    await gather(it)
+    await collectives.ring_reduce_scatter(
+        context.node, await context.vector(), tag=context.tag, ranks=context.group.ranks
+    )
+    await gather(context)
 
 
-async def all_to_all(it: Exchange) -> None:
+async def all_to_all(context: CallContext) -> None:
     """Send each member its part, all at once."""
-    parts: Sequence[int] = it.call.parts
-    if it.is_even and (whole := it.group.shortcut(Pattern.SWAP_STACKED, await it.vector(parts[0], len(parts)), it.tag)):
+    parts: Sequence[int] = context.call.parts
+    if context.is_even and (
+        whole := context.group.shortcut(
+            CollectivePattern.SWAP_STACKED, await context.vector(parts[0], len(parts)), context.tag
+        )
+    ):
         await whole
     else:
-        await direct.all_to_all(it.group, [await it.vector(nbytes) for nbytes in parts], it.tag)
+        await direct.all_to_all(context.group, [await context.vector(nbytes) for nbytes in parts], context.tag)
 
 
-async def gather(it: Exchange) -> None:
+async def gather(context: CallContext) -> None:
     """Send the parts to the root, all at once."""
-    if it.group.place == it.peer:
-        await it.node.gather(*(it.group.recv(place, it.tag) for place in it.others))
+    if context.group.place == context.peer:
+        await context.node.gather(*(context.group.recv(place, context.tag) for place in context.others))
     else:
-        await it.group.send(it.peer, await it.vector(it.part_nbytes), it.tag)
+        await context.group.send(context.peer, await context.vector(context.part_nbytes), context.tag)
 
 
-async def scatter(it: Exchange) -> None:
+async def scatter(context: CallContext) -> None:
     """Send the parts from the root, all at once."""
-    if it.group.place == it.peer:
-        part = await it.vector(it.part_nbytes)
-        await it.node.gather(*(it.group.send(place, part, it.tag) for place in it.others))
+    if context.group.place == context.peer:
+        part = await context.vector(context.part_nbytes)
+        await context.node.gather(*(context.group.send(place, part, context.tag) for place in context.others))
     else:
-        await it.group.recv(it.peer, it.tag)
+        await context.group.recv(context.peer, context.tag)

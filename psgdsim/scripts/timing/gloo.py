@@ -12,64 +12,64 @@ from typing import Final
 
 import msgspec
 
-from psgdsim.core.collectives.base import Group
+from psgdsim.core.collectives.base import CollectiveGroup
 from psgdsim.core.node import Job
 from psgdsim.scripts.record import Op
 from psgdsim.scripts.timing import backends
-from psgdsim.scripts.timing.backends import Algorithm, Backend, Exchange
+from psgdsim.scripts.timing.backends import CallAlgorithm, CallContext, CollectiveLibrary
 
 SEGMENT_NBYTES: Final = 2**20
 """The largest piece of a vector that gloo sums at once, `kMaxSegmentSize` [byte]."""
 
-MAX_MEMBERS: Final = 16
+MAX_EXACT_MEMBERS: Final = 16
 """A larger group's rings are timed in whole parts, because its segments would take too long to simulate."""
 
 
-async def _give(it: Exchange, place: int, nbytes: int, tag: str, after: Job | None = None) -> None:
+async def _send(context: CallContext, place: int, nbytes: int, tag: str, after: Job | None = None) -> None:
     """Send once the receiver has said that it is ready, as gloo does with every message."""
-    await it.group.recv(place, f"{tag}?")
+    await context.group.recv(place, f"{tag}?")
     if after is not None:
         await after.wait()
-    await it.group.send(place, await it.vector(nbytes), tag)
+    await context.group.send(place, await context.vector(nbytes), tag)
 
 
-async def _give_in_turn(it: Exchange, place: int, nbytes: int, tag: str, after: Job | None = None) -> None:
-    """Like `_give`, but behind the segments of other calls, as on one connection.
+async def _send_in_turn(context: CallContext, place: int, nbytes: int, tag: str, after: Job | None = None) -> None:
+    """Like `_send`, but behind the segments of other calls, as on one connection.
 
     Simulated messages share a link instead of queueing. In a ring of two, the notifications travel behind the data, so
     a later call would delay them too, and the two directions would end up taking turns.
     """
-    await it.group.recv(place, f"{tag}?")
+    await context.group.recv(place, f"{tag}?")
     if after is not None:
         await after.wait()
-    in_flight = it.in_flight.setdefault(it.group, {})
-    earlier = [job for job, call in in_flight.items() if call != it.tag]
+    in_flight = context.in_flight.setdefault(context.group, {})
+    earlier = [job for job, call in in_flight.items() if call != context.tag]
 
     async def send() -> None:
         for job in earlier:
             await job.wait()
-        await it.group.send(place, await it.vector(nbytes), tag)
+        await context.group.send(place, await context.vector(nbytes), tag)
 
-    sending = it.node.spawn(send())
-    in_flight[sending] = it.tag
+    sending = context.node.spawn(send())
+    in_flight[sending] = context.tag
     await sending.wait()
     del in_flight[sending]
 
 
-async def _take(it: Exchange, place: int, tag: str) -> None:
-    await it.group.send(place, None, f"{tag}?")
-    await it.group.recv(place, tag)
+async def _recv(context: CallContext, place: int, tag: str) -> None:
+    await context.group.send(place, None, f"{tag}?")
+    await context.group.recv(place, tag)
 
 
-async def _pass_on(it: Exchange, direction: int, sizes: Sequence[tuple[int, int]], tag: str) -> None:
+async def _ring_exchange(context: CallContext, direction: int, sizes: Sequence[tuple[int, int]], tag: str) -> None:
     """Send segments to one neighbour and receive from the other, two at a time, given both sizes of each [byte]."""
-    dst, src = ((it.group.place + way) % it.group.size for way in (direction, -direction))
-    give = _give_in_turn if dst == src else _give
+    dst, src = ((context.group.place + shift) % context.group.size for shift in (direction, -direction))
+    send = _send_in_turn if dst == src else _send
 
     async def segment(i: int, after: Job | None = None) -> None:
         sent, received = sizes[i]
-        giving = [give(it, dst, sent, f"{tag}{i}", after)] if sent else []
-        await it.node.gather(*giving, *([_take(it, src, f"{tag}{i}")] if received else []))
+        sends = [send(context, dst, sent, f"{tag}{i}", after)] if sent else []
+        await context.node.gather(*sends, *([_recv(context, src, f"{tag}{i}")] if received else []))
 
     async def every_other(first: Job, start: int) -> None:
         await first.wait()
@@ -77,126 +77,139 @@ async def _pass_on(it: Exchange, direction: int, sizes: Sequence[tuple[int, int]
             await segment(i)
 
     # A connection carries one segment after the other, so in a long ring the two are out of step.
-    is_long = len(sizes) > 2 * (it.group.size - 1)
-    even = it.node.spawn(segment(0))
-    odd = it.node.spawn(segment(1, even if is_long else None))
-    await it.node.gather(every_other(even, 2), every_other(odd, 3))
+    is_long = len(sizes) > 2 * (context.group.size - 1)
+    even = context.node.spawn(segment(0))
+    odd = context.node.spawn(segment(1, even if is_long else None))
+    await context.node.gather(every_other(even, 2), every_other(odd, 3))
 
 
 def _round_up(number: float, multiple: int) -> int:
     return math.ceil(number / multiple) * multiple
 
 
-def _segments(it: Exchange, nbytes: int | None = None) -> list[int]:
+def _segment_sizes(context: CallContext, nbytes: int | None = None) -> list[int]:
     """Return the sizes of a vector's segments, of which each member has two or more; by default they are even."""
-    whole, size = it.call.nbytes, it.group.size
+    whole, size = context.call.nbytes, context.group.size
     num = _round_up(max(whole / (nbytes or SEGMENT_NBYTES), 2 * size), size)
-    nbytes = nbytes or _round_up(whole / num, it.call.itemsize)
+    nbytes = nbytes or _round_up(whole / num, context.call.itemsize)
     return [min(nbytes, max(0, whole - i * nbytes)) for i in range(num)]
 
 
-async def _backwards(it: Exchange, segments: Sequence[int], ahead: int, num: int, tag: str) -> None:
+async def _pass_backwards(context: CallContext, segments: Sequence[int], ahead: int, num: int, tag: str) -> None:
     """Pass `num` segments to the predecessor, beginning with those of the member `ahead` places on."""
-    each = len(segments) // it.group.size
-    first = (it.group.place + ahead) * each
-    sizes = [(segments[i % len(segments)], segments[(i + each) % len(segments)]) for i in range(first, first + num)]
-    await _pass_on(it, -1, sizes, f"{it.tag} {tag}")
+    per_member = len(segments) // context.group.size
+    first = (context.group.place + ahead) * per_member
+    sizes = [
+        (segments[i % len(segments)], segments[(i + per_member) % len(segments)]) for i in range(first, first + num)
+    ]
+    await _ring_exchange(context, -1, sizes, f"{context.tag} {tag}")
 
 
-async def _all_reduce(it: Exchange) -> None:
-    segments = _segments(it)
-    num = len(segments) - len(segments) // it.group.size
-    await _backwards(it, segments, 1, num, "rs")
-    await _backwards(it, segments, 0, num, "ag")
+async def _all_reduce(context: CallContext) -> None:
+    segments = _segment_sizes(context)
+    num = len(segments) - len(segments) // context.group.size
+    await _pass_backwards(context, segments, 1, num, "rs")
+    await _pass_backwards(context, segments, 0, num, "ag")
 
 
-async def _all_gather(it: Exchange) -> None:
-    halves = [it.part_nbytes // 2, it.part_nbytes - it.part_nbytes // 2]
-    await _pass_on(it, 1, [(half, half) for half in halves] * (it.group.size - 1), f"{it.tag} ag")
+async def _all_gather(context: CallContext) -> None:
+    halves = [context.part_nbytes // 2, context.part_nbytes - context.part_nbytes // 2]
+    await _ring_exchange(context, 1, [(half, half) for half in halves] * (context.group.size - 1), f"{context.tag} ag")
 
 
-async def _reduce(it: Exchange) -> None:
+async def _reduce(context: CallContext) -> None:
     """Sum around the ring, with all segments but two, and then send each part to the root."""
-    size = it.group.size
-    segments = _segments(it, _round_up(min(it.call.nbytes / (2 * size), SEGMENT_NBYTES), it.call.itemsize))
-    await _backwards(it, segments, 1, len(segments) - 2, "rs")
-    each = len(segments) // size
-    await _to_root(it, [sum(segments[place * each :][:each]) for place in range(size)])
+    size = context.group.size
+    segments = _segment_sizes(
+        context, _round_up(min(context.call.nbytes / (2 * size), SEGMENT_NBYTES), context.call.itemsize)
+    )
+    await _pass_backwards(context, segments, 1, len(segments) - 2, "rs")
+    per_member = len(segments) // size
+    await _gather_to_root(context, [sum(segments[place * per_member :][:per_member]) for place in range(size)])
 
 
-async def _broadcast(it: Exchange) -> None:
+async def _broadcast(context: CallContext) -> None:
     """Send along a binomial tree; a member sends to all its children at once."""
-    size = it.group.size
-    own = (it.group.place - it.peer) % size
-    if own:
-        await _take(it, (it.group.place - 2 ** (own.bit_length() - 1)) % size, it.tag)
-    distances = [2**bit for bit in range(own.bit_length(), size.bit_length()) if own + 2**bit < size]
-    await it.node.gather(*(_give(it, (it.group.place + each) % size, it.call.nbytes, it.tag) for each in distances))
+    size = context.group.size
+    offset = (context.group.place - context.peer) % size
+    if offset:
+        await _recv(context, (context.group.place - 2 ** (offset.bit_length() - 1)) % size, context.tag)
+    distances = [2**bit for bit in range(offset.bit_length(), size.bit_length()) if offset + 2**bit < size]
+    await context.node.gather(
+        *(
+            _send(context, (context.group.place + distance) % size, context.call.nbytes, context.tag)
+            for distance in distances
+        )
+    )
 
 
-async def _to_root(it: Exchange, parts: Sequence[int]) -> None:
+async def _gather_to_root(context: CallContext, parts: Sequence[int]) -> None:
     """Send the root those parts that are not empty, given the size of each member's [byte]."""
-    if it.group.place == it.peer:
-        await it.node.gather(*(_take(it, place, it.tag) for place in it.others if parts[place]))
-    elif parts[it.group.place]:
-        await _give(it, it.peer, parts[it.group.place], it.tag)
+    if context.group.place == context.peer:
+        await context.node.gather(*(_recv(context, place, context.tag) for place in context.others if parts[place]))
+    elif parts[context.group.place]:
+        await _send(context, context.peer, parts[context.group.place], context.tag)
 
 
-async def _scatter(it: Exchange) -> None:
-    if it.group.place == it.peer:
-        await it.node.gather(*(_give(it, place, it.part_nbytes, it.tag) for place in it.others))
+async def _scatter(context: CallContext) -> None:
+    if context.group.place == context.peer:
+        await context.node.gather(
+            *(_send(context, place, context.part_nbytes, context.tag) for place in context.others)
+        )
     else:
-        await _take(it, it.peer, it.tag)
+        await _recv(context, context.peer, context.tag)
 
 
-async def _all_to_all(it: Exchange) -> None:
-    giving = (_give(it, place, it.call.parts[place], it.tag) for place in it.others)
-    await it.node.gather(*giving, *(_take(it, place, it.tag) for place in it.others))
+async def _all_to_all(context: CallContext) -> None:
+    sends = (_send(context, place, context.call.parts[place], context.tag) for place in context.others)
+    await context.node.gather(*sends, *(_recv(context, place, context.tag) for place in context.others))
 
 
-async def _barrier(it: Exchange) -> None:
-    size, place = it.group.size, it.group.place
+async def _barrier(context: CallContext) -> None:
+    size, place = context.group.size, context.group.place
     for distance in (2**bit for bit in range((size - 1).bit_length())):
-        tag = f"{it.tag} b{distance}"
-        await it.node.gather(_give(it, (place + distance) % size, 0, tag), _take(it, (place - distance) % size, tag))
+        tag = f"{context.tag} b{distance}"
+        await context.node.gather(
+            _send(context, (place + distance) % size, 0, tag), _recv(context, (place - distance) % size, tag)
+        )
 
 
-def _by_size(exact: Algorithm, rough: Algorithm) -> Algorithm:
+def _choose_by_group_size(exact: CallAlgorithm, rough: CallAlgorithm) -> CallAlgorithm:
     """Return an algorithm that runs `exact` in a small group and `rough` in a large one.
 
     `rough` first runs without data, which stands for gloo's ready notifications.
     """
 
-    async def algorithm(it: Exchange) -> None:
-        if it.group.size <= MAX_MEMBERS:
-            await exact(it)
+    async def algorithm(context: CallContext) -> None:
+        if context.group.size <= MAX_EXACT_MEMBERS:
+            await exact(context)
             return
-        empty = msgspec.structs.replace(it.call, nbytes=0, parts=(0,) * len(it.call.parts))
-        await rough(replace(it, call=empty, tag=f"{it.tag}?"))
-        await rough(it)
+        empty = msgspec.structs.replace(context.call, nbytes=0, parts=(0,) * len(context.call.parts))
+        await rough(replace(context, call=empty, tag=f"{context.tag}?"))
+        await rough(context)
 
     return algorithm
 
 
-def gloo() -> Backend:
+def gloo() -> CollectiveLibrary:
     """Return gloo, as PyTorch uses it: with two threads for each group, and an all-reduce for a reduce-scatter."""
-    in_flight: dict[Group, dict[Job, str]] = {}
+    in_flight: dict[CollectiveGroup, dict[Job, str]] = {}
 
-    def ring(exact: Algorithm, rough: Algorithm) -> Algorithm:
-        return _by_size(lambda it: exact(replace(it, in_flight=in_flight)), rough)
+    def ring(exact: CallAlgorithm, rough: CallAlgorithm) -> CallAlgorithm:
+        return _choose_by_group_size(lambda context: exact(replace(context, in_flight=in_flight)), rough)
 
     all_reduce = ring(_all_reduce, backends.ring_all_reduce)
-    algorithms: dict[Op, Algorithm] = {
+    algorithms: dict[Op, CallAlgorithm] = {
         "all_reduce": all_reduce,
         "barrier": _barrier,
         "all_gather": ring(_all_gather, backends.ring_all_gather),
         "reduce_scatter": all_reduce,
         "broadcast": _broadcast,
         "reduce": ring(_reduce, backends.ring_reduce),
-        "all_to_all": _by_size(_all_to_all, backends.all_to_all),
-        "gather": lambda it: _to_root(it, [it.part_nbytes] * it.group.size),
+        "all_to_all": _choose_by_group_size(_all_to_all, backends.all_to_all),
+        "gather": lambda context: _gather_to_root(context, [context.part_nbytes] * context.group.size),
         "scatter": _scatter,
-        "send": lambda it: _give(it, it.peer, it.call.nbytes, it.tag),
-        "recv": lambda it: _take(it, it.peer, it.tag),
+        "send": lambda context: _send(context, context.peer, context.call.nbytes, context.tag),
+        "recv": lambda context: _recv(context, context.peer, context.tag),
     }
-    return Backend(algorithms, has_streams=False, num_at_once=2)
+    return CollectiveLibrary(algorithms, has_streams=False, max_in_flight=2)

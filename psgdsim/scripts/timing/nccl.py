@@ -13,10 +13,10 @@ from typing import Final
 import msgspec
 
 from psgdsim.core import collectives
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.scripts.record import Op
 from psgdsim.scripts.timing import backends
-from psgdsim.scripts.timing.backends import Algorithm, Backend, Exchange
+from psgdsim.scripts.timing.backends import CallAlgorithm, CallContext, CollectiveLibrary
 
 BUFFER_NBYTES: Final = 4 * 2**20
 """The default of `NCCL_BUFFSIZE`; a larger message leaves only once its receiver asks for it [byte]."""
@@ -27,88 +27,94 @@ PIECE_NBYTES: Final = BUFFER_NBYTES // 8
 MIN_PIECES: Final = 32
 """A smaller vector has smaller pieces, as NCCL spreads it over its channels."""
 
-MAX_CHAINED: Final = 32
+MAX_CHAINED_RANKS: Final = 32
 """Among more ranks that are all alike, chains count as rings, so that one rank can stand for all."""
 
 
-def nccl(chunk: float | None, *, is_fluid: bool) -> Backend:
+def nccl(chunk: float | None, *, is_fluid: bool) -> CollectiveLibrary:
     """Return NCCL, whose rings are those of `all_reduce` and of `shard`.
 
     Args:
         chunk: the amount that a ring forwards at once [byte]; None for whole parts.
         is_fluid: whether the network lets a ring's parts count as one long message, which is simulated faster.
     """
-    around = partial(_once_around, chunk or math.inf) if is_fluid else backends.ring_all_gather
-    algorithms: dict[Op, Algorithm] = {
+    ring_pass = partial(_ring_pass, chunk or math.inf) if is_fluid else backends.ring_all_gather
+    algorithms: dict[Op, CallAlgorithm] = {
         "all_reduce": partial(_all_reduce, chunk),
         "barrier": partial(_all_reduce, chunk),
-        "all_gather": around,
-        "reduce_scatter": around,
-        "broadcast": partial(_along_chain, chunk, around),
-        "reduce": partial(_along_chain, chunk, around),
+        "all_gather": ring_pass,
+        "reduce_scatter": ring_pass,
+        "broadcast": partial(_chain_pass, chunk, ring_pass),
+        "reduce": partial(_chain_pass, chunk, ring_pass),
         "all_to_all": backends.all_to_all,
         "gather": backends.gather,
         "scatter": backends.scatter,
         "send": _send,
         "recv": _recv,
     }
-    return Backend(algorithms, has_streams=True, num_at_once=1)
+    return CollectiveLibrary(algorithms, has_streams=True, max_in_flight=1)
 
 
-async def _all_reduce(chunk: float | None, it: Exchange) -> None:
+async def _all_reduce(chunk: float | None, context: CallContext) -> None:
     """Sum around a ring, but along a tree if there are fewer elements than members, as for a loss or a norm."""
-    if it.call.nbytes < it.call.itemsize * it.group.size:
-        await collectives.tree_all_reduce(it.node, await it.vector(), tag=it.tag, ranks=it.group.ranks)
+    if context.call.nbytes < context.call.itemsize * context.group.size:
+        await collectives.tree_all_reduce(
+            context.node, await context.vector(), tag=context.tag, ranks=context.group.ranks
+        )
     elif chunk is None:
-        await backends.ring_all_reduce(it)
+        await backends.ring_all_reduce(context)
     else:
-        await _in_chunks(Pattern.RING_ALL_REDUCE, chunk, it)
+        await _chunked_ring(CollectivePattern.RING_ALL_REDUCE, chunk, context)
 
 
-async def _once_around(chunk: float, it: Exchange) -> None:
+async def _ring_pass(chunk: float, context: CallContext) -> None:
     """Pass a vector around the ring; each link carries it once, except for one member's part."""
-    await _in_chunks(Pattern.RING_PASS, chunk, it)
+    await _chunked_ring(CollectivePattern.RING_PASS, chunk, context)
 
 
-async def _along_chain(chunk: float | None, around: Algorithm, it: Exchange) -> None:
+async def _chain_pass(chunk: float | None, ring_pass: CallAlgorithm, context: CallContext) -> None:
     """Pass the whole vector from member to member in a pipeline: from the root of a broadcast, to that of a reduce."""
-    size, nbytes = it.group.size, it.call.nbytes
-    if it.is_even and it.node.world_size > MAX_CHAINED:
-        whole = size * it.call.itemsize * math.ceil(nbytes / it.call.itemsize / (size - 1))  # a link carries `nbytes`
-        await around(replace(it, call=msgspec.structs.replace(it.call, nbytes=whole)))
+    size, nbytes = context.group.size, context.call.nbytes
+    if context.is_even and context.node.world_size > MAX_CHAINED_RANKS:
+        whole = (
+            size * context.call.itemsize * math.ceil(nbytes / context.call.itemsize / (size - 1))
+        )  # a link carries `nbytes`
+        await ring_pass(replace(context, call=msgspec.structs.replace(context.call, nbytes=whole)))
         return
-    position = (it.group.place - it.peer - (it.call.op == "reduce")) % size
-    src = (it.group.place - 1) % size if position else None
-    dst = (it.group.place + 1) % size if position < size - 1 else None
+    position = (context.group.place - context.peer - (context.call.op == "reduce")) % size
+    src = (context.group.place - 1) % size if position else None
+    dst = (context.group.place + 1) % size if position < size - 1 else None
     piece = int(min(chunk or PIECE_NBYTES, nbytes / MIN_PIECES))
-    await _forward(it, src, dst, [piece, nbytes - 2 * piece, piece] if size > 2 and piece > MIN_PIECES else [nbytes])
+    await _forward_pieces(
+        context, src, dst, [piece, nbytes - 2 * piece, piece] if size > 2 and piece > MIN_PIECES else [nbytes]
+    )
 
 
-async def _forward(it: Exchange, src: int | None, dst: int | None, sizes: list[int]) -> None:
+async def _forward_pieces(context: CallContext, src: int | None, dst: int | None, sizes: list[int]) -> None:
     """Forward the first and the last part once they are here; those between flow through meanwhile."""
-    tags = [f"{it.tag} {i}" for i in range(len(sizes))]
+    tags = [f"{context.tag} {i}" for i in range(len(sizes))]
     due = {0: tags[:1], len(sizes) - 1: tags[1:] or tags}
     for i, (tag, nbytes) in enumerate(zip(tags, sizes, strict=True)):
         if src is not None:
             for awaited in due.get(i, ()):
-                await it.group.recv(src, awaited)
+                await context.group.recv(src, awaited)
         if dst is not None:
-            await it.group.send(dst, await it.vector(nbytes), tag)
+            await context.group.send(dst, await context.vector(nbytes), tag)
 
 
-async def _in_chunks(pattern: Pattern, chunk: float, it: Exchange) -> None:
-    ring = it.group.shortcut(pattern, await it.vector(), it.tag, chunk)
+async def _chunked_ring(pattern: CollectivePattern, chunk: float, context: CallContext) -> None:
+    ring = context.group.shortcut(pattern, await context.vector(), context.tag, chunk)
     assert ring is not None
     await ring
 
 
-async def _send(it: Exchange) -> None:
-    if it.call.nbytes > BUFFER_NBYTES:
-        await it.group.recv(it.peer, f"{it.tag}?")
-    await it.group.send(it.peer, await it.vector(), it.tag)
+async def _send(context: CallContext) -> None:
+    if context.call.nbytes > BUFFER_NBYTES:
+        await context.group.recv(context.peer, f"{context.tag}?")
+    await context.group.send(context.peer, await context.vector(), context.tag)
 
 
-async def _recv(it: Exchange) -> None:
-    if it.call.nbytes > BUFFER_NBYTES:
-        await it.group.send(it.peer, None, f"{it.tag}?")
-    await it.group.recv(it.peer, it.tag)
+async def _recv(context: CallContext) -> None:
+    if context.call.nbytes > BUFFER_NBYTES:
+        await context.group.send(context.peer, None, f"{context.tag}?")
+    await context.group.recv(context.peer, context.tag)

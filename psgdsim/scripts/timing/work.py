@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from functools import cache
 
 from psgdsim.core.compute_times.devices import Accelerator
-from psgdsim.scripts.record import Compute, Record, Step, flattened
+from psgdsim.scripts.record import Compute, RecordedStep, ScriptRecord, flatten_entries
 
 
 def roofline(computes: Sequence[Compute], device: Accelerator) -> list[float]:
@@ -20,40 +20,40 @@ def roofline(computes: Sequence[Compute], device: Accelerator) -> list[float]:
     """
     bandwidth = device.memory_bandwidth
     on_device = [
-        max(each.flops / device.rate, each.product_nbytes / bandwidth) + each.other_nbytes / bandwidth
-        for each in computes
+        max(compute.flops / device.rate, compute.product_nbytes / bandwidth) + compute.other_nbytes / bandwidth
+        for compute in computes
     ]
-    launching = [each.launches * device.launch_time for each in computes]
+    launching = [compute.launches * device.launch_time for compute in computes]
     return max(on_device, launching, key=sum)
 
 
-class Work:
+class ScriptComputeTimes:
     """The times of all computations of a record, on a device or, without one, as they were measured.
 
     Attributes:
-        usual: the time of a usual step [s]: the mean over the workers of their medians.
+        usual_step_time: the time of a usual step [s]: the mean over the workers of their medians.
     """
 
-    def __init__(self, record: Record, device: Accelerator | None) -> None:
+    def __init__(self, record: ScriptRecord, device: Accelerator | None) -> None:
         self._record = record
         self._device = device
-        self._of_pattern = cache(self._on_device)
+        self._pattern_seconds = cache(self._roofline_seconds)
         medians = [
-            statistics.median(sum(self.seconds(index, step)) for step in own.busy_steps)
-            for index, own in enumerate(record.ranks)
+            statistics.median(sum(self.seconds(index, step)) for step in rank_record.busy_steps)
+            for index, rank_record in enumerate(record.ranks)
         ]
         counts = Counter(record.copies[rank] for rank in record.workers)
-        self.usual = sum(medians[index] * num for index, num in counts.items()) / counts.total()
+        self.usual_step_time = sum(medians[index] * num for index, num in counts.items()) / counts.total()
 
-    def seconds(self, index: int, step: Step) -> Sequence[float]:
+    def seconds(self, index: int, step: RecordedStep) -> Sequence[float]:
         """Return the time of each `Compute` in a step of an executed rank [s]."""
-        return step.seconds if self._device is None else self._of_pattern(index, step.pattern)
+        return step.seconds if self._device is None else self._pattern_seconds(index, step.pattern)
 
-    def shares(self, index: int, step: Step) -> list[float]:
+    def shares(self, index: int, step: RecordedStep) -> list[float]:
         """Return the time of each `Compute` in a step, as a multiple of `usual_step_time`."""
-        return [seconds / (self.usual or 1.0) for seconds in self.seconds(index, step)]
+        return [seconds / (self.usual_step_time or 1.0) for seconds in self.seconds(index, step)]
 
-    def _on_device(self, index: int, pattern: int) -> list[float]:
+    def _roofline_seconds(self, index: int, pattern: int) -> list[float]:
         assert self._device is not None
-        entries = flattened(self._record.ranks[index].patterns[pattern])
+        entries = flatten_entries(self._record.ranks[index].patterns[pattern])
         return roofline([entry for entry in entries if isinstance(entry, Compute)], self._device)

@@ -16,8 +16,8 @@ from psgdsim.base import torch_versions
 def hide_all() -> None:
     """Let PyTorch answer as a build for the CPU does; unlike CUDA, MPS has no variable that hides it."""
     _default_to_cpu()
-    _answer("_mps_is_available", False)
-    _answer("_xpu_getDeviceCount", 0)
+    _stub_core_function("_mps_is_available", False)
+    _stub_core_function("_xpu_getDeviceCount", 0)
     torch.backends.mps.is_available.cache_clear()
 
 
@@ -29,12 +29,12 @@ def hide_unusable() -> None:
 
 def _default_to_cpu() -> None:
     cpu = torch.device("cpu")
-    _answer("_get_accelerator", cpu)
-    _answer("_accelerator_getAccelerator", cpu if torch_versions.is_before((2, 7)) else None)
-    _answer("_accelerator_deviceCount", 0)
+    _stub_core_function("_get_accelerator", cpu)
+    _stub_core_function("_accelerator_getAccelerator", cpu if torch_versions.is_before((2, 7)) else None)
+    _stub_core_function("_accelerator_deviceCount", 0)
 
 
-def _answer(name: str, value: Any) -> None:
+def _stub_core_function(name: str, value: Any) -> None:
     """Replace a function of PyTorch's core, if this build has it; modules import the public ones by name."""
     if hasattr(torch._C, name):
         setattr(torch._C, name, lambda *_, **__: value)

@@ -9,7 +9,7 @@ from typing import Any, Final
 import torch
 from torch.utils.flop_counter import flop_registry
 
-_ONLY_SHAPES: Final = frozenset({
+_METADATA_OPS: Final = frozenset({
     "empty", "empty_like", "empty_strided", "new_empty", "new_empty_strided", "_unsafe_view", "resize_", "set_",
     "_local_scalar_dense", "is_same_size", "record_stream", "lift_fresh", "resize_storage_bytes_",
 })  # fmt: skip
@@ -24,70 +24,70 @@ _OVERWRITES: Final = frozenset({
 })  # fmt: skip
 """Operations that read next to nothing of their largest argument."""
 
-Flops = Callable[..., int]
+FlopFormula = Callable[..., int]
 
 
-def tensors_in(values: Any, found: list[torch.Tensor]) -> list[torch.Tensor]:
+def collect_tensors(values: Any, tensors: list[torch.Tensor]) -> list[torch.Tensor]:
     """Append the tensors in nested lists and tuples to a list, and return it."""
     for value in values:
         if isinstance(value, torch.Tensor):
-            found.append(value)
+            tensors.append(value)
         elif isinstance(value, list | tuple):
-            tensors_in(value, found)
-    return found
+            collect_tensors(value, tensors)
+    return tensors
 
 
-def nbytes_of(tensor: torch.Tensor) -> int:
+def tensor_nbytes(tensor: torch.Tensor) -> int:
     """Return the size of a tensor's elements, with their indices if it is sparse [byte]."""
     if tensor.layout is torch.sparse_coo:
-        return nbytes_of(tensor._indices()) + nbytes_of(tensor._values())
+        return tensor_nbytes(tensor._indices()) + tensor_nbytes(tensor._values())
     return int(tensor.numel() * tensor.element_size())
 
 
 def is_free(op: Any) -> bool:
     """Return whether an operation leaves the elements of all tensors alone."""
     is_view = op.is_view or torch.Tag.inplace_view in op.tags
-    return is_view or op.namespace in ("prim", "profiler") or op.overloadpacket.__name__ in _ONLY_SHAPES
+    return is_view or op.namespace in ("prim", "profiler") or op.overloadpacket.__name__ in _METADATA_OPS
 
 
-def traffic_of(op: Any) -> Callable[[list[torch.Tensor], list[torch.Tensor]], int]:
+def traffic_formula(op: Any) -> Callable[[list[torch.Tensor], list[torch.Tensor]], int]:
     """Return the function from an operation's arguments and results to the memory that it moves [byte]."""
     name = op.overloadpacket.__name__
     if name in _LOOKUPS:
-        return lambda _inputs, outputs: 2 * sum(map(nbytes_of, outputs))
+        return lambda _inputs, outputs: 2 * sum(map(tensor_nbytes, outputs))
     if name in _OVERWRITES:
-        return lambda inputs, outputs: total(inputs, outputs) - max(map(nbytes_of, inputs), default=0)
-    return total
+        return lambda inputs, outputs: total_traffic(inputs, outputs) - max(map(tensor_nbytes, inputs), default=0)
+    return total_traffic
 
 
-def total(inputs: list[torch.Tensor], outputs: list[torch.Tensor]) -> int:
+def total_traffic(inputs: list[torch.Tensor], outputs: list[torch.Tensor]) -> int:
     """Return the size of all arguments and results [byte]."""
-    return sum(map(nbytes_of, inputs)) + sum(map(nbytes_of, outputs))
+    return sum(map(tensor_nbytes, inputs)) + sum(map(tensor_nbytes, outputs))
 
 
-def flops_of(op: Any) -> Flops | None:
+def flop_formula(op: Any) -> FlopFormula | None:
     """Return the function that counts an operation's FLOPs, as those of `flop_registry` do; None if it has few."""
-    return _ON_THE_CPU.get(op.overloadpacket.__name__) or flop_registry.get(op.overloadpacket)
+    return _CPU_FLOP_FORMULAS.get(op.overloadpacket.__name__) or flop_registry.get(op.overloadpacket)
 
 
-def _attention(query: torch.Tensor, key: torch.Tensor, value: torch.Tensor, *_: Any, **__: Any) -> int:
+def _attention_flops(query: torch.Tensor, key: torch.Tensor, value: torch.Tensor, *_: Any, **__: Any) -> int:
     """Count both products in full, also with a causal mask, as PyTorch does on a GPU."""
     return int(2 * math.prod(query.shape[:-1]) * key.shape[-2] * (query.shape[-1] + value.shape[-1]))
 
 
-def _attention_backward(_slope: torch.Tensor, *arguments: Any, **_: Any) -> int:
+def _attention_backward_flops(_grad_out: torch.Tensor, *arguments: Any, **_: Any) -> int:
     """Count the scores once more, and four products for the gradients."""
-    return 5 * _attention(*arguments) // 2
+    return 5 * _attention_flops(*arguments) // 2
 
 
-def _recurrent(inputs: torch.Tensor, of_input: torch.Tensor, of_state: torch.Tensor, *_: Any, **__: Any) -> int:
-    return int(2 * math.prod(inputs.shape[:-1]) * (of_input.numel() + of_state.numel()))
+def _rnn_flops(inputs: torch.Tensor, weight_ih: torch.Tensor, weight_hh: torch.Tensor, *_: Any, **__: Any) -> int:
+    return int(2 * math.prod(inputs.shape[:-1]) * (weight_ih.numel() + weight_hh.numel()))
 
 
-_ON_THE_CPU: Final[dict[str, Flops]] = {
-    "_scaled_dot_product_flash_attention_for_cpu": _attention,
-    "_scaled_dot_product_flash_attention_for_cpu_backward": _attention_backward,
-    "mkldnn_rnn_layer": _recurrent,
-    "mkldnn_rnn_layer_backward": lambda *arguments, **_: 2 * _recurrent(*arguments),
+_CPU_FLOP_FORMULAS: Final[dict[str, FlopFormula]] = {
+    "_scaled_dot_product_flash_attention_for_cpu": _attention_flops,
+    "_scaled_dot_product_flash_attention_for_cpu_backward": _attention_backward_flops,
+    "mkldnn_rnn_layer": _rnn_flops,
+    "mkldnn_rnn_layer_backward": lambda *arguments, **_: 2 * _rnn_flops(*arguments),
 }
 """The kernels that PyTorch's own counter does not know."""

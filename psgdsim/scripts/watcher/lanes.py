@@ -14,46 +14,46 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from psgdsim.scripts.record import Call, Callback, Compute, Entry, Follow, Mark, Pattern, Wait
+from psgdsim.scripts.record import Call, Callback, Compute, Entry, Follow, Mark, StepPattern, Wait
 
 
 @dataclass(eq=False)
-class Started:
+class StartedWork:
     """A call or a callback, the index of the line that it belongs to, and its number once it is reported."""
 
-    body: Call | Lane
+    body: Call | EntryLane
     line: int
     is_awaited: bool = False
     number: int | None = None
 
 
 @dataclass(eq=False)
-class Marked:
+class StreamMark:
     """A point in a stream, and its number once it is reported."""
 
     stream: int
     number: int | None = None
 
 
-class _Waited(NamedTuple):
-    awaited: Started | Marked
+class _WaitItem(NamedTuple):
+    awaited: StartedWork | StreamMark
     stream: int
     blocked: float
 
 
-class _Computed(NamedTuple):
+class _ComputeItem(NamedTuple):
     compute: Compute
     seconds: float
 
 
-_Item = Started | Marked | _Waited | _Computed
+_LaneItem = StartedWork | StreamMark | _WaitItem | _ComputeItem
 
 
-class Lane:
+class EntryLane:
     """One sequence of entries. The attributes are those of the `Compute` that is still open."""
 
     def __init__(self) -> None:
-        self.items: list[_Item] = []
+        self.items: list[_LaneItem] = []
         self.flops = 0
         self.product_nbytes = 0
         self.other_nbytes = 0
@@ -71,63 +71,63 @@ class Lane:
             return
         now = time.thread_time()
         compute = Compute(self.flops, self.product_nbytes, self.other_nbytes, self.launches)
-        self.items.append(_Computed(compute, max(0.0, now - self._cpu_since)))
+        self.items.append(_ComputeItem(compute, max(0.0, now - self._cpu_since)))
         self.flops = self.product_nbytes = self.other_nbytes = self.launches = 0
         self._cpu_since = now
 
-    def add(self, item: _Item) -> None:
+    def add(self, item: _LaneItem) -> None:
         """Append an entry after all that was computed so far."""
         self.close_compute()
         self.items.append(item)
 
-    def wait(self, awaited: Started | Marked, stream: int) -> None:
+    def wait(self, awaited: StartedWork | StreamMark, stream: int) -> None:
         """Append a finished wait; its duration is the thread's idle time since the previous wait."""
         idle = time.perf_counter() - time.thread_time()
-        self.add(_Waited(awaited, stream, max(0.0, idle - self._idle_since)))
+        self.add(_WaitItem(awaited, stream, max(0.0, idle - self._idle_since)))
         self._idle_since = idle
 
 
 @dataclass
-class Part:
+class RecordSlice:
     """Entries in the form of the record; see `Step` for the other attributes."""
 
-    pattern: Pattern = ()
+    pattern: StepPattern = ()
     seconds: list[float] = field(default_factory=list)
     blocked: Counter[int] = field(default_factory=Counter)
 
 
-class Lanes:
+class EntryLanes:
     """All lanes of a process."""
 
     def __init__(self) -> None:
-        self.main = Lane()
-        self._of_callback: dict[int, Lane] = {}  # by thread
+        self.main = EntryLane()
+        self._callback_lanes: dict[int, EntryLane] = {}  # by thread
         self._num_started = 0
         self._num_marked = 0
 
     @property
-    def current(self) -> Lane:
+    def current(self) -> EntryLane:
         """The lane of the code that is running."""
-        return self._of_callback.get(threading.get_ident(), self.main) if self._of_callback else self.main
+        return self._callback_lanes.get(threading.get_ident(), self.main) if self._callback_lanes else self.main
 
     @contextmanager
-    def within(self, lane: Lane) -> Iterator[None]:
+    def recording_to(self, lane: EntryLane) -> Iterator[None]:
         """Record this thread's operations in a callback's lane for the duration of a block."""
         thread = threading.get_ident()
-        outer = self._of_callback.get(thread)
+        outer = self._callback_lanes.get(thread)
         interrupted = outer or (self.main if threading.current_thread() is threading.main_thread() else None)
         if interrupted is not None:
             interrupted.close_compute()
-        self._of_callback[thread] = lane
+        self._callback_lanes[thread] = lane
         lane.restart_clocks()
         try:
             yield
         finally:
             lane.close_compute()
             if outer is None:
-                del self._of_callback[thread]
+                del self._callback_lanes[thread]
             else:
-                self._of_callback[thread] = outer
+                self._callback_lanes[thread] = outer
             if interrupted is not None:
                 interrupted.restart_clocks()
 
@@ -136,35 +136,35 @@ class Lanes:
         self.main.close_compute()
         return len(self.main.items)
 
-    def take(self, num: int) -> Part:
+    def pop_entries(self, num: int) -> RecordSlice:
         """Remove the first `num` entries of the main lane, and return them."""
         items = self.main.items[:num]
         del self.main.items[:num]
-        part = Part()
-        part.pattern = self._pattern(items, part)
+        part = RecordSlice()
+        part.pattern = self._to_pattern(items, part)
         for item in items:
-            if isinstance(item, _Waited) and isinstance(item.awaited, Started):
+            if isinstance(item, _WaitItem) and isinstance(item.awaited, StartedWork):
                 part.blocked[item.awaited.line] += item.blocked  # type: ignore[assignment]
         return part
 
-    def _pattern(self, items: list[_Item], part: Part) -> Pattern:
-        return tuple(entry for item in items if (entry := self._entry(item, part)) is not None)
+    def _to_pattern(self, items: list[_LaneItem], part: RecordSlice) -> StepPattern:
+        return tuple(entry for item in items if (entry := self._to_entry(item, part)) is not None)
 
-    def _entry(self, item: _Item, part: Part) -> Entry | None:
-        if isinstance(item, _Computed):
+    def _to_entry(self, item: _LaneItem, part: RecordSlice) -> Entry | None:
+        if isinstance(item, _ComputeItem):
             part.seconds.append(round(item.seconds, 7))
             return item.compute
-        if isinstance(item, Marked):
+        if isinstance(item, StreamMark):
             item.number = self._num_marked
             self._num_marked += 1
             return Mark(item.stream)
-        if isinstance(item, Started):
+        if isinstance(item, StartedWork):
             item.number = self._num_started
             self._num_started += 1
-            return item.body if isinstance(item.body, Call) else Callback(self._pattern(item.body.items, part))
+            return item.body if isinstance(item.body, Call) else Callback(self._to_pattern(item.body.items, part))
         awaited = item.awaited
         if awaited.number is None:  # a callback that ran late has met a later call
             return None
-        if isinstance(awaited, Marked):
+        if isinstance(awaited, StreamMark):
             return Follow(self._num_marked - awaited.number, item.stream)
         return Wait(self._num_started - awaited.number, item.stream)

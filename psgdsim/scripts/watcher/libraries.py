@@ -10,28 +10,28 @@ from typing import Any
 
 import torch
 
-from psgdsim.scripts.watcher.patches import Wrapper, after_import, around
+from psgdsim.scripts.watcher.patches import Wrapper, after_import, wrap_function
 
 
 def install(use_gpu: Callable[[], None]) -> None:
     """Patch each library once it is imported; `use_gpu` is called if the script asks a library for a GPU."""
-    trainer = partial(_change_lightning, "_AcceleratorConnector", use_gpu)
-    fabric = partial(_change_lightning, "_Connector", use_gpu)
+    trainer = partial(_patch_lightning, "_AcceleratorConnector", use_gpu)
+    fabric = partial(_patch_lightning, "_Connector", use_gpu)
     changes: dict[str, Callable[[ModuleType], None]] = {
         "lightning.pytorch.trainer.connectors.accelerator_connector": trainer,
         "pytorch_lightning.trainer.connectors.accelerator_connector": trainer,
         "lightning.fabric.connector": fabric,
         "lightning_fabric.connector": fabric,
-        "lightning.fabric.fabric": _launch_fabric,
-        "lightning_fabric.fabric": _launch_fabric,
-        "transformers.training_args": _change_transformers,
-        "torch.distributed.tensor._api": _change_dtensor,
+        "lightning.fabric.fabric": _patch_fabric_launch,
+        "lightning_fabric.fabric": _patch_fabric_launch,
+        "transformers.training_args": _patch_transformers,
+        "torch.distributed.tensor._api": _patch_dtensor,
     }
     for name, change in changes.items():
         after_import(name, change)
 
 
-def _change_lightning(connector: str, use_gpu: Callable[[], None], module: ModuleType) -> None:
+def _patch_lightning(connector: str, use_gpu: Callable[[], None], module: ModuleType) -> None:
     def connect(original: Wrapper, self: Any, *args: Any, **settings: Any) -> None:
         if settings.get("accelerator") in ("gpu", "cuda", "mps"):
             use_gpu()
@@ -43,10 +43,10 @@ def _change_lightning(connector: str, use_gpu: Callable[[], None], module: Modul
         original(self, *args, **settings)
 
     if hasattr(module, connector):
-        around(getattr(module, connector), "__init__")(connect)
+        wrap_function(getattr(module, connector), "__init__")(connect)
 
 
-def _launch_fabric(module: ModuleType) -> None:
+def _patch_fabric_launch(module: ModuleType) -> None:
     """Do what `fabric run` would, for a script that does not call `launch`."""
 
     def launch(_original: Wrapper, fabric: Any) -> None:
@@ -54,11 +54,11 @@ def _launch_fabric(module: ModuleType) -> None:
             fabric.launch()
 
     if hasattr(module.Fabric, "_validate_launched"):
-        around(module.Fabric, "_validate_launched")(launch)
+        wrap_function(module.Fabric, "_validate_launched")(launch)
 
 
-def _change_transformers(module: ModuleType) -> None:
-    @around(module.TrainingArguments, "__post_init__")
+def _patch_transformers(module: ModuleType) -> None:
+    @wrap_function(module.TrainingArguments, "__post_init__")
     def complete(original: Wrapper, arguments: Any) -> None:
         arguments.use_cpu = True
         arguments.ddp_backend = "gloo"
@@ -68,7 +68,7 @@ def _change_transformers(module: ModuleType) -> None:
         original(arguments)
 
 
-def _change_dtensor(module: ModuleType) -> None:
+def _patch_dtensor(module: ModuleType) -> None:
     """Provide `rand` and `randn`, which a mesh of CPUs lacks: all ranks draw the whole, and each keeps its part."""
     generator = torch.Generator().manual_seed(0)
 
@@ -81,4 +81,4 @@ def _change_dtensor(module: ModuleType) -> None:
         return module.distribute_tensor(whole, device_mesh, placements, src_data_rank=None)
 
     if hasattr(module, "_dtensor_init_helper"):
-        around(module, "_dtensor_init_helper")(make)
+        wrap_function(module, "_dtensor_init_helper")(make)

@@ -12,17 +12,17 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from psgdsim.scripts.messages import Ending, Job
-from psgdsim.scripts.watcher.lines import is_watchers
-from psgdsim.scripts.watcher.reporter import Refusal, Reporter
+from psgdsim.scripts.messages import RankExit, ScriptJob
+from psgdsim.scripts.watcher.lines import is_watcher_file
+from psgdsim.scripts.watcher.reporter import RecordReporter, ScriptRefused
 
 if TYPE_CHECKING:
-    from psgdsim.scripts.watcher.loop import Loop
+    from psgdsim.scripts.watcher.loop import TrainingLoopWatcher
 
-ON_THE_CPU: Final = {"CUDA_VISIBLE_DEVICES": "", "ACCELERATE_USE_CPU": "true"}
+CPU_ONLY_ENV: Final = {"CUDA_VISIBLE_DEVICES": "", "ACCELERATE_USE_CPU": "true"}
 """Without `ACCELERATE_USE_CPU`, accelerate would let each rank train alone."""
 
-NEEDS_GPUS: Final = "PyTorch finds no GPU there; only a simulation computes on the CPU in its place"
+NEEDS_GPUS_NOTE: Final = "PyTorch finds no GPU there; only a simulation computes on the CPU in its place"
 
 REACH_TIMEOUT: Final = 20.0
 """How long the machine of rank 0 may take to accept a connection [s]."""
@@ -30,35 +30,35 @@ REACH_TIMEOUT: Final = 20.0
 
 def main() -> int:
     """Run the job from standard input, and return the exit code."""
-    reporter = Reporter()
+    reporter = RecordReporter()
     try:
         if reporter.job.engine != "own":
-            os.environ |= ON_THE_CPU
+            os.environ |= CPU_ONLY_ENV
         # PyTorch is imported last: it reads the variables, and meanwhile the other ranks can start.
-        loop = _install(reporter, _listen(reporter))
+        loop = _install_watcher(reporter, _open_rendezvous(reporter))
     except ConnectionError as error:
-        reporter.send(Ending("failed", str(error)))
+        reporter.send(RankExit("failed", str(error)))
         return 1
     except Exception as error:
-        reporter.send(Ending("failed", _with_headline(error, traceback.format_exception(error))))
+        reporter.send(RankExit("failed", _with_headline(error, traceback.format_exception(error))))
         return 1
-    ending = _run(reporter.job)
+    ending = _run_script(reporter.job)
     if ending.message:
         os.write(2, f"{ending.message}\n".encode(errors="replace"))  # the script may have closed `sys.stderr`
-    if reporter.job.engine == "own" and _has_missed_gpu(ending):
-        reporter.note(NEEDS_GPUS)
+    if reporter.job.engine == "own" and _failed_for_lack_of_gpu(ending):
+        reporter.add_note(NEEDS_GPUS_NOTE)
     loop.finish(is_complete=ending.how == "finished")
     reporter.send(ending)
     return int(bool(ending.message))
 
 
-def _listen(reporter: Reporter) -> socket.socket | None:
+def _open_rendezvous(reporter: RecordReporter) -> socket.socket | None:
     """Open the rendezvous port, unless the job names an existing one.
 
     The socket listens only on `MASTER_ADDR`; PyTorch would listen on all addresses.
     """
     if "MASTER_PORT" in reporter.job.variables:
-        _reach(os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
+        _check_reachable(os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
         return None
     family, _, _, _, address = socket.getaddrinfo(os.environ["MASTER_ADDR"], 0, type=socket.SOCK_STREAM)[0]
     listening = socket.create_server(address, family=family, backlog=socket.SOMAXCONN)
@@ -67,7 +67,7 @@ def _listen(reporter: Reporter) -> socket.socket | None:
     return listening
 
 
-def _reach(host: str, port: int) -> None:
+def _check_reachable(host: str, port: int) -> None:
     """Raise `ConnectionError` if the rendezvous on another machine is out of reach; PyTorch would try for long."""
     if os.environ["GROUP_RANK"] == "0":
         return
@@ -80,13 +80,13 @@ def _reach(host: str, port: int) -> None:
         ) from None
 
 
-def _install(reporter: Reporter, listening: socket.socket | None) -> Loop:
+def _install_watcher(reporter: RecordReporter, listening: socket.socket | None) -> TrainingLoopWatcher:
     import torch
 
     from psgdsim.scripts.watcher import accelerators, old_releases, surroundings, without_cuda
-    from psgdsim.scripts.watcher.dispatch import Watch
-    from psgdsim.scripts.watcher.loop import Loop
-    from psgdsim.scripts.watcher.streams import Streams
+    from psgdsim.scripts.watcher.dispatch import OpRecorder
+    from psgdsim.scripts.watcher.loop import TrainingLoopWatcher
+    from psgdsim.scripts.watcher.streams import StreamWatcher
     from psgdsim.scripts.watcher.waits import watch_waits
 
     engine = reporter.job.engine
@@ -101,54 +101,54 @@ def _install(reporter: Reporter, listening: socket.socket | None) -> Loop:
         from psgdsim.scripts.watcher.fake import mode
 
         mode.install(reporter)
-    watch = Watch(reporter)
-    watch_waits(watch, is_ordered=engine != "own")
-    Streams(watch, has_cuda=engine == "own" and torch.cuda.is_available())
-    loop = Loop(watch, reporter)
-    watch.install()
+    recorder = OpRecorder(reporter)
+    watch_waits(recorder, is_ordered=engine != "own")
+    StreamWatcher(recorder, has_cuda=engine == "own" and torch.cuda.is_available())
+    loop = TrainingLoopWatcher(recorder, reporter)
+    recorder.install()
     return loop
 
 
-def _run(job: Job) -> Ending:
-    from psgdsim.scripts.watcher.steps import Stop
+def _run_script(job: ScriptJob) -> RankExit:
+    from psgdsim.scripts.watcher.steps import StopScript
 
-    sys.argv = [job.target, *map(_with_variables, job.args)]
+    sys.argv = [job.target, *map(_expand_variables, job.args)]
     sys.path.insert(0, str(Path.cwd() if job.is_module else Path(job.target).resolve().parent))
     try:
         if job.is_module:
             runpy.run_module(job.target, run_name="__main__", alter_sys=True)
         else:
             runpy.run_path(job.target, run_name="__main__")
-    except Stop:
-        return Ending("stopped")
+    except StopScript:
+        return RankExit("stopped")
     except SystemExit as stop:
         if stop.code not in (None, 0):
-            return Ending("failed", f"sys.exit({stop.code!r})")
-    except Refusal as refusal:
-        return Ending("refused", str(refusal))
+            return RankExit("failed", f"sys.exit({stop.code!r})")
+    except ScriptRefused as refusal:
+        return RankExit("refused", str(refusal))
     except BaseException as error:
-        return Ending("failed", _traceback(error))
-    return Ending("finished")
+        return RankExit("failed", _format_traceback(error))
+    return RankExit("finished")
 
 
-def _with_variables(argument: str) -> str:
+def _expand_variables(argument: str) -> str:
     """Fill in `${rank}` and the like; `torchrun` does so with `${local_rank}`."""
-    return re.sub(r"\$\{(rank|local_rank|world_size)\}", lambda found: os.environ[found[1].upper()], argument)
+    return re.sub(r"\$\{(rank|local_rank|world_size)\}", lambda match: os.environ[match[1].upper()], argument)
 
 
-def _has_missed_gpu(ending: Ending) -> bool:
+def _failed_for_lack_of_gpu(ending: RankExit) -> bool:
     import torch
 
     headline = ending.message.partition("\n")[0].lower()
     return any(word in headline for word in ("cuda", "nccl", "gpu")) and not torch.cuda.is_available()
 
 
-def _traceback(error: BaseException) -> str:
+def _format_traceback(error: BaseException) -> str:
     """Return an error's traceback without the watcher's frames."""
     whole = traceback.TracebackException.from_exception(error)
     part: traceback.TracebackException | None = whole
     while part is not None:
-        part.stack[:] = [frame for frame in part.stack if not is_watchers(frame.filename)]
+        part.stack[:] = [frame for frame in part.stack if not is_watcher_file(frame.filename)]
         part = part.__cause__ or part.__context__
     return _with_headline(error, whole.format())
 

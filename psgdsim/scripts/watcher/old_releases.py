@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 import torch.distributed as dist
 
 from psgdsim.base import torch_versions
-from psgdsim.scripts.watcher.patches import Wrapper, after_import, around
+from psgdsim.scripts.watcher.patches import Wrapper, after_import, wrap_function
 
 PIPELINES_OVER_GLOO: Final = (2, 8)
 """Before this release, a pipeline drops all calls of a batch but the last. That suits NCCL, and hangs with gloo."""
@@ -20,7 +20,7 @@ def install() -> None:
         after_import("torch.distributed.pipelining.schedules", _keep_whole_batches)
 
 
-class _Batch(NamedTuple):
+class _P2PBatch(NamedTuple):
     """The sends and receives that a pipeline's stage has started together."""
 
     works: list[Any]
@@ -31,6 +31,6 @@ class _Batch(NamedTuple):
 
 
 def _keep_whole_batches(schedules: ModuleType) -> None:
-    @around(schedules, "_batch_p2p")
-    def start(_original: Wrapper, operations: list[Any], *_: Any, **__: Any) -> _Batch | None:
-        return _Batch(dist.batch_isend_irecv(operations)) if operations else None
+    @wrap_function(schedules, "_batch_p2p")
+    def start(_original: Wrapper, operations: list[Any], *_: Any, **__: Any) -> _P2PBatch | None:
+        return _P2PBatch(dist.batch_isend_irecv(operations)) if operations else None

@@ -18,36 +18,40 @@ import torch
 import torch.distributed as dist
 
 from psgdsim.base.functions import code_names
-from psgdsim.scripts.messages import Ending
-from psgdsim.scripts.watcher.lines import caller, current_place, is_installed, is_scripts
-from psgdsim.scripts.watcher.patches import Wrapper, around
-from psgdsim.scripts.watcher.reporter import Refusal, Reporter
+from psgdsim.scripts.messages import RankExit
+from psgdsim.scripts.watcher.lines import caller_frame, is_installed, is_script_frame, script_location
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
+from psgdsim.scripts.watcher.reporter import RecordReporter, ScriptRefused
 
-JOINING: Final = frozenset({"init_process_group", "init_device_mesh", "Accelerator", "Fabric", "TrainingArguments"})
+RANK_INIT_NAMES: Final = frozenset(
+    {"init_process_group", "init_device_mesh", "Accelerator", "Fabric", "TrainingArguments"}
+)
 """The names by which a process is known to become a rank."""
 
 
-def install(reporter: Reporter) -> None:
+def install(reporter: RecordReporter) -> None:
     """Take over `spawn`, and the start of each `Process` that is a rank."""
     for name in ("spawn", "start_processes"):
-        around(torch.multiprocessing, name)(_spawn_here)
+        wrap_function(torch.multiprocessing, name)(_spawn_in_process)
     local_ranks = itertools.cycle(range(int(os.environ["LOCAL_WORLD_SIZE"])))  # a script may train several times
-    around(BaseProcess, "start")(partial(_start_here, local_ranks, reporter))
+    wrap_function(BaseProcess, "start")(partial(_start_in_process, local_ranks, reporter))
 
 
-def _spawn_here(original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1, *more: Any, **options: Any) -> Any:
+def _spawn_in_process(
+    original: Wrapper, fn: Wrapper, args: Any = (), nprocs: int = 1, *more: Any, **options: Any
+) -> Any:
     if dist.is_initialized():
         return original(fn, args, nprocs, *more, **options)
     if nprocs != int(os.environ["LOCAL_WORLD_SIZE"]):
-        raise Refusal(
-            f"{current_place()}: spawn: expected nprocs={os.environ['LOCAL_WORLD_SIZE']}, the ranks that the scenario "
+        raise ScriptRefused(
+            f"{script_location()}: spawn: expected nprocs={os.environ['LOCAL_WORLD_SIZE']}, the ranks that the scenario "
             f"has on a machine (world_size); got {nprocs}"
         )
     fn(int(os.environ["LOCAL_RANK"]), *args)
     return None
 
 
-class _Ended:
+class _FinishedPopen:
     """A stand-in for the handle of a process that has already exited successfully."""
 
     pid = os.getpid()
@@ -58,63 +62,65 @@ class _Ended:
     wait = terminate = kill = close = poll
 
 
-def _start_here(local_ranks: Iterator[int], reporter: Reporter, original: Wrapper, process: BaseProcess) -> None:
+def _start_in_process(
+    local_ranks: Iterator[int], reporter: RecordReporter, original: Wrapper, process: BaseProcess
+) -> None:
     """Treat the processes that join a process group as the ranks, numbered in start order."""
-    parts = vars(process)
-    code = [type(process).run, parts["_target"], *parts["_args"]]
-    if is_scripts(caller()) and not JOINING.isdisjoint(_names_in(code, set())):
-        parts["_popen"] = _Ended()
+    attributes = vars(process)
+    code = [type(process).run, attributes["_target"], *attributes["_args"]]
+    if is_script_frame(caller_frame()) and not RANK_INIT_NAMES.isdisjoint(_referenced_names(code, set())):
+        attributes["_popen"] = _FinishedPopen()
         if next(local_ranks) == int(os.environ["LOCAL_RANK"]):
             process.run()
     elif dist.is_initialized():
         original(process)
     else:
-        _start_as_no_rank(reporter, original, process)
+        _start_non_rank(reporter, original, process)
 
 
-def _start_as_no_rank(reporter: Reporter, start: Wrapper, process: BaseProcess) -> None:
+def _start_non_rank(reporter: RecordReporter, start: Wrapper, process: BaseProcess) -> None:
     """Start a process, and refuse the script if that joins a group after all: it would be one of several copies."""
     message = (
-        f"{current_place()}: a process that is started here calls init_process_group, which was not foreseen; "
+        f"{script_location()}: a process that is started here calls init_process_group, which was not foreseen; "
         "expected ranks that are started by torch.multiprocessing.spawn, or as by torchrun"
     )
-    alarm, bell = multiprocessing.Pipe(duplex=False)
+    reader, writer = multiprocessing.Pipe(duplex=False)
 
     def listen() -> None:
-        with alarm, suppress(EOFError):
-            alarm.recv_bytes()
-            reporter.send(Ending("refused", message))
+        with reader, suppress(EOFError):
+            reader.recv_bytes()
+            reporter.send(RankExit("refused", message))
             os._exit(1)
 
-    vars(process)["run"] = partial(_run_as_no_rank, process, bell)
-    with bell:
+    vars(process)["run"] = partial(_run_non_rank, process, writer)
+    with writer:
         start(process)
     threading.Thread(target=listen, daemon=True).start()
 
 
-def _run_as_no_rank(process: BaseProcess, bell: Connection) -> None:
-    @around(dist.distributed_c10d, "rendezvous")  # modules may have imported `init_process_group` by its name
-    def ring(*_: Any, **__: Any) -> None:
-        bell.send_bytes(b"rank")
+def _run_non_rank(process: BaseProcess, writer: Connection) -> None:
+    @wrap_function(dist.distributed_c10d, "rendezvous")  # modules may have imported `init_process_group` by its name
+    def notify_parent(*_: Any, **__: Any) -> None:
+        writer.send_bytes(b"rank")
         threading.Event().wait()
 
     type(process).run(process)
 
 
-def _names_in(objects: Iterable[Any], seen: set[Any]) -> Iterator[str]:
+def _referenced_names(objects: Iterable[Any], seen: set[Any]) -> Iterator[str]:
     """Yield the names in the script's functions and classes, and in those that they name, however indirectly."""
-    for each in objects:
-        if isinstance(each, partial):
-            yield from _names_in([each.func, *each.args], seen)
-        elif inspect.ismethod(each):
-            yield from _names_in([type(each.__self__)], seen)
-        elif inspect.isclass(each) and each not in seen:
-            seen.add(each)
-            yield from _names_in(filter(inspect.isfunction, vars(each).values()), seen)
-        elif inspect.isfunction(each) and each not in seen and not is_installed(each.__code__.co_filename):
-            seen.add(each)
-            names = code_names(each.__code__)
-            named = [each.__globals__.get(name) for name in names]
+    for obj in objects:
+        if isinstance(obj, partial):
+            yield from _referenced_names([obj.func, *obj.args], seen)
+        elif inspect.ismethod(obj):
+            yield from _referenced_names([type(obj.__self__)], seen)
+        elif inspect.isclass(obj) and obj not in seen:
+            seen.add(obj)
+            yield from _referenced_names(filter(inspect.isfunction, vars(obj).values()), seen)
+        elif inspect.isfunction(obj) and obj not in seen and not is_installed(obj.__code__.co_filename):
+            seen.add(obj)
+            names = code_names(obj.__code__)
+            named = [obj.__globals__.get(name) for name in names]
             members = [vars(module).get(name) for module in filter(inspect.ismodule, named) for name in names]
             yield from names
-            yield from _names_in([*named, *members], seen)
+            yield from _referenced_names([*named, *members], seen)

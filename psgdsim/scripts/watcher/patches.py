@@ -14,7 +14,7 @@ from typing import Any
 Wrapper = Callable[..., Any]
 
 
-def around(owner: Any, name: str) -> Callable[[Wrapper], Wrapper]:
+def wrap_function(owner: Any, name: str) -> Callable[[Wrapper], Wrapper]:
     """Return a decorator that puts `(original, *arguments) -> result` in the place of a function or a method."""
 
     def install(wrapper: Wrapper) -> Wrapper:
@@ -30,17 +30,17 @@ def around(owner: Any, name: str) -> Callable[[Wrapper], Wrapper]:
     return install
 
 
-def with_argument(owner: Any, name: str, parameter: str, change: Callable[[Any], Any]) -> None:
+def patch_argument(owner: Any, name: str, parameter: str, change: Callable[[Any], Any]) -> None:
     """Change one argument of a function or a method, wherever a call gives it."""
     names = list(inspect.signature(getattr(owner, name)).parameters)
-    place = names.index(parameter) if parameter in names else None
+    position = names.index(parameter) if parameter in names else None
 
-    @around(owner, name)
+    @wrap_function(owner, name)
     def call(original: Wrapper, /, *args: Any, **kwargs: Any) -> Any:
         if parameter in kwargs:
             kwargs[parameter] = change(kwargs[parameter])
-        elif place is not None and place < len(args):
-            args = (*args[:place], change(args[place]), *args[place + 1 :])
+        elif position is not None and position < len(args):
+            args = (*args[:position], change(args[position]), *args[position + 1 :])
         return original(*args, **kwargs)
 
 
@@ -49,29 +49,29 @@ def after_import(name: str, change: Callable[[ModuleType], None]) -> None:
     if name in sys.modules:
         change(sys.modules[name])
     else:
-        _finder().changes[name].append(change)
+        _finder().patches[name].append(change)
 
 
-class _Finder:
+class _PatchingFinder:
     """An import hook that patches the registered modules once they are loaded."""
 
     def __init__(self) -> None:
-        self.changes: dict[str, list[Callable[[ModuleType], None]]] = defaultdict(list)
+        self.patches: dict[str, list[Callable[[ModuleType], None]]] = defaultdict(list)
 
     def find_spec(self, name: str, path: Any, _target: ModuleType | None = None, /) -> ModuleSpec | None:
-        spec = PathFinder.find_spec(name, path) if name in self.changes else None
+        spec = PathFinder.find_spec(name, path) if name in self.patches else None
         if spec is not None:
-            around(spec.loader, "exec_module")(self._execute)
+            wrap_function(spec.loader, "exec_module")(self._execute)
         return spec
 
     def _execute(self, original: Wrapper, module: ModuleType) -> None:
         original(module)
-        for change in self.changes[module.__name__]:
+        for change in self.patches[module.__name__]:
             change(module)
 
 
 @functools.cache
-def _finder() -> _Finder:
-    finder = _Finder()
+def _finder() -> _PatchingFinder:
+    finder = _PatchingFinder()
     sys.meta_path.insert(0, finder)
     return finder

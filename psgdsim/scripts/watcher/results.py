@@ -11,30 +11,30 @@ from typing import NamedTuple
 import torch
 from torch.multiprocessing.reductions import StorageWeakRef
 
-from psgdsim.scripts.watcher.lanes import Started
+from psgdsim.scripts.watcher.lanes import StartedWork
 
 
-class _Span(NamedTuple):
+class _StorageSpan(NamedTuple):
     """A range of bytes in a storage. The weak reference keeps a new storage from getting the address of a freed one."""
 
     storage: StorageWeakRef
     start: int
     stop: int
-    writer: Started
+    writer: StartedWork
 
 
-def _range(tensor: torch.Tensor) -> tuple[int, int]:
+def _byte_range(tensor: torch.Tensor) -> tuple[int, int]:
     first = tensor.storage_offset()
     last = first + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
     return first * tensor.element_size(), (last + 1) * tensor.element_size()
 
 
-def address_of(tensor: torch.Tensor) -> int | None:
+def storage_id(tensor: torch.Tensor) -> int | None:
     """Return the identity of a tensor's storage; a sparse one has none."""
     return torch._C._storage_id(tensor) if tensor.layout is torch.strided else None
 
 
-class Results:
+class InFlightResults:
     """The parts of storages that calls write, and that nothing has touched since.
 
     Attributes:
@@ -42,30 +42,30 @@ class Results:
     """
 
     def __init__(self) -> None:
-        self.spans: dict[int | None, list[_Span]] = {}
+        self.spans: dict[int | None, list[_StorageSpan]] = {}
 
-    def add(self, tensors: Iterable[torch.Tensor], writer: Started) -> None:
+    def add(self, tensors: Iterable[torch.Tensor], writer: StartedWork) -> None:
         """Record that a call or a callback writes the tensors."""
         for tensor in tensors:
-            if (address := address_of(tensor)) is not None and tensor.numel():
-                span = _Span(StorageWeakRef(tensor.untyped_storage()), *_range(tensor), writer)
+            if (address := storage_id(tensor)) is not None and tensor.numel():
+                span = _StorageSpan(StorageWeakRef(tensor.untyped_storage()), *_byte_range(tensor), writer)
                 self.spans.setdefault(address, []).append(span)
 
-    def touch(self, tensors: Iterable[torch.Tensor]) -> list[Started]:
+    def pop_writers(self, tensors: Iterable[torch.Tensor]) -> list[StartedWork]:
         """Return the calls and callbacks that write any of the tensors, and forget them."""
-        writers: dict[Started, None] = {}
+        writers: dict[StartedWork, None] = {}
         for tensor in tensors:
-            if spans := self.spans.get(address_of(tensor)):
-                start, stop = _range(tensor)
+            if spans := self.spans.get(storage_id(tensor)):
+                start, stop = _byte_range(tensor)
                 writers |= {span.writer: None for span in spans if span.start < stop and start < span.stop}
         for writer in writers:
             self.forget(writer)
         return list(writers)
 
-    def forget(self, writer: Started) -> None:
+    def forget(self, writer: StartedWork) -> None:
         """Drop the spans of a writer that was waited for, and those of freed storages."""
         for address, spans in list(self.spans.items()):
-            if kept := [span for span in spans if span.writer is not writer and not span.storage.expired()]:
-                self.spans[address] = kept
+            if remaining := [span for span in spans if span.writer is not writer and not span.storage.expired()]:
+                self.spans[address] = remaining
             else:
                 self.spans.pop(address, None)

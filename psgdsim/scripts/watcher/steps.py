@@ -13,28 +13,28 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from psgdsim.scripts import metrics
-from psgdsim.scripts.messages import Ending
-from psgdsim.scripts.record import Logged, Number, Step, as_number
-from psgdsim.scripts.watcher.dispatch import Watch
-from psgdsim.scripts.watcher.lines import current_place
-from psgdsim.scripts.watcher.reporter import Refusal, Reporter
-from psgdsim.scripts.watcher.values import Losses, number_of
+from psgdsim.scripts.messages import RankExit
+from psgdsim.scripts.record import JsonNumber, LoggedMetrics, RecordedStep, as_number
+from psgdsim.scripts.watcher.dispatch import OpRecorder
+from psgdsim.scripts.watcher.lines import script_location
+from psgdsim.scripts.watcher.reporter import RecordReporter, ScriptRefused
+from psgdsim.scripts.watcher.values import LossTracker, to_float
 
 
-class Stop(SystemExit):
+class StopScript(SystemExit):
     """Ends a script that has made enough steps, as `sys.exit(0)` would."""
 
 
 @dataclass
-class _Draft:
+class _StepDraft:
     """A step as far as its last update; `end` is the number of unreported entries until then."""
 
-    step: Step = field(default_factory=lambda: Step(0, 0.0, []))
+    step: RecordedStep = field(default_factory=lambda: RecordedStep(0, 0.0, []))
     updaters: list[Hashable] = field(default_factory=list)
     end: int = 0
 
 
-class Steps:
+class StepSplitter:
     """Divides a rank's entries into steps, and reports each.
 
     Attributes:
@@ -44,18 +44,18 @@ class Steps:
         has_gradient: whether the current step has a gradient that no update has used yet.
     """
 
-    def __init__(self, watch: Watch, reporter: Reporter) -> None:
-        self.losses = Losses()
+    def __init__(self, recorder: OpRecorder, reporter: RecordReporter) -> None:
+        self.losses = LossTracker()
         self.samples = 0
         self.num_reported = 0
         self.has_gradient = False
-        self._watch = watch
+        self._recorder = recorder
         self._reporter = reporter
-        self._began = time.perf_counter()
+        self._start_time = time.perf_counter()
         self._has_stopped = False
-        self._current = _Draft()
-        self._ended: list[_Draft] = []
-        metrics.listeners.append(self._log)
+        self._current = _StepDraft()
+        self._ended: list[_StepDraft] = []
+        metrics.listeners.append(self._log_metrics)
 
     @property
     def updaters(self) -> list[Hashable]:
@@ -67,13 +67,13 @@ class Steps:
         """The number of steps before the current one."""
         return self.num_reported + len(self._ended)
 
-    def begin(self) -> None:
+    def end_setup(self) -> None:
         """Count all entries so far as set-up."""
-        lanes = self._watch.lanes
-        self._reporter.news.setup += lanes.take(lanes.position()).pattern
+        lanes = self._recorder.lanes
+        self._reporter.pending.setup += lanes.pop_entries(lanes.position()).pattern
         lanes.main.restart_clocks()
         self.samples = 0
-        self._began = time.perf_counter()
+        self._start_time = time.perf_counter()
 
     def add_update(self, updater: Hashable) -> None:
         """Add a finished update to the current step, with the losses since the previous update."""
@@ -82,23 +82,23 @@ class Steps:
         self.samples = 0
         self.has_gradient = False
         self.updaters.append(updater)
-        self._current.step.losses.append(self.losses.take())
-        self.extend()
+        self._current.step.losses.append(self.losses.pop_total())
+        self.extend_step()
 
-    def extend(self) -> None:
+    def extend_step(self) -> None:
         """Extend the current step to now."""
-        self._current.step.time = round(time.perf_counter() - self._began, 7)
-        self._current.end = self._watch.lanes.position()
+        self._current.step.time = round(time.perf_counter() - self._start_time, 7)
+        self._current.end = self._recorder.lanes.position()
 
-    def end(self) -> None:
+    def end_step(self) -> None:
         """End the current step, if it has an update."""
         if self.updaters:
             self._ended.append(self._current)
-            self._current = _Draft()
+            self._current = _StepDraft()
 
-    def take_back(self) -> None:
+    def reopen_steps(self) -> None:
         """Merge all unreported steps into the beginning of the current step."""
-        self.end()
+        self.end_step()
         for step in (draft.step for draft in self._ended):
             self.samples += step.samples
             self.losses.put_back(step.losses)
@@ -107,33 +107,33 @@ class Steps:
     def report(self) -> None:
         """Report the steps that have ended, and stop the script if they are enough."""
         if self._has_stopped:  # the script has caught that, and trains on
-            self._reporter.send(Ending("stopped"))
+            self._reporter.send(RankExit("stopped"))
             os._exit(0)
         if not self._ended:
             return
-        self._write()
+        self._commit_steps()
         self._reporter.send()
         self._has_stopped = self._reporter.must_stop or self.num_reported == self._reporter.job.max_steps
         if self._has_stopped:
-            raise Stop(0)
+            raise StopScript(0)
 
     def finish(self, *, has_rest: bool) -> None:
         """End the last step, once the script has ended; with `has_rest`, also report what has come after it."""
-        self.end()
-        self._write()
+        self.end_step()
+        self._commit_steps()
         if has_rest:
-            self._reporter.news.rest = self._with_entries(Step(0, 0.0, []), self._watch.lanes.position())
+            self._reporter.pending.rest = self._with_entries(RecordedStep(0, 0.0, []), self._recorder.lanes.position())
 
-    def _write(self) -> None:
+    def _commit_steps(self) -> None:
         taken = 0
         for draft in self._ended:
-            self._reporter.news.steps.append(self._with_entries(draft.step, draft.end - taken))
+            self._reporter.pending.steps.append(self._with_entries(draft.step, draft.end - taken))
             taken = draft.end
         self.num_reported = self.num_ended
         self._ended = []
 
-    def _with_entries(self, step: Step, num: int) -> Step:
-        part = self._watch.lanes.take(num)
+    def _with_entries(self, step: RecordedStep, num: int) -> RecordedStep:
+        part = self._recorder.lanes.pop_entries(num)
         step.pattern = self._reporter.index_of(part.pattern)
         step.seconds = part.seconds
         if self._reporter.job.engine == "own":
@@ -142,17 +142,17 @@ class Steps:
             step.losses.pop()
         return step
 
-    def _log(self, values: Mapping[str, Any]) -> None:
+    def _log_metrics(self, values: Mapping[str, Any]) -> None:
         if self._reporter.job.engine == "fake":
             return
-        numbers = {name: _metric(name, value) for name, value in values.items() if value is not None}
+        numbers = {name: _metric_value(name, value) for name, value in values.items() if value is not None}
         step = self.num_ended + bool(self.updaters or self.has_gradient)
-        self._reporter.news.logged.append(Logged(step, numbers, self._watch.num_calls))
+        self._reporter.pending.logged.append(LoggedMetrics(step, numbers, self._recorder.num_calls))
 
 
-def _metric(name: str, value: Any) -> Number:
+def _metric_value(name: str, value: Any) -> JsonNumber:
     try:
-        return as_number(number_of(value))
+        return as_number(to_float(value))
     except (TypeError, ValueError, RuntimeError):
         got = f"a tensor of shape {list(value.shape)}" if hasattr(value, "shape") else repr(value)
-        raise Refusal(f"{current_place()}: psgdsim.log: {name}: expected one number; got {got}") from None
+        raise ScriptRefused(f"{script_location()}: psgdsim.log: {name}: expected one number; got {got}") from None

@@ -11,43 +11,43 @@ from weakref import WeakKeyDictionary
 
 import torch
 
-from psgdsim.scripts.record import MAIN
-from psgdsim.scripts.watcher.dispatch import Watch
-from psgdsim.scripts.watcher.lanes import Marked
-from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.scripts.record import MAIN_STREAM
+from psgdsim.scripts.watcher.dispatch import OpRecorder
+from psgdsim.scripts.watcher.lanes import StreamMark
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
 
 
-class Streams:
+class StreamWatcher:
     """Numbers the streams of the CPU and of CUDA, and notes their events."""
 
-    def __init__(self, watch: Watch, *, has_cuda: bool) -> None:
-        self._watch = watch
-        self._numbers: dict[Any, int] = {torch.cpu.current_stream(): MAIN}
-        self._marks = WeakKeyDictionary[Any, Marked]()
-        watch.current_stream = lambda: self._number(None)
+    def __init__(self, recorder: OpRecorder, *, has_cuda: bool) -> None:
+        self._recorder = recorder
+        self._numbers: dict[Any, int] = {torch.cpu.current_stream(): MAIN_STREAM}
+        self._marks = WeakKeyDictionary[Any, StreamMark]()
+        recorder.current_stream = lambda: self._stream_number(None)
         _complete_cpu_streams()
         for device in (torch.cpu, torch.cuda) if has_cuda else (torch.cpu,):
-            around(device.Event, "record")(self._record)
-            around(device.Event, "wait")(self._wait)
+            wrap_function(device.Event, "record")(self._record_event)
+            wrap_function(device.Event, "wait")(self._wait_for_event)
 
-    def _number(self, stream: Any) -> int:
+    def _stream_number(self, stream: Any) -> int:
         if stream is None:
             stream = (torch.cuda if torch.cuda.is_initialized() else torch.cpu).current_stream()
         if getattr(stream, "cuda_stream", None) == 0:  # CUDA's default stream
-            return MAIN
+            return MAIN_STREAM
         return self._numbers.setdefault(stream, len(self._numbers))
 
-    def _record(self, original: Wrapper, event: Any, stream: Any = None) -> Any:
-        lanes = self._watch.lanes
+    def _record_event(self, original: Wrapper, event: Any, stream: Any = None) -> Any:
+        lanes = self._recorder.lanes
         if lanes.current is lanes.main:
-            self._marks[event] = Marked(self._number(stream))
+            self._marks[event] = StreamMark(self._stream_number(stream))
             lanes.main.add(self._marks[event])
         return original(event, stream)
 
-    def _wait(self, original: Wrapper, event: Any, stream: Any = None) -> Any:
-        lanes = self._watch.lanes
+    def _wait_for_event(self, original: Wrapper, event: Any, stream: Any = None) -> Any:
+        lanes = self._recorder.lanes
         if lanes.current is lanes.main and event in self._marks:
-            lanes.main.wait(self._marks[event], self._number(stream))
+            lanes.main.wait(self._marks[event], self._stream_number(stream))
         return original(event, stream)
 
 

@@ -19,93 +19,97 @@ from torch.utils.data import DataLoader, dataloader
 
 from psgdsim.base.torch_store import serve_store
 from psgdsim.scripts.watcher import own_ranks
-from psgdsim.scripts.watcher.lines import current_place
-from psgdsim.scripts.watcher.patches import Wrapper, around, with_argument
-from psgdsim.scripts.watcher.reporter import Refusal, Reporter
+from psgdsim.scripts.watcher.lines import script_location
+from psgdsim.scripts.watcher.patches import Wrapper, patch_argument, wrap_function
+from psgdsim.scripts.watcher.reporter import RecordReporter, ScriptRefused
 
-EAGER: Final = "torch.compile runs eagerly, so fused kernels count as separate ones"
+EAGER_NOTE: Final = "torch.compile runs eagerly, so fused kernels count as separate ones"
 
 _stores: Final[list[Any]] = []
 """The rendezvous, which must live as long as the process."""
 
 
-def install(reporter: Reporter, listening: socket.socket | None) -> None:
+def install(reporter: RecordReporter, listening: socket.socket | None) -> None:
     """Prepare the process for its script; it serves the rendezvous if it has a socket for that."""
     if listening is not None:
         host, port = listening.getsockname()[:2]
         _stores.append(serve_store(host, port, listening.detach()))
-    _seed(reporter.job.seed, reporter.news.rank)
-    _keep_rendezvous()
-    _notice_unwatched_calls(reporter)
+    _seed_rngs(reporter.job.seed, reporter.pending.rank)
+    _pin_rendezvous()
+    _warn_of_thread_calls(reporter)
     own_ranks.install(reporter)
-    around(DataLoader, "__iter__")(_unwatched)
-    around(dataloader._BaseDataLoaderIter, "__next__")(_unwatched)
+    wrap_function(DataLoader, "__iter__")(_call_unwatched)
+    wrap_function(dataloader._BaseDataLoaderIter, "__next__")(_call_unwatched)
 
-    @around(torch, "compile")
+    @wrap_function(torch, "compile")
     def compile_eagerly(original: Wrapper, model: Any = None, **_: Any) -> Any:
-        reporter.note(EAGER)
+        reporter.add_note(EAGER_NOTE)
         torch.compiler.set_stance("force_eager")
         return original(model, backend="eager")
 
 
-def _seed(seed: int, rank: int) -> None:
+def _seed_rngs(seed: int, rank: int) -> None:
     """Make a script repeatable that sets no seed; its ranks still draw different numbers."""
-    own = int(np.random.SeedSequence([seed, rank]).generate_state(1)[0])
-    random.seed(own)
-    np.random.seed(own)
-    torch.manual_seed(own)
+    rank_seed = int(np.random.SeedSequence([seed, rank]).generate_state(1)[0])
+    random.seed(rank_seed)
+    np.random.seed(rank_seed)
+    torch.manual_seed(rank_seed)
 
 
-def _keep_rendezvous() -> None:
+def _pin_rendezvous() -> None:
     """Let all ranks meet at psgdsim's address, also if the script names one of its own."""
-    kept = {name: os.environ[name] for name in ("MASTER_ADDR", "MASTER_PORT")}
-    meetings = itertools.count()
+    master = {name: os.environ[name] for name in ("MASTER_ADDR", "MASTER_PORT")}
+    generations = itertools.count()
 
-    @around(dist, "init_process_group")
+    @wrap_function(dist, "init_process_group")
     def init(original: Wrapper, *args: Any, **kwargs: Any) -> None:
-        os.environ.update(kept)
+        os.environ.update(master)
         original(*args, **kwargs)
 
-    @around(dist.distributed_c10d, "rendezvous")
-    def meet(original: Wrapper, *args: Any, **kwargs: Any) -> Iterator[tuple[Any, int, int]]:
+    @wrap_function(dist.distributed_c10d, "rendezvous")
+    def rendezvous(original: Wrapper, *args: Any, **kwargs: Any) -> Iterator[tuple[Any, int, int]]:
         """Hide the addresses of a destroyed group from the next, as a new store would."""
-        prefix = f"meeting {next(meetings)}"
+        prefix = f"meeting {next(generations)}"
         for store, rank, world_size in original(*args, **kwargs):
             yield dist.PrefixStore(prefix, store), rank, world_size
 
-    with_argument(dist, "init_process_group", "init_method", lambda _: None)
-    with_argument(dist, "init_process_group", "world_size", partial(_checked_size, int(os.environ["WORLD_SIZE"])))
-    with_argument(dist, "init_process_group", "rank", partial(_checked_rank, int(os.environ["RANK"])))
+    patch_argument(dist, "init_process_group", "init_method", lambda _: None)
+    patch_argument(
+        dist, "init_process_group", "world_size", partial(_validate_world_size, int(os.environ["WORLD_SIZE"]))
+    )
+    patch_argument(dist, "init_process_group", "rank", partial(_validate_rank, int(os.environ["RANK"])))
 
 
-def _checked_size(expected: int, size: int) -> int:
+def _validate_world_size(expected: int, size: int) -> int:
     """Refuse a number of ranks for which the script would wait in vain."""
     if size not in (-1, expected):
-        raise Refusal(f"{current_place()}: expected world_size={expected}, as in the scenario; got {size}")
+        raise ScriptRefused(f"{script_location()}: expected world_size={expected}, as in the scenario; got {size}")
     return size
 
 
-def _checked_rank(expected: int, rank: int) -> int:
+def _validate_rank(expected: int, rank: int) -> int:
     """Refuse a rank that another process has."""
     if rank not in (-1, expected):
-        raise Refusal(
-            f"{current_place()}: expected rank={expected}, that of this process; got {rank}; "
+        raise ScriptRefused(
+            f"{script_location()}: expected rank={expected}, that of this process; got {rank}; "
             "in script.args, ${rank} stands for it"
         )
     return rank
 
 
-def _notice_unwatched_calls(reporter: Reporter) -> None:
+def _warn_of_thread_calls(reporter: RecordReporter) -> None:
     """Add a note if a script's thread communicates: a dispatch mode sees only the thread that entered it."""
 
-    @around(dist.distributed_c10d, "_rank_not_in_group")  # each call asks this first
+    @wrap_function(dist.distributed_c10d, "_rank_not_in_group")  # each call asks this first
     def check(original: Wrapper, group: Any) -> Any:
         if _get_current_dispatch_mode() is None and threading.current_thread() is not threading.main_thread():
-            reporter.note(f"{current_place()} uses torch.distributed in a thread of its own, whose calls are not timed")
+            reporter.add_note(
+                f"{script_location()} uses torch.distributed in a thread of its own, whose calls are not timed"
+            )
         return original(group)
 
 
-def _unwatched(original: Wrapper, *args: Any, **kwargs: Any) -> Any:
+def _call_unwatched(original: Wrapper, *args: Any, **kwargs: Any) -> Any:
     """Run code that is not the device's work, such as the loading of data."""
     with _disable_current_modes():
         return original(*args, **kwargs)

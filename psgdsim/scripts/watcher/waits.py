@@ -11,21 +11,21 @@ import torch
 import torch.distributed as dist
 from torch.utils._python_dispatch import _disable_current_modes, _get_current_dispatch_mode_stack, _pop_mode, _push_mode
 
-from psgdsim.scripts.record import MAIN
-from psgdsim.scripts.watcher.calls import refuse_order
-from psgdsim.scripts.watcher.costs import tensors_in
-from psgdsim.scripts.watcher.dispatch import Watch
-from psgdsim.scripts.watcher.lanes import Lane, Started
-from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.scripts.record import MAIN_STREAM
+from psgdsim.scripts.watcher.calls import order_dependent_refusal
+from psgdsim.scripts.watcher.costs import collect_tensors
+from psgdsim.scripts.watcher.dispatch import OpRecorder
+from psgdsim.scripts.watcher.lanes import EntryLane, StartedWork
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
 
-_wait_for = torch._C.Future.wait
+_unpatched_wait = torch._C.Future.wait
 
 
-def watch_waits(watch: Watch, *, is_ordered: bool) -> None:
+def watch_waits(recorder: OpRecorder, *, is_ordered: bool) -> None:
     """Note all waits and callbacks.
 
     Args:
-        watch: records the waits and callbacks.
+        recorder: records the waits and callbacks.
         is_ordered: whether callbacks run at once and in order, as with NCCL. gloo runs them in its own threads, where
             the collectives of two callbacks can overtake each other.
     """
@@ -33,56 +33,58 @@ def watch_waits(watch: Watch, *, is_ordered: bool) -> None:
     def wait(original: Wrapper, handle: Any, *args: Any, **kwargs: Any) -> Any:
         with _disable_current_modes() if isinstance(handle, dist.Work) else nullcontext():  # gloo copies in there
             result = original(handle, *args, **kwargs)
-        if (started := watch.handles.get(handle)) is not None:
-            watch.wait(started)
+        if (started := recorder.handles.get(handle)) is not None:
+            recorder.wait(started)
         return result
 
     def attach(original: Wrapper, future: Any, callback: Callable[[Any], Any]) -> Any:
-        before = watch.handles.get(future)
-        if before is None:
+        predecessor = recorder.handles.get(future)
+        if predecessor is None:
             return original(future, callback)
         if is_ordered:
-            _wait_for(future)
-        started, watched = _watched(watch, before, callback)
+            _unpatched_wait(future)
+        started, watched = _wrap_callback(recorder, predecessor, callback)
         following = original(future, watched)
         if following is not None:
-            watch.handles[following] = started
+            recorder.handles[following] = started
         return following
 
-    @around(dist.Work, "get_future")
+    @wrap_function(dist.Work, "get_future")
     def get_future(original: Wrapper, work: Any) -> Any:
         future = original(work)
-        if work in watch.handles:
-            watch.handles[future] = watch.handles[work]
+        if work in recorder.handles:
+            recorder.handles[future] = recorder.handles[work]
         return future
 
-    around(dist.Work, "wait")(wait)
-    around(torch._C.Future, "wait")(wait)
-    around(torch._C.Future, "then")(attach)
-    around(torch._C.Future, "add_done_callback")(attach)
-    _refuse_polling(watch)
+    wrap_function(dist.Work, "wait")(wait)
+    wrap_function(torch._C.Future, "wait")(wait)
+    wrap_function(torch._C.Future, "then")(attach)
+    wrap_function(torch._C.Future, "add_done_callback")(attach)
+    _refuse_polling(recorder)
 
 
-def _watched(watch: Watch, before: Started, callback: Callable[[Any], Any]) -> tuple[Started, Callable[[Any], Any]]:
+def _wrap_callback(
+    recorder: OpRecorder, predecessor: StartedWork, callback: Callable[[Any], Any]
+) -> tuple[StartedWork, Callable[[Any], Any]]:
     """Add a callback's entry to the current lane; return the entry and the wrapped callback to attach."""
-    lane = Lane()
-    lane.wait(before, MAIN)
-    started = Started(lane, before.line)
-    watch.lanes.current.add(started)
+    lane = EntryLane()
+    lane.wait(predecessor, MAIN_STREAM)
+    started = StartedWork(lane, predecessor.line)
+    recorder.lanes.current.add(started)
     modes = _get_current_dispatch_mode_stack()
 
     def watched(future: Any) -> Any:
-        watch.results.forget(before)
-        with watch.lanes.within(lane), _under(modes):
+        recorder.in_flight.forget(predecessor)
+        with recorder.lanes.recording_to(lane), _entering_modes(modes):
             result = callback(future)
-        watch.results.add(tensors_in([result], []), started)
+        recorder.in_flight.add(collect_tensors([result], []), started)
         return result
 
     return started, watched
 
 
 @contextmanager
-def _under(modes: list[Any]) -> Iterator[None]:
+def _entering_modes(modes: list[Any]) -> Iterator[None]:
     """Enter those dispatch modes that this thread lacks."""
     missing = [mode for mode in modes if mode not in _get_current_dispatch_mode_stack()]
     for mode in missing:
@@ -94,20 +96,20 @@ def _under(modes: list[Any]) -> Iterator[None]:
             _pop_mode()
 
 
-def _refuse_polling(watch: Watch) -> None:
+def _refuse_polling(recorder: OpRecorder) -> None:
     def refuse(call: str) -> Wrapper:
         def poll(original: Wrapper, handle: Any) -> Any:
-            if handle in watch.handles and not watch.handles[handle].is_awaited:
-                raise refuse_order(f"polling with {call}")
+            if handle in recorder.handles and not recorder.handles[handle].is_awaited:
+                raise order_dependent_refusal(f"polling with {call}")
             return original(handle)
 
         return poll
 
-    around(dist.Work, "is_completed")(refuse("is_completed()"))
-    around(torch._C.Future, "done")(refuse("done()"))
+    wrap_function(dist.Work, "is_completed")(refuse("is_completed()"))
+    wrap_function(torch._C.Future, "done")(refuse("done()"))
     rpc = sys.modules.get("torch.distributed.rpc")
     if hasattr(rpc, "init_rpc"):
 
-        @around(rpc, "init_rpc")
+        @wrap_function(rpc, "init_rpc")
         def init_rpc(*_: Any, **__: Any) -> None:
-            raise refuse_order("RPC (init_rpc)")
+            raise order_dependent_refusal("RPC (init_rpc)")

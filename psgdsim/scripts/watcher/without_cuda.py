@@ -18,75 +18,75 @@ import torch.distributed as dist
 from torch.overrides import TorchFunctionMode
 
 from psgdsim.scripts.watcher import libraries
-from psgdsim.scripts.watcher.lines import caller, is_scripts, package_of
-from psgdsim.scripts.watcher.patches import Wrapper, around, with_argument
-from psgdsim.scripts.watcher.reporter import Reporter
+from psgdsim.scripts.watcher.lines import caller_frame, is_script_frame, package_of
+from psgdsim.scripts.watcher.patches import Wrapper, patch_argument, wrap_function
+from psgdsim.scripts.watcher.reporter import RecordReporter
 
 CPU: Final = torch.device("cpu")
 
-REDIRECTED: Final = "it asks for a GPU or NCCL, and computes on the CPU over gloo; its losses differ by rounding"
-NO_AUTOCAST: Final = "autocast is off, because this CPU is very slow in 16 bits; activations count as float32"
+REDIRECTED_NOTE: Final = "it asks for a GPU or NCCL, and computes on the CPU over gloo; its losses differ by rounding"
+NO_AUTOCAST_NOTE: Final = "autocast is off, because this CPU is very slow in 16 bits; activations count as float32"
 
 _GPU_TYPES: Final = ("cuda", "mps")
 
-_PROPERTIES: Final = SimpleNamespace(name="CPU", total_memory=80 * 2**30, major=8, minor=0, multi_processor_count=1)
+_GPU_PROPERTIES: Final = SimpleNamespace(name="CPU", total_memory=80 * 2**30, major=8, minor=0, multi_processor_count=1)
 
-_ANSWERS: Final[dict[str, Any]] = {
+_STUB_RESULTS: Final[dict[str, Any]] = {
     **dict.fromkeys(["set_device", "set_device_index", "synchronize", "empty_cache", "init", "set_rng_state"]),
     **dict.fromkeys(["reset_peak_memory_stats", "reset_max_memory_allocated", "set_per_process_memory_fraction"]),
     **dict.fromkeys(["memory_allocated", "max_memory_allocated", "memory_reserved", "max_memory_reserved"], 0),
-    "mem_get_info": (_PROPERTIES.total_memory, _PROPERTIES.total_memory),
-    "get_device_name": _PROPERTIES.name,
-    "get_device_properties": _PROPERTIES,
-    "get_device_capability": (_PROPERTIES.major, _PROPERTIES.minor),
+    "mem_get_info": (_GPU_PROPERTIES.total_memory, _GPU_PROPERTIES.total_memory),
+    "get_device_name": _GPU_PROPERTIES.name,
+    "get_device_properties": _GPU_PROPERTIES,
+    "get_device_capability": (_GPU_PROPERTIES.major, _GPU_PROPERTIES.minor),
 }
 """The return values for the functions of `torch.cuda` and `torch.accelerator` that would fail without a GPU."""
 
 
-def install(reporter: Reporter) -> None:
+def install(reporter: RecordReporter) -> None:
     """Redirect all that names a GPU or NCCL."""
-    gpu = Gpu(reporter)
-    _answer_questions(gpu)
+    gpu = PretendGpu(reporter)
+    _stub_gpu_functions(gpu)
     _redirect_devices(gpu)
     _redirect_groups(gpu)
     _redirect_precision(gpu, reporter)
-    libraries.install(gpu.use)
-    OnCpu(gpu).__enter__()
+    libraries.install(gpu.mark_used)
+    CpuRedirectMode(gpu).__enter__()
 
 
-class Gpu:
+class PretendGpu:
     """The GPU that a script may believe in."""
 
-    def __init__(self, reporter: Reporter) -> None:
+    def __init__(self, reporter: RecordReporter) -> None:
         self.is_pretended = False
         self._reporter = reporter
         if reporter.job.pretends_gpu:
-            self.use()
+            self.mark_used()
 
-    def use(self) -> None:
+    def mark_used(self) -> None:
         """Record that the script relies on a GPU, and pretend from now on that there is one."""
         self.is_pretended = True
-        self._reporter.note(REDIRECTED)
+        self._reporter.add_note(REDIRECTED_NOTE)
 
-    def ask(self) -> bool:
+    def query_available(self) -> bool:
         """Return whether to tell the caller that a GPU is available."""
-        if not is_scripts(caller()):
+        if not is_script_frame(caller_frame()):
             return False
-        self._reporter.news.has_missed_gpu |= not self.is_pretended
+        self._reporter.pending.has_missed_gpu |= not self.is_pretended
         return self.is_pretended
 
     def is_needed(self, function: str) -> bool:
         """Return whether the caller of a GPU function relies on the GPU; PyTorch itself only probes."""
-        frame = caller()
-        if function == "set_device" and is_scripts(frame):
-            self.use()
-        return is_scripts(frame) or (self.is_pretended and package_of(frame) != "torch")
+        frame = caller_frame()
+        if function == "set_device" and is_script_frame(frame):
+            self.mark_used()
+        return is_script_frame(frame) or (self.is_pretended and package_of(frame) != "torch")
 
-    def replaced(self, device: Any) -> Any:
+    def redirect(self, device: Any) -> Any:
         """Return the CPU in place of a GPU that is given by its name or its number; any other value as it is."""
         if not (is_gpu(device) or type(device) is int):
             return device
-        self.use()
+        self.mark_used()
         return CPU
 
 
@@ -97,10 +97,10 @@ def is_gpu(value: Any) -> bool:
     return type(value) is torch.device and value.type in _GPU_TYPES
 
 
-class OnCpu(TorchFunctionMode):  # type: ignore[misc]
+class CpuRedirectMode(TorchFunctionMode):  # type: ignore[misc]
     """Makes on the CPU, or leaves there, each tensor that is meant for a GPU."""
 
-    def __init__(self, gpu: Gpu) -> None:
+    def __init__(self, gpu: PretendGpu) -> None:
         super().__init__()
         self._gpu = gpu
         self._moves = frozenset({torch.Tensor.to, torch._C._nn._parse_to})
@@ -109,32 +109,32 @@ class OnCpu(TorchFunctionMode):  # type: ignore[misc]
     def __torch_function__(self, function: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
         if function in self._special:
             return self._call_special(function, args, kwargs or {})
-        return function(*args, **self._keywords(kwargs)) if kwargs else function(*args)
+        return function(*args, **self._redirect_kwargs(kwargs)) if kwargs else function(*args)
 
-    def _keywords(self, kwargs: dict[str, Any]) -> dict[str, Any]:
+    def _redirect_kwargs(self, kwargs: dict[str, Any]) -> dict[str, Any]:
         if "device" in kwargs:
-            kwargs = kwargs | {"device": self._gpu.replaced(kwargs["device"])}
+            kwargs = kwargs | {"device": self._gpu.redirect(kwargs["device"])}
         return kwargs | {"pin_memory": False} if "pin_memory" in kwargs else kwargs
 
     def _call_special(self, function: Any, args: Any, kwargs: dict[str, Any]) -> Any:
         if function in self._moves:
-            return function(*map(self._gpu.replaced, args), **self._keywords(kwargs))
+            return function(*map(self._gpu.redirect, args), **self._redirect_kwargs(kwargs))
         if function is not torch.device:
-            self._gpu.use()
+            self._gpu.mark_used()
             return args[0]
         # A library may compare a device with `cuda`, and must then find that they differ.
-        is_replaced = args and is_scripts(caller()) and self._gpu.replaced(args[0]) is CPU
+        is_replaced = args and is_script_frame(caller_frame()) and self._gpu.redirect(args[0]) is CPU
         return CPU if is_replaced else function(*args, **kwargs)
 
 
-def _answer_questions(gpu: Gpu) -> None:
+def _stub_gpu_functions(gpu: PretendGpu) -> None:
     def answer(owner: Any, name: str, value: Callable[..., Any], *, is_question: bool = False) -> None:
         def reply(original: Wrapper, *args: Any, **kwargs: Any) -> Any:
-            is_answered = gpu.ask() if is_question else gpu.is_needed(name)
+            is_answered = gpu.query_available() if is_question else gpu.is_needed(name)
             return (value if is_answered else original)(*args, **kwargs)
 
         if hasattr(owner, name):
-            around(owner, name)(reply)
+            wrap_function(owner, name)(reply)
 
     def constant(value: Any) -> Callable[..., Any]:
         return lambda *_, **__: value
@@ -142,7 +142,7 @@ def _answer_questions(gpu: Gpu) -> None:
     for module in (torch.cuda, torch.accelerator):
         answer(module, "is_available", constant(True), is_question=True)
         answer(module, "device_count", constant(int(os.environ["LOCAL_WORLD_SIZE"])), is_question=True)
-        for name, value in _ANSWERS.items():
+        for name, value in _STUB_RESULTS.items():
             answer(module, name, constant(value))
         for name in ("current_device", "current_device_index"):
             answer(module, name, constant(int(os.environ["LOCAL_RANK"])))
@@ -165,7 +165,7 @@ def _redirect_classes() -> None:
         make = original.__new__
 
         def new(cls: type, *args: Any, **kwargs: Any) -> Any:
-            if is_scripts(caller()):
+            if is_script_frame(caller_frame()):
                 return other()
             return make(cls) if make is object.__new__ else make(cls, *args, **kwargs)
 
@@ -179,40 +179,40 @@ def _redirect_classes() -> None:
     torch.Tensor.record_stream = lambda _tensor, _stream: None
 
 
-def _redirect_devices(gpu: Gpu) -> None:
+def _redirect_devices(gpu: PretendGpu) -> None:
     """Replace the GPU among the arguments that no operation on a tensor gets."""
-    with_argument(torch, "load", "map_location", lambda place: CPU if isinstance(place, dict) else gpu.replaced(place))
-    with_argument(torch, "set_default_device", "device", gpu.replaced)
-    with_argument(dist.DeviceMesh, "__init__", "device_type", lambda name: str(gpu.replaced(name)))
+    patch_argument(torch, "load", "map_location", lambda place: CPU if isinstance(place, dict) else gpu.redirect(place))
+    patch_argument(torch, "set_default_device", "device", gpu.redirect)
+    patch_argument(dist.DeviceMesh, "__init__", "device_type", lambda name: str(gpu.redirect(name)))
     for name in ("device_ids", "output_device"):
-        with_argument(torch.nn.parallel.DistributedDataParallel, "__init__", name, lambda _: None)
-    with_argument(dist, "barrier", "device_ids", lambda _: None)
+        patch_argument(torch.nn.parallel.DistributedDataParallel, "__init__", name, lambda _: None)
+    patch_argument(dist, "barrier", "device_ids", lambda _: None)
 
-    @around(torch.utils.data.DataLoader, "__init__")
+    @wrap_function(torch.utils.data.DataLoader, "__init__")
     def load_unpinned(original: Wrapper, loader: Any, *args: Any, **kwargs: Any) -> None:
         original(loader, *args, **kwargs)
         loader.pin_memory = False
 
 
-def _redirect_groups(gpu: Gpu) -> None:
+def _redirect_groups(gpu: PretendGpu) -> None:
     def gloo(backend: Any) -> Any:
         if "nccl" in str(backend).lower():
             if "gloo" not in str(backend):
-                gpu.use()
+                gpu.mark_used()
             return "gloo"
         return backend
 
     for module in (dist, dist.distributed_c10d):
         for name in ("init_process_group", "new_group"):
-            with_argument(module, name, "backend", gloo)
-            with_argument(module, name, "device_id", lambda _: None)
-            with_argument(module, name, "pg_options", lambda _: None)
+            patch_argument(module, name, "backend", gloo)
+            patch_argument(module, name, "device_id", lambda _: None)
+            patch_argument(module, name, "pg_options", lambda _: None)
     for name in ("reduce_scatter_tensor", "reduce_scatter_single"):
         if hasattr(dist, name):
-            around(dist, name)(_scale_first)
+            wrap_function(dist, name)(_emulate_premul_sum)
 
 
-def _scale_first(
+def _emulate_premul_sum(
     original: Wrapper,
     output: Any,
     input: Any,  # noqa: A002 - PyTorch's keyword
@@ -226,12 +226,12 @@ def _scale_first(
     return original(output, input, op, *args, **kwargs)
 
 
-def _redirect_precision(gpu: Gpu, reporter: Reporter) -> None:
+def _redirect_precision(gpu: PretendGpu, reporter: RecordReporter) -> None:
     is_fast = reporter.job.engine == "fake" or (
         torch.backends.mkldnn.is_available() and torch.ops.mkldnn._is_mkldnn_bf16_supported()
     )
 
-    @around(torch.amp.autocast, "__init__")
+    @wrap_function(torch.amp.autocast, "__init__")
     def autocast(
         original: Wrapper,
         self: Any,
@@ -246,6 +246,6 @@ def _redirect_precision(gpu: Gpu, reporter: Reporter) -> None:
             return
         is_narrow = enabled and dtype is not torch.float32
         if is_narrow and not is_fast:
-            reporter.note(NO_AUTOCAST)
+            reporter.add_note(NO_AUTOCAST_NOTE)
         # float16 has the same size, but is slower, and needs the scaler that is off without a GPU.
         original(self, "cpu", torch.bfloat16, is_narrow and is_fast, *args, **kwargs)

@@ -9,15 +9,15 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from psgdsim.core.columns import ACTIVITIES, Step, row_of
+from psgdsim.core.columns import ACTIVITIES, StepMeasurements, step_row
 from psgdsim.core.trace import RankReport
 from psgdsim.sim.network.max_min import Floats, Ints
 
 Row = dict[str, Any]
 
 
-class _Rows(NamedTuple):
-    """Rows of `steps.csv` as columns. Their last axis has the rows; `recorded` indexes `Books._recorded`."""
+class _StepColumns(NamedTuple):
+    """Rows of `steps.csv` as columns. Their last axis has the rows; `recorded` indexes `RankCounters._recorded`."""
 
     rank: Ints
     step: Ints
@@ -28,29 +28,29 @@ class _Rows(NamedTuple):
     incarnation: Ints
     recorded: Ints
 
-    def at(self, index: Any) -> _Rows:
-        return _Rows._make(column[..., index].copy() for column in self)
+    def select(self, index: Any) -> _StepColumns:
+        return _StepColumns._make(column[..., index].copy() for column in self)
 
 
 @dataclass
-class Ended:
+class StepEndTotals:
     """Each rank's totals at the end of its last step; a restart returns to the totals of its checkpoint."""
 
-    last: _Rows
+    last: _StepColumns
     seconds: Floats
     samples: Ints
     staleness: dict[int | float, Ints]
 
 
-class Mark(NamedTuple):
+class RankCounterSnapshot(NamedTuple):
     """A copy of the counters at the end of a step."""
 
-    ended: Ended
+    ended: StepEndTotals
     sent: Ints
-    num_kept: int
+    num_blocks: int
 
 
-class Books:
+class RankCounters:
     """The counters of `num` workers, with all rows of the first `num_traced` and the last row of the others.
 
     Attributes:
@@ -65,11 +65,13 @@ class Books:
         self.samples = np.zeros(num, np.int64)
         self._num_traced = num_traced
         zeros = np.zeros(num, np.int64)
-        none = _Rows(np.arange(num), zeros, np.zeros(num), zeros, np.zeros((len(ACTIVITIES), num)), zeros, zeros, zeros)
-        self._ended = Ended(none.at(slice(None)), self.seconds.copy(), zeros, {})
+        empty = _StepColumns(
+            np.arange(num), zeros, np.zeros(num), zeros, np.zeros((len(ACTIVITIES), num)), zeros, zeros, zeros
+        )
+        self._ended = StepEndTotals(empty.select(slice(None)), self.seconds.copy(), zeros, {})
         self._recorded: list[Row] = []
-        self._kept: list[_Rows] = []
-        self._num_told = 0
+        self._row_blocks: list[_StepColumns] = []
+        self._num_reported = 0
 
     @property
     def last_step(self) -> int:
@@ -80,7 +82,7 @@ class Books:
         """Return an array index for `ranks`; for all ranks it is a slice, which is faster."""
         return slice(None) if len(ranks) == len(self.sent) else ranks
 
-    def close(self, step: int, ranks: Ints, times: Floats, incarnations: Ints, recorded: Row) -> None:
+    def close_step(self, step: int, ranks: Ints, times: Floats, incarnations: Ints, recorded: Row) -> None:
         """End a step of `ranks` at `times` [s]; `incarnations` is indexed by rank."""
         index = self.index(ranks)
         ended = self._ended
@@ -99,63 +101,63 @@ class Books:
         ended.seconds[:, index] = self.seconds[:, index]
         ended.samples[index] = self.samples[index]
         ended.staleness.setdefault(recorded.get("staleness", 0), np.zeros_like(self.samples))[index] += 1
-        self._kept.append(last.at(ranks[: np.searchsorted(ranks, self._num_traced)]))
+        self._row_blocks.append(last.select(ranks[: np.searchsorted(ranks, self._num_traced)]))
 
-    def mark(self) -> Mark:
+    def snapshot(self) -> RankCounterSnapshot:
         """Return the present state, for `rewind` and `repeat`."""
-        return Mark(copy.deepcopy(self._ended), self.sent.copy(), len(self._kept))
+        return RankCounterSnapshot(copy.deepcopy(self._ended), self.sent.copy(), len(self._row_blocks))
 
-    def rewind(self, mark: Mark) -> None:
+    def rewind(self, snapshot: RankCounterSnapshot) -> None:
         """Drop the steps since a snapshot; their time goes to the next row, and their bytes stay counted."""
-        self._ended = copy.deepcopy(mark.ended)
-        self.samples = mark.ended.samples.copy()
-        del self._kept[mark.num_kept :]
+        self._ended = copy.deepcopy(snapshot.ended)
+        self.samples = snapshot.ended.samples.copy()
+        del self._row_blocks[snapshot.num_blocks :]
 
-    def repeat(self, mark: Mark, num: int, seconds: float) -> None:
+    def repeat(self, snapshot: RankCounterSnapshot, num: int, seconds: float) -> None:
         """Record `num` repetitions of the steps since a snapshot, which have taken `seconds`."""
         ended = self._ended
-        num_steps = ended.last.step - mark.ended.last.step  # 0 for the ranks that take no part
-        sent = self.sent - mark.sent
+        num_steps = ended.last.step - snapshot.ended.last.step  # 0 for the ranks that take no part
+        sent = self.sent - snapshot.sent
 
-        def later(rows: _Rows, turn: int | Ints) -> _Rows:
+        def shift(rows: _StepColumns, turn: int | Ints) -> _StepColumns:
             return rows._replace(
                 step=rows.step + turn * num_steps[rows.rank],
                 time=rows.time + turn * seconds * (num_steps[rows.rank] > 0),
                 nbytes=rows.nbytes + turn * sent[rows.rank, 0],
             )
 
-        once = _joined(self._kept[mark.num_kept :])
-        turns, index = np.indices((num, len(once.rank))).reshape(2, -1)
-        self._kept.append(later(once.at(index), turns + 1))
-        ended.last = later(ended.last, num)
+        one_round = _concat_rows(self._row_blocks[snapshot.num_blocks :])
+        turns, index = np.indices((num, len(one_round.rank))).reshape(2, -1)
+        self._row_blocks.append(shift(one_round.select(index), turns + 1))
+        ended.last = shift(ended.last, num)
         self.sent += num * sent
-        worked = num * (ended.seconds - mark.ended.seconds)
+        worked = num * (ended.seconds - snapshot.ended.seconds)
         self.seconds += worked
         ended.seconds += worked
-        samples = num * (ended.samples - mark.ended.samples)
+        samples = num * (ended.samples - snapshot.ended.samples)
         self.samples += samples
         ended.samples += samples
         for staleness, counts in ended.staleness.items():
-            counts += num * (counts - mark.ended.staleness.get(staleness, 0))  # noqa: PLW2901 - in place
+            counts += num * (counts - snapshot.ended.staleness.get(staleness, 0))  # noqa: PLW2901 - in place
 
     # --- results ----------------------------------------------------------------------------------------------
 
-    def _plain(self, rows: _Rows) -> Iterator[Row]:
+    def _to_dicts(self, rows: _StepColumns) -> Iterator[Row]:
         for *measured, incarnation, recorded in zip(*(column.T.tolist() for column in rows), strict=True):
-            row = row_of(Step(*measured)) | self._recorded[recorded]
+            row = step_row(StepMeasurements(*measured)) | self._recorded[recorded]
             if incarnation > 1:
                 row["incarnation"] = incarnation
             yield row
 
     def num_rows(self) -> int:
         """Return the number of rows since the last call of `rows`."""
-        return sum(len(each.rank) for each in self._kept[self._num_told :])
+        return sum(len(block.rank) for block in self._row_blocks[self._num_reported :])
 
     def rows(self, every: int) -> list[Row]:
         """Return the rows since the last call, of one step in `every`."""
-        new = self._kept[self._num_told :]
-        self._num_told += len(new)
-        return [row for each in new for row in self._plain(each.at(each.step % every == 0))]
+        new = self._row_blocks[self._num_reported :]
+        self._num_reported += len(new)
+        return [row for block in new for row in self._to_dicts(block.select(block.step % every == 0))]
 
     def reports(self, end: float) -> list[RankReport]:
         """Return the report of each rank, without events, for a run that ends at a time [s]."""
@@ -168,15 +170,17 @@ class Books:
         ]
         for rank, report in enumerate(reports):
             report.samples = int(ended.samples[rank])
-            report.staleness = {each: int(counts[rank]) for each, counts in ended.staleness.items() if counts[rank]}
-        untraced = ended.last.at((ended.last.rank >= self._num_traced) & (ended.last.step > 0))
+            report.staleness = {
+                staleness: int(counts[rank]) for staleness, counts in ended.staleness.items() if counts[rank]
+            }
+        untraced = ended.last.select((ended.last.rank >= self._num_traced) & (ended.last.step > 0))
         rows: list[list[dict[str, Any]]] = [[] for _ in reports]
-        for row in self._plain(_joined([*self._kept, untraced])):
+        for row in self._to_dicts(_concat_rows([*self._row_blocks, untraced])):
             rows[row["rank"]].append(row)
-        for report, own in zip(reports, rows, strict=True):
-            report.rows = own
+        for report, rank_rows in zip(reports, rows, strict=True):
+            report.rows = rank_rows
         return reports
 
 
-def _joined(blocks: Sequence[_Rows]) -> _Rows:
-    return _Rows(*(np.concatenate(columns, axis=-1) for columns in zip(*blocks, strict=True)))
+def _concat_rows(blocks: Sequence[_StepColumns]) -> _StepColumns:
+    return _StepColumns(*(np.concatenate(columns, axis=-1) for columns in zip(*blocks, strict=True)))

@@ -10,20 +10,20 @@ from typing import Final, NamedTuple, Protocol
 import numpy as np
 
 from psgdsim.base import rng
-from psgdsim.scenario.disturbances.changes import Jitter, Loss
+from psgdsim.scenario.disturbances.changes import Jitter, PacketLoss
 from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.topologies.base import Topology
 
-POOL: Final = 2**14
+POOL_SIZE: Final = 2**14
 
 
-class _Routes(Protocol):
-    def along_routes(self, of_links: Floats) -> Floats: ...
+class _RoutedFlows(Protocol):
+    def sum_along_routes(self, of_links: Floats) -> Floats: ...
 
 
-class Effects(NamedTuple):
+class DelayEffects(NamedTuple):
     """The effects of jitter and packet loss on a set of messages.
 
     Attributes:
@@ -41,18 +41,18 @@ class RandomDelays:
     def __init__(self, experiment: Experiment, topology: Topology) -> None:
         self._generator = rng.stream(experiment.scenario.seed, "delay")
         self._topology = topology
-        self._changes = [change for change in experiment.changes if isinstance(change, Jitter | Loss)]
+        self._changes = [change for change in experiment.changes if isinstance(change, Jitter | PacketLoss)]
         self.has_any = bool(self._changes)
-        self._pools = np.zeros((1, POOL))  # the first pool is for messages without a delay
-        self._numbers: dict[Hashable, int] = {}
+        self._pools = np.zeros((1, POOL_SIZE))  # the first pool is for messages without a delay
+        self._pool_indices: dict[Hashable, int] = {}
 
-    def _pool(self, key: Hashable, draw: Callable[[np.random.Generator], float]) -> int:
-        if key not in self._numbers:
-            self._numbers[key] = len(self._pools)
-            self._pools = np.vstack([self._pools, [draw(self._generator) for _ in range(POOL)]])
-        return self._numbers[key]
+    def _pool_index(self, key: Hashable, draw: Callable[[np.random.Generator], float]) -> int:
+        if key not in self._pool_indices:
+            self._pool_indices[key] = len(self._pools)
+            self._pools = np.vstack([self._pools, [draw(self._generator) for _ in range(POOL_SIZE)]])
+        return self._pool_indices[key]
 
-    def effects_on(self, flows: _Routes, nbytes: Floats) -> Effects:
+    def effects_on(self, flows: _RoutedFlows, nbytes: Floats) -> DelayEffects:
         """Return the effects on one message of each flow."""
         pools = np.zeros((len(self._changes), len(nbytes)), np.int64)
         rates = np.full(len(nbytes), math.inf)
@@ -60,32 +60,36 @@ class RandomDelays:
         for i, change in enumerate(self._changes):
             is_affected = np.zeros(len(self._topology.links))
             is_affected[list(links_matching("links", change.links, self._topology))] = 1.0
-            counts = flows.along_routes(is_affected)
+            counts = flows.sum_along_routes(is_affected)
             if isinstance(change, Jitter):
-                pools[i, counts > 0] = self._pool(i, change.draw)
+                pools[i, counts > 0] = self._pool_index(i, change.draw)
                 continue
-            for which, num, round_trip, size in self._alike(flows, counts, np.ceil(nbytes / change.segment)):
+            for indices, num, round_trip, size in self._message_classes(
+                flows, counts, np.ceil(nbytes / change.segment)
+            ):
                 in_window = min(size * change.segment, change.window(num))
                 draw = partial(change.delay, num, round_trip, in_window)
-                pools[i, which] = self._pool((i, num, round_trip, in_window), draw)
-                rates[which] = np.minimum(rates[which], change.rate(num, round_trip))
-                is_small[which] &= nbytes[which] <= change.window(num)
-        return Effects(pools, np.where(is_small, math.inf, rates))
+                pools[i, indices] = self._pool_index((i, num, round_trip, in_window), draw)
+                rates[indices] = np.minimum(rates[indices], change.rate(num, round_trip))
+                is_small[indices] &= nbytes[indices] <= change.window(num)
+        return DelayEffects(pools, np.where(is_small, math.inf, rates))
 
-    def _alike(self, flows: _Routes, counts: Floats, sizes: Floats) -> Iterator[tuple[Ints, int, float, float]]:
+    def _message_classes(
+        self, flows: _RoutedFlows, counts: Floats, sizes: Floats
+    ) -> Iterator[tuple[Ints, int, float, float]]:
         """Yield the sets of messages with equally many lossy links, equal round trips [s] and equal sizes."""
-        round_trips = 2 * flows.along_routes(np.array([link.latency for link in self._topology.links]))
+        round_trips = 2 * flows.sum_along_routes(np.array([link.latency for link in self._topology.links]))
         kinds, kind_of = np.unique(np.array([counts, round_trips, sizes]), axis=1, return_inverse=True)
         for kind, (num, round_trip, size) in enumerate(kinds.T.tolist()):
             if num:
                 yield np.flatnonzero(kind_of.ravel() == kind), int(num), round_trip, size
 
     def means(self, pools: Ints) -> Floats:
-        """Return the mean delay of messages [s], given their `Effects.pools`."""
+        """Return the mean delay of messages [s], given their `DelayEffects.pools`."""
         means: Floats = self._pools.mean(axis=1)[pools].sum(axis=0)
         return means
 
     def draw(self, pools: Ints, num: int) -> Floats:
-        """Return `num` delays of each message along a new first axis [s], given their `Effects.pools`."""
-        delays: Floats = self._pools[pools, self._generator.integers(POOL, size=(num, *pools.shape))].sum(axis=1)
+        """Return `num` delays of each message along a new first axis [s], given their `DelayEffects.pools`."""
+        delays: Floats = self._pools[pools, self._generator.integers(POOL_SIZE, size=(num, *pools.shape))].sum(axis=1)
         return delays

@@ -8,15 +8,15 @@ from typing import Final
 import numpy as np
 
 from psgdsim.base import rng
-from psgdsim.core.compute_times import Draw
+from psgdsim.core.compute_times import DurationSampler
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.network.max_min import Floats, Ints
 
-BLOCK: Final = 128
+DRAW_BLOCK_SIZE: Final = 128
 """The number of times that a worker draws at once, if the compute model can."""
 
 
-class Draws:
+class GradientTimeSampler:
     """A sampler for many ranks at once. `load` refers to rank 0, and scales with each rank's batch size."""
 
     def __init__(self, experiment: Experiment) -> None:
@@ -24,25 +24,25 @@ class Draws:
         self._model = experiment.compute
         self._generators = _generators(experiment)
         rows = np.array(experiment.task.rows(num))
-        self.shares: Floats = rows / rows[0]
-        self._drawn = np.empty((1 if self._model.sample_many is None else BLOCK, num))
+        self.batch_shares: Floats = rows / rows[0]
+        self._drawn = np.empty((1 if self._model.sample_many is None else DRAW_BLOCK_SIZE, num))
         self._next = np.full(num, len(self._drawn))
-        self._steady = lru_cache(16)(self._find_steady)
+        self._steady_times = lru_cache(16)(self._find_steady)
 
     @cached_property
-    def _draws(self) -> list[Draw]:
+    def _draws(self) -> list[DurationSampler]:
         return [self._model.start(rank, generator) for rank, generator in enumerate(self._generators)]
 
     def _find_steady(self, load: float) -> Floats:
         return np.array(
-            [draw(0.0, each) for draw, each in zip(self._draws, (load * self.shares).tolist(), strict=True)]
+            [draw(0.0, scaled) for draw, scaled in zip(self._draws, (load * self.batch_shares).tolist(), strict=True)]
         )
 
-    def take(self, ranks: Ints, begins: Floats, load: float) -> Floats:
+    def draw(self, ranks: Ints, begins: Floats, load: float) -> Floats:
         """Return the durations of the gradients that `ranks` start at `begins`, on a machine of speed 1 [s]."""
         if self._model.is_steady:
-            return self._steady(load)[ranks]
-        loads = load * self.shares[ranks]
+            return self._steady_times(load)[ranks]
+        loads = load * self.batch_shares[ranks]
         is_spent = self._next[ranks] == len(self._drawn)
         if is_spent.any():
             self._refill(ranks[is_spent], begins[is_spent], loads[is_spent])
@@ -53,7 +53,9 @@ class Draws:
     def _refill(self, ranks: Ints, begins: Floats, loads: Floats) -> None:
         self._next[ranks] = 0
         if (sample := self._model.sample_many) is not None:
-            self._drawn[:, ranks] = np.array([sample(self._generators[rank], BLOCK) for rank in ranks.tolist()]).T
+            self._drawn[:, ranks] = np.array(
+                [sample(self._generators[rank], DRAW_BLOCK_SIZE) for rank in ranks.tolist()]
+            ).T
             return
         calls = zip(ranks.tolist(), begins.tolist(), loads.tolist(), strict=True)
         self._drawn[0, ranks] = [self._draws[rank](begin, load) for rank, begin, load in calls]

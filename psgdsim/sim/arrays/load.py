@@ -11,27 +11,27 @@ from psgdsim.sim.network.max_min import Floats
 
 
 @dataclass(frozen=True, eq=False)
-class Load:
+class LinkLoad:
     """A collective's contribution to the counters of each link.
 
     Attributes:
         nbits: the bits that the link carries.
         busy: the time of these bits at the link's full bandwidth [s].
         occupied: the total time that messages spend on the link [s].
-        most: the number of simultaneous messages on the link.
+        peak_messages: the number of simultaneous messages on the link.
     """
 
     nbits: Floats
     busy: Floats
     occupied: Floats
-    most: Floats
+    peak_messages: Floats
 
     @staticmethod
-    def in_turn(loads: Sequence[Load]) -> Load:
+    def sequential(loads: Sequence[LinkLoad]) -> LinkLoad:
         """Return the combined load of transfers that run one after the other."""
-        return Load(
-            nbits=np.sum([each.nbits for each in loads], axis=0),
-            busy=np.sum([each.busy for each in loads], axis=0),
-            occupied=np.sum([each.occupied for each in loads], axis=0),
-            most=np.max([each.most for each in loads], axis=0),
+        return LinkLoad(
+            nbits=np.sum([load.nbits for load in loads], axis=0),
+            busy=np.sum([load.busy for load in loads], axis=0),
+            occupied=np.sum([load.occupied for load in loads], axis=0),
+            peak_messages=np.max([load.peak_messages for load in loads], axis=0),
         )

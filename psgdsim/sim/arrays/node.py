@@ -7,27 +7,27 @@ from typing import Any, NoReturn
 
 import numpy as np
 
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.types import Params, Payload, PyTree
 from psgdsim.core.collectives.base import JOIN
-from psgdsim.core.columns import as_columns
-from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.columns import recorded_columns
+from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node, snapshot
-from psgdsim.core.views.protocol import Request
+from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.sim.arrays.books import Row
-from psgdsim.sim.arrays.cluster import Cluster
-from psgdsim.sim.arrays.members import Members, Views
-from psgdsim.sim.arrays.steps import Steps
+from psgdsim.sim.arrays.cluster import GroupClockCluster
+from psgdsim.sim.arrays.members import ElasticGroupMembership, GroupMembership
+from psgdsim.sim.arrays.steps import GroupStepHandler
 from psgdsim.sim.network.max_min import Floats
 from psgdsim.sim.ranks.coroutines import SimJob, wait
 from psgdsim.sim.values import Value
-from psgdsim.sim.values.shapes import Blank, Shapes
+from psgdsim.sim.values.shapes import BlankValue, ShapeBackend
 
 # ruff: noqa: D102, ARG002 - `Node` documents the methods
 
 
-class ArrayNode(Node):
-    """Rank 0, with a clock for each worker. Anything that may differ between workers raises `Parted`.
+class GroupClockNode(Node):
+    """Rank 0, with a clock for each worker. Anything that may differ between workers raises `EngineNotApplicable`.
 
     Args:
         restored: the state that the program continues from; None for its initial one.
@@ -44,10 +44,15 @@ class ArrayNode(Node):
     fuses_steps = False
 
     def __init__(
-        self, cluster: Cluster, members: Members, steps: Steps, restored: PyTree, fail: Callable[[BaseException], None]
+        self,
+        cluster: GroupClockCluster,
+        members: GroupMembership,
+        steps: GroupStepHandler,
+        restored: PyTree,
+        fail: Callable[[BaseException], None],
     ) -> None:
         self.world_size = cluster.experiment.world_size
-        self.times = members.workers.began
+        self.times = members.workers.step_starts
         self.jobs: dict[SimJob, None] = {}
         self._cluster = cluster
         self._members = members
@@ -61,8 +66,8 @@ class ArrayNode(Node):
         return float(self.times[0])
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
-        self._cluster.census.num_kernels += 1
-        result = shapes_of(self._cluster.shapes, kernel, arguments)
+        self._cluster.call_counts.num_kernels += 1
+        result = result_shapes(self._cluster.shapes, kernel, arguments)
         self.times = await self._members.workers.compute(self.times, kernel, arguments, result)
         return result
 
@@ -71,28 +76,28 @@ class ArrayNode(Node):
 
     async def sleep(self, seconds: float) -> None:
         times = self.times + seconds
-        await self._members.workers.reach(times)
+        await self._members.workers.wait_until(times)
         self.times = times
 
     # --- communication ----------------------------------------------------------------------------------------
 
-    async def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Any:
-        self._cluster.census.exchanges[exchange] += 1
+    async def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Any:
+        self._cluster.call_counts.exchanges[exchange] += 1
         workers = self._members.workers
-        self.times = await workers.perform(self.times, lambda catalog: catalog.price(exchange, value), tag)
-        return workers.catalog.result(exchange, value)
+        self.times = await workers.run_collective(self.times, lambda costs: costs.cost_model(exchange, value), tag)
+        return workers.costs.result_shapes(exchange, value)
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         members = self._members
-        if not (isinstance(members, Views) and members.is_copying):
-            _refuse(tag)
-        members.copied.append(payload)
+        if not (isinstance(members, ElasticGroupMembership) and members.is_copying):
+            _refuse_message(tag)
+        members.state_payloads.append(payload)
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
-        _refuse(tag)
+        _refuse_message(tag)
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
-        _refuse(tag)
+        _refuse_message(tag)
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
         jobs = []
@@ -111,13 +116,13 @@ class ArrayNode(Node):
         times = self.times
         job = SimJob(self._cluster.env, with_end(), self.jobs, self._fail)
         self.times = times
-        return _Job(self, job)
+        return _GroupClockJob(self, job)
 
     # --- steps ------------------------------------------------------------------------------------------------
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: MembershipRequest) -> Any:
         members = self._members
-        if not isinstance(members, Views):
+        if not isinstance(members, ElasticGroupMembership):
             return await super().consult(request)
         if request.is_watch:  # a loss shows only in the next vote
             return await wait(self._cluster.env.event())
@@ -125,11 +130,11 @@ class ArrayNode(Node):
             verdict, self.times = await members.commit(request.step, self.times)
             return verdict
         view = members.regroup(request.step)
-        self.times = members.workers.began
+        self.times = members.workers.step_starts
         return view
 
     def record(self, **values: Any) -> None:
-        columns = as_columns(self.rank, values)
+        columns = recorded_columns(self.rank, values)
         self._recorded |= {name: None if isinstance(value, Value) else value for name, value in columns.items()}
 
     async def restore(self, state: PyTree) -> Any:
@@ -142,39 +147,39 @@ class ArrayNode(Node):
         recorded = self._recorded
         self._recorded = {}
         continues = await self._steps.end(step, self.times, state, recorded)
-        self.times = self._members.workers.began
+        self.times = self._members.workers.step_starts
         return continues
 
     def end_step(self, step: int, moment: Any = None) -> None:
-        raise Parted("strategy")
+        raise EngineNotApplicable("strategy")
 
 
-def shapes_of(shapes: Shapes, kernel: Kernel, arguments: tuple[Any, ...]) -> PyTree:
+def result_shapes(shapes: ShapeBackend, kernel: Kernel, arguments: tuple[Any, ...]) -> PyTree:
     """Return the shapes of a kernel's result."""
     if kernel.forwards is not None:
         return tuple(arguments[place] for place in kernel.forwards)
     if kernel is JOIN and all(isinstance(part, Value) and part.shape for part in arguments[0]):
-        return _joined(shapes, arguments[0])
+        return _concat_shape(shapes, arguments[0])
     if kernel.is_weighted_sum or kernel.is_reduction:  # tracing thousands of terms would take minutes
         arguments = (arguments[0][:2], arguments[1][:2], *arguments[2:])
     result = shapes.call(kernel, arguments)
     return result if kernel.judge is None else result[0]
 
 
-def _joined(shapes: Shapes, parts: Sequence[Value]) -> Blank:
+def _concat_shape(shapes: ShapeBackend, parts: Sequence[Value]) -> BlankValue:
     """Return the shape of a concatenation; one part of each shape is traced, because thousands would take seconds."""
-    some = shapes.call(JOIN, (list({part.code: part for part in parts}.values()),))
-    return Blank((sum(part.shape[0] for part in parts), *some.shape[1:]), some.dtype)
+    sample = shapes.call(JOIN, (list({part.code: part for part in parts}.values()),))
+    return BlankValue((sum(part.shape[0] for part in parts), *sample.shape[1:]), sample.dtype)
 
 
-def _refuse(tag: str) -> NoReturn:
-    raise Parted(f"strategy (its message {tag!r} belongs to no collective with a price)")
+def _refuse_message(tag: str) -> NoReturn:
+    raise EngineNotApplicable(f"strategy (its message {tag!r} belongs to no collective with a price)")
 
 
-class _Job:
+class _GroupClockJob:
     """A job with its own times; a worker that waits for it continues at the later of the two."""
 
-    def __init__(self, node: ArrayNode, job: SimJob) -> None:
+    def __init__(self, node: GroupClockNode, job: SimJob) -> None:
         self._node = node
         self._job = job
 

@@ -7,24 +7,24 @@ from typing import NamedTuple
 
 from psgdsim.base.types import PyTree
 from psgdsim.base.units import horizon
-from psgdsim.sim.arrays.books import Mark
-from psgdsim.sim.arrays.cluster import Cluster
+from psgdsim.sim.arrays.books import RankCounterSnapshot
+from psgdsim.sim.arrays.cluster import GroupClockCluster
 from psgdsim.sim.arrays.faults import just_after
-from psgdsim.sim.arrays.members import Members, Stopped
-from psgdsim.sim.recovery.restart_log import RestartLog, start_known_at
+from psgdsim.sim.arrays.members import GroupMembership, TrainingStopped
+from psgdsim.sim.recovery.restart_log import RestartLog, absence_known_at
 from psgdsim.sim.recovery.saving import timed_schedule
 
 
-class Checkpoint(NamedTuple):
+class GroupCheckpoint(NamedTuple):
     """The first worker's state after a step, its size [byte], and a snapshot of the counters."""
 
     step: int
     state: PyTree
     nbytes: int
-    mark: Mark
+    counters: RankCounterSnapshot
 
 
-class Restarts:
+class GroupRestartManager:
     """The manager that keeps the last checkpoint, and rolls the run back to it.
 
     Attributes:
@@ -34,14 +34,14 @@ class Restarts:
         now: the time that the latest wait for workers has reached [s].
     """
 
-    def __init__(self, cluster: Cluster, members: Members) -> None:
+    def __init__(self, cluster: GroupClockCluster, members: GroupMembership) -> None:
         self._cluster = cluster
         self._members = members
         self._experiment = cluster.experiment
         self._schedule = timed_schedule(cluster.experiment)
         self._interval = self._schedule.checkpoint_seconds or math.inf
-        self._since = 0.0  # when the last checkpoint was written or read [s]
-        self.last = Checkpoint(0, None, 0, cluster.books.mark())
+        self._saved_at = 0.0  # when the last checkpoint was written or read [s]
+        self.last = GroupCheckpoint(0, None, 0, cluster.counters.snapshot())
         self.due_at = self._interval
         self.log = RestartLog(cluster.experiment)
         self.now = 0.0
@@ -56,14 +56,14 @@ class Restarts:
         every = self._schedule.checkpoint_every
         return math.inf if every is None else (after // every + 1) * every
 
-    def keep(self, checkpoint: Checkpoint | None, first_end: float, last_end: float) -> None:
+    def record_checkpoint(self, checkpoint: GroupCheckpoint | None, first_end: float, last_end: float) -> None:
         """Record when the first and last worker wrote a checkpoint [s]; it is None if it stays incomplete."""
         self.due_at = first_end + self._interval
         if checkpoint is not None:
             self.last = checkpoint
-            self._since = last_end
+            self._saved_at = last_end
 
-    def restart(self, stopped: Stopped) -> bool:
+    def restart(self, stopped: TrainingStopped) -> bool:
         """Begin again from the last checkpoint; return False if `max_time` ends the run before that.
 
         Raises:
@@ -71,56 +71,56 @@ class Restarts:
         """
         cluster = self._cluster
         self.now = stopped.time
-        self._follow_outages()
-        if stopped.is_final or not self._is_possible:
+        self._apply_outages()
+        if stopped.is_final or not self._can_restart:
             raise stopped.error
-        self.log.stop(self.now, self.last.step, cluster.books.last_step, self._since)
+        self.log.record_stop(self.now, self.last.step, cluster.counters.last_step, self._saved_at)
         cluster.outages.relaunch(self.now)
-        cluster.books.rewind(self.last.mark)
+        cluster.counters.rewind(self.last.counters)
         self._members.rewind(self.last.step, self.now)
-        ranks = self._wait(stopped)
+        ranks = self._wait_for_workers(stopped)
         if ranks:
-            self._begin(ranks)
+            self._resume_training(ranks)
         return bool(ranks)
 
     @property
-    def _is_possible(self) -> bool:
+    def _can_restart(self) -> bool:
         if self._experiment.may_restart:
             return self.last.state is not None or not self.last.step
-        known_at = start_known_at(self._experiment)
+        known_at = absence_known_at(self._experiment)
         return known_at is not None and self.now <= known_at
 
-    def _follow_outages(self) -> None:
+    def _apply_outages(self) -> None:
         outages = self._cluster.outages
         while outages.peek(just_after(self.now)):
             outages.pop()
 
-    def _wait(self, stopped: Stopped) -> set[int]:
+    def _wait_for_workers(self, stopped: TrainingStopped) -> set[int]:
         """Wait for enough workers, and return them; none if the time is up."""
         outages = self._cluster.outages
-        everyone = set(range(self._experiment.world_size))
+        all_ranks = set(range(self._experiment.world_size))
         max_time = self._schedule.max_time or math.inf
-        while (why := self.log.futility()) is None:
-            self._follow_outages()
+        while (reason := self.log.no_progress_reason()) is None:
+            self._apply_outages()
             self.log.end_wait(self.now)
             if self.now >= max_time and self.last.step:
                 return set()
-            if ready := self._members.able(everyone.difference(outages.down), self.now):
+            if ready := self._members.restartable_ranks(all_ranks.difference(outages.down_until), self.now):
                 return ready
-            gone = {rank for rank, back_at in outages.down.items() if back_at == math.inf}
-            may_suffice = bool(self._members.able(everyone - gone))
-            if why := self.log.hopelessness(self.now, outages.down, gone, may_suffice=may_suffice):
+            gone = {rank for rank, back_at in outages.down_until.items() if back_at == math.inf}
+            may_suffice = bool(self._members.restartable_ranks(all_ranks - gone))
+            if reason := self.log.give_up_reason(self.now, outages.down_until, gone, may_suffice=may_suffice):
                 break
             limit = min([max_time, *(time for time in self._members.join_times if time > self.now)])
             change = outages.peek(limit)
             self.now = limit if change is None else change.time
-        stopped.error.add_note(why)
+        stopped.error.add_note(reason)
         raise stopped.error
 
-    def _begin(self, ranks: set[int]) -> None:
+    def _resume_training(self, ranks: set[int]) -> None:
         settings = self._experiment.scenario.checkpoint
         reading = self.last.nbytes / settings.read_rate if settings is not None and settings.read_rate else 0.0
-        self._since = self.now + reading
-        self.due_at = self._since + self._interval
+        self._saved_at = self.now + reading
+        self.due_at = self._saved_at + self._interval
         self.log.end_wait(self.now, reading)
-        self._members.begin(ranks, self.last.step, self._since)
+        self._members.begin(ranks, self.last.step, self._saved_at)

@@ -9,17 +9,17 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.log import logger
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.types import Params, Payload, PyTree
-from psgdsim.core.fast_paths import Exchange, Pattern
+from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.node import ANY, Job, Kernel, Message, Node, snapshot
-from psgdsim.core.views.protocol import COMMITTED, Request, View
-from psgdsim.sim.arrays.cluster import Cluster
-from psgdsim.sim.arrays.node import shapes_of
-from psgdsim.sim.arrays.prices.catalog import Catalog, Part
-from psgdsim.sim.clock import Clock
-from psgdsim.sim.ranks.coroutines import Running, SimJob, gather, wait
-from psgdsim.sim.values.shapes import Blank
+from psgdsim.core.views.protocol import COMMITTED, MembershipRequest, View
+from psgdsim.sim.arrays.cluster import GroupClockCluster
+from psgdsim.sim.arrays.node import result_shapes
+from psgdsim.sim.arrays.prices.catalog import CostCache, ScatteredPart
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.ranks.coroutines import CoroutineRunner, SimJob, gather, wait
+from psgdsim.sim.values.shapes import BlankValue
 from psgdsim.strategies.symmetric import Symmetric
 
 # ruff: noqa: ARG002 - `Node` defines the arguments
@@ -28,19 +28,19 @@ MAX_CALLS: Final = 10_000
 """The most calls of a rank that are compared."""
 
 
-def check_symmetry(cluster: Cluster, catalog: Catalog) -> None:
-    """Raise `Parted` if the second, the middle or the last rank calls anything else than rank 0."""
+def check_symmetry(cluster: GroupClockCluster, costs: CostCache) -> None:
+    """Raise `EngineNotApplicable` if the second, the middle or the last rank calls anything else than rank 0."""
     program = cluster.experiment.strategy.worker
     num = cluster.experiment.world_size
     if not isinstance(program, Symmetric) or program.is_built_in or num == 1:
         return
-    first = _DryNode(cluster, catalog, 0, None)
+    first = _DryRunNode(cluster, costs, 0, None)
     first.run()
     for rank in sorted({1, num // 2, num - 1}):
-        _DryNode(cluster, catalog, rank, first.calls).run()
+        _DryRunNode(cluster, costs, rank, first.calls).run()
 
 
-class _Call(NamedTuple):
+class _RecordedCall(NamedTuple):
     """A call's description; for a collective also its group layout, its relevant arrays, and its result."""
 
     text: str
@@ -48,81 +48,83 @@ class _Call(NamedTuple):
     arrays: list[Any] | None = None
     result: Payload = None
 
-    def is_like(self, other: _Call) -> bool:
+    def matches(self, other: _RecordedCall) -> bool:
         if (self.text, self.layout) != (other.text, other.layout):
             return False
         if self.arrays is None or other.arrays is None:
             return True
-        return len(self.arrays) == len(other.arrays) and all(map(_are_alike, self.arrays, other.arrays))
+        return len(self.arrays) == len(other.arrays) and all(map(_shapes_match, self.arrays, other.arrays))
 
     def __str__(self) -> str:
         shapes = [f"{array.dtype}{list(array.shape)}" for array in self.arrays or ()]
         return f"{self.text} with {', '.join(shapes)}" if shapes else self.text
 
 
-def _are_alike(one: Any, other: Any) -> bool:
+def _shapes_match(first: Any, second: Any) -> bool:
     """Return whether two arrays are alike, as parts of a vector are: their lengths may differ by one."""
-    if (one.dtype, one.shape[1:], len(one.shape)) != (other.dtype, other.shape[1:], len(other.shape)):
+    if (first.dtype, first.shape[1:], len(first.shape)) != (second.dtype, second.shape[1:], len(second.shape)):
         return False
-    return not one.shape or abs(one.shape[0] - other.shape[0]) <= 1
+    return not first.shape or abs(first.shape[0] - second.shape[0]) <= 1
 
 
-class _Ended(BaseException):
+class _DryRunEnded(BaseException):
     """The signal that ends a program with no further calls to compare."""
 
 
-class _DryNode(Node):
+class _DryRunNode(Node):
     """One rank without peers, on which only sleeps take time. It compares its calls with the `expected` ones."""
 
     num_servers = 0
     fuses_steps = False
 
-    def __init__(self, cluster: Cluster, catalog: Catalog, rank: int, expected: Sequence[_Call] | None) -> None:
+    def __init__(
+        self, cluster: GroupClockCluster, costs: CostCache, rank: int, expected: Sequence[_RecordedCall] | None
+    ) -> None:
         self.rank = rank
         self.world_size = cluster.experiment.world_size
-        self.calls: list[_Call] = []
+        self.calls: list[_RecordedCall] = []
         self._cluster = cluster
-        self._catalog = catalog
+        self._costs = costs
         self._expected = expected
         self._has_ended = False
         self._difference = ""
-        self._env = Clock()
+        self._env = VirtualClock()
         self._jobs: dict[SimJob, None] = {}
 
     def run(self) -> None:
-        """Run the first round of this rank's program; raise `Parted` if a call is not the expected one."""
+        """Run the first round of this rank's program; raise `EngineNotApplicable` if a call is not the expected one."""
         experiment = self._cluster.experiment
         coroutine = experiment.strategy.program(self.rank, self.world_size)(self, experiment.task)
-        programs: list[Running | SimJob] = []
-        with contextlib.suppress(_Ended):
-            programs.append(running := Running(self._env, coroutine, lambda _: None))
+        programs: list[CoroutineRunner | SimJob] = []
+        with contextlib.suppress(_DryRunEnded):
+            programs.append(running := CoroutineRunner(self._env, coroutine, lambda _: None))
             while not running.is_done and self._env.peek() < math.inf:
                 self._env.step()
             self._end(running.error)
-        for each in [*programs, *self._jobs]:
-            with contextlib.suppress(_Ended):  # its `finally` blocks may make further calls
-                each.cancel()
+        for program in [*programs, *self._jobs]:
+            with contextlib.suppress(_DryRunEnded):  # its `finally` blocks may make further calls
+                program.cancel()
         if self._difference:
             logger.info(f"the strategy is not Symmetric, so every rank runs its program: {self._difference}")
-            raise Parted(f"strategy ({self._difference})")
+            raise EngineNotApplicable(f"strategy ({self._difference})")
 
-    def _note(self, call: _Call) -> _Call:
+    def _record_call(self, call: _RecordedCall) -> _RecordedCall:
         """Record a call, compare it with the corresponding call of rank 0, and return the latter."""
         number = len(self.calls)
         if self._has_ended or number == MAX_CALLS:
-            raise _Ended
+            raise _DryRunEnded
         self.calls.append(call)
         expected = call if self._expected is None else self._expected[number]
-        if not call.is_like(expected):
+        if not call.matches(expected):
             self._difference = f"its call {number + 1} is {expected} on rank 0, but {call} on rank {self.rank}"
             self._has_ended = True
-            raise _Ended
+            raise _DryRunEnded
         return expected
 
     def _stop(self, text: str) -> NoReturn:
-        self._note(_Call(text))
+        self._record_call(_RecordedCall(text))
         self._has_ended = True
-        raise _Ended
+        raise _DryRunEnded
 
     def _end(self, error: BaseException | None) -> NoReturn:
         self._stop("the end of the program" if error is None else f"the error {type(error).__name__}")
@@ -133,28 +135,32 @@ class _DryNode(Node):
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         text = f"kernel {kernel.name!r}"
-        if kernel.rows is not None and (share := self._cluster.draws.shares[self.rank]):
+        if kernel.rows is not None and (share := self._cluster.gradient_times.batch_shares[self.rank]):
             text += f" for {kernel.rows(*arguments) / share:.0f} samples"  # in the terms of rank 0's batch
-        self._note(_Call(text))
-        return shapes_of(self._cluster.shapes, kernel, arguments)
+        self._record_call(_RecordedCall(text))
+        return result_shapes(self._cluster.shapes, kernel, arguments)
 
     async def read(self, value: PyTree) -> Any:
         return self._cluster.shapes.read(value)
 
     async def sleep(self, seconds: float) -> None:
-        self._note(_Call(f"a sleep of {float(seconds)} s"))
+        self._record_call(_RecordedCall(f"a sleep of {float(seconds)} s"))
         await wait(self._env.timeout(seconds))
 
-    async def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Any:
+    async def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Any:
         ranks = exchange.ranks
         text = f"{exchange.pattern.name.lower()} of {len(ranks)} ranks"
         layout = exchange._replace(ranks=(ranks[1] - ranks[0], ranks[-1] - ranks[0]))
-        is_ignored = exchange.pattern is Pattern.BROADCAST and self.rank != ranks[0]
+        is_ignored = exchange.pattern is CollectivePattern.BROADCAST and self.rank != ranks[0]
         arrays = None if is_ignored else [leaf for leaf in jax.tree.leaves(value) if hasattr(leaf, "dtype")]
-        own = self._catalog.result(exchange, value) if self.rank == 0 else None
-        result = self._note(_Call(text, layout, arrays, own)).result
-        if self.rank and exchange.pattern is Pattern.RING_REDUCE_SCATTER and isinstance(result, Part):
-            return Blank((int(result.lengths[self.rank]), *result.shape[1:]), result.dtype)
+        own_result = self._costs.result_shapes(exchange, value) if self.rank == 0 else None
+        result = self._record_call(_RecordedCall(text, layout, arrays, own_result)).result
+        if (
+            self.rank
+            and exchange.pattern is CollectivePattern.RING_REDUCE_SCATTER
+            and isinstance(result, ScatteredPart)
+        ):
+            return BlankValue((int(result.lengths[self.rank]), *result.shape[1:]), result.dtype)
         return snapshot(result)
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
@@ -169,7 +175,7 @@ class _DryNode(Node):
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
         try:
             return await gather(self._env, coroutines)
-        except _Ended:
+        except _DryRunEnded:
             for coroutine in coroutines:  # Python warns of those that have not begun
                 coroutine.close()
             raise
@@ -177,7 +183,7 @@ class _DryNode(Node):
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         return SimJob(self._env, coroutine, self._jobs, self._end)
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: MembershipRequest) -> Any:
         if request.is_watch:
             return await wait(self._env.event())
         return COMMITTED if request.kind == "commit" else View(1, tuple(range(self.world_size)))
@@ -186,7 +192,7 @@ class _DryNode(Node):
         pass
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:
-        self._note(_Call(f"the end of step {step}"))
+        self._record_call(_RecordedCall(f"the end of step {step}"))
         return step < self._cluster.experiment.strategy.steps.period
 
     def end_step(self, step: int, moment: Any = None) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 
 from psgdsim.core.trace import LinkBin, LinkReport
-from psgdsim.sim.arrays.load import Load
+from psgdsim.sim.arrays.load import LinkLoad
 from psgdsim.sim.network.link_stats import FIRST_WIDTH, MAX_ROWS, MIN_BINS, num_bins_for
 
 MAX_SPANS: Final = 4096
@@ -18,7 +18,7 @@ MAX_LOADS: Final = 32
 """Spans are collected up to these numbers before they go into the bins, which takes a pass over all links."""
 
 
-class Usage:
+class GroupLinkStats:
     """The traffic of the links with these names."""
 
     def __init__(self, names: Sequence[str]) -> None:
@@ -26,10 +26,10 @@ class Usage:
         self._width = FIRST_WIDTH
         self._bins = np.zeros((num_bins_for(len(names)), 2, len(names)))  # bits and busy seconds
         self._occupied = np.zeros(len(names))
-        self._most = np.zeros(len(names))
-        self._spans: dict[Load, list[tuple[float, float, float]]] = defaultdict(list)
+        self._peak_messages = np.zeros(len(names))
+        self._spans: dict[LinkLoad, list[tuple[float, float, float]]] = defaultdict(list)
 
-    def add(self, load: Load, start: float, end: float, amount: float = 1.0) -> None:
+    def add(self, load: LinkLoad, start: float, end: float, amount: float = 1.0) -> None:
         """Count a multiple of a load between two times [s]."""
         spans = self._spans[load]
         spans.append((start, end, amount))
@@ -39,7 +39,7 @@ class Usage:
     def _flush(self) -> None:
         for load, spans in self._spans.items():
             starts, ends, amounts = np.array(spans).T
-            self._reach(float(ends.max()))
+            self._widen_bins(float(ends.max()))
             edges = self._width * np.arange(1, len(self._bins) + 1)[:, None]
             progress = np.where(edges >= ends, 1.0, 0.0)
             np.divide(edges - starts, ends - starts, out=progress, where=(starts < edges) & (edges < ends))
@@ -47,10 +47,10 @@ class Usage:
             touched = np.flatnonzero(shares)
             self._bins[touched] += shares[touched, None, None] * np.array([load.nbits, load.busy])
             self._occupied += amounts.sum() * load.occupied
-            self._most = np.maximum(self._most, load.most)
+            self._peak_messages = np.maximum(self._peak_messages, load.peak_messages)
         self._spans.clear()
 
-    def _reach(self, time: float) -> None:
+    def _widen_bins(self, time: float) -> None:
         """Double the width of the bins until they cover a time [s]."""
         factor = 1
         while time > factor * self._width * len(self._bins):
@@ -68,13 +68,13 @@ class Usage:
         nbits, busy = np.maximum(self._bins.sum(axis=0), 0.0)
         columns = [map(round, (nbits / 8).tolist()), (busy / elapsed).tolist()]
         if has_queues:
-            columns += [(self._occupied / elapsed).tolist(), map(round, self._most.tolist())]
+            columns += [(self._occupied / elapsed).tolist(), map(round, self._peak_messages.tolist())]
         return list(map(LinkReport, self._names, *columns))
 
     def bins(self, end: float) -> list[LinkBin]:
         """Return the time series, ordered by bin; with very many links, only for the busiest links."""
         self._flush()
-        self._reach(end)
+        self._widen_bins(end)
         busiest = np.argsort(-self._bins[:, 1].sum(axis=0), kind="stable")[: MAX_ROWS // MIN_BINS]
         links = np.sort(busiest)
         names = [self._names[link] for link in links]
@@ -84,7 +84,7 @@ class Usage:
         nbytes = np.diff(np.rint(totals[:, 0] / 8), axis=0, prepend=0.0).tolist()
         used = (np.diff(totals[:, 1], axis=0, prepend=0.0) / np.maximum(np.diff(edges), FIRST_WIDTH)[:, None]).tolist()
         return [
-            LinkBin(edges[i], edges[i + 1], name, int(number), part)
+            LinkBin(edges[i], edges[i + 1], name, int(size), fraction)
             for i in range(num)
-            for name, number, part in zip(names, nbytes[i], used[i], strict=True)
+            for name, size, fraction in zip(names, nbytes[i], used[i], strict=True)
         ]

@@ -10,23 +10,23 @@ import numpy as np
 from psgdsim.base import trees
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core.task import Task, TrainState
 from psgdsim.sim.arrivals_first.losses import SavedLosses
 from psgdsim.sim.network.max_min import Ints
 from psgdsim.sim.values.handles import TreeDef
-from psgdsim.sim.values.tracing import forwards
+from psgdsim.sim.values.tracing import forwarded_arguments
 from psgdsim.strategies.async_updates import AsyncUpdates
 
 if TYPE_CHECKING:
     from jax.extend.core import ClosedJaxpr
 
-LONGEST: Final = 1024
+UPDATES_PER_BATCH: Final = 1024
 """The number of updates dispatched to jax at once; the simulation runs at most one more such batch ahead."""
 
 
-class Kept(NamedTuple):
+class AsyncWorkerState(NamedTuple):
     """The per-worker state; each array has one row per worker.
 
     Attributes:
@@ -42,10 +42,10 @@ class Kept(NamedTuple):
     compensator: PyTree
 
 
-class Batch(NamedTuple):
+class UpdateBatch(NamedTuple):
     """Consecutive updates: the worker, the loss and the codec's mark of each.
 
-    `losses` and `marks` may be padded to `LONGEST` entries, and may still be being computed.
+    `losses` and `marks` may be padded to `UPDATES_PER_BATCH` entries, and may still be being computed.
     """
 
     workers: Ints
@@ -53,29 +53,29 @@ class Batch(NamedTuple):
     marks: Array
 
 
-class _Updated(NamedTuple):
+class _UpdateResult(NamedTuple):
     """The result of one update: the server's state, the worker's state, the loss and the codec's mark."""
 
     state: TrainState
-    kept: Kept
+    worker_state: AsyncWorkerState
     loss: Array
     mark: Array
 
 
-class _Trace(NamedTuple):
+class _UpdateTrace(NamedTuple):
     """The trace of one update, with the shapes of its result and of the payload that the worker sends."""
 
     jaxpr: ClosedJaxpr
-    result: _Updated
+    result: _UpdateResult
     payload: Payload
 
 
 _Carry = tuple[TrainState, list[Array]]
-"""The server's state, and the leaves of all workers' `Kept`."""
+"""The server's state, and the leaves of all workers' `AsyncWorkerState`."""
 
 
-class Values:
-    """The model and the state of all workers. Raises `Parted` if an update cannot be the body of a compiled loop.
+class AsyncUpdateRunner:
+    """The model and the state of all workers. Raises `EngineNotApplicable` if an update cannot be the body of a compiled loop.
 
     `payload` is what a worker sends, as shapes and dtypes. `has_marked` says whether the codec has marked any of the
     updates whose results have been read. A resumed run passes `saved`, the result of `state`; the gradients up to that
@@ -92,12 +92,12 @@ class Values:
     ) -> None:
         self._task = task
         self._rule = rule
-        self._num = num_workers
+        self._num_workers = num_workers
         self._order = task.blocks(num_workers)
         self._steps = np.zeros(num_workers, np.int64)  # steps done by each worker
-        self._todo = np.zeros(0, np.int64)  # the workers of the pending gradients
-        self._done: list[Batch] = []  # applied since the last `take`
-        self._unsaved: list[Batch] = []  # applied since the last checkpoint
+        self._pending = np.zeros(0, np.int64)  # the workers of the pending gradients
+        self._done: list[UpdateBatch] = []  # applied since the last `take_applied`
+        self._unsaved: list[UpdateBatch] = []  # applied since the last checkpoint
         self._num_done = 0
         self._saved = SavedLosses(file, saved or {})
         self._losses = self._saved.column("losses")  # of the updates that a resumed run replays
@@ -110,37 +110,37 @@ class Values:
         is_fixed = self._fixed_leaves(trace)
         self.payload = trace.payload
         self._consts = tuple(trace.jaxpr.consts)
-        self._run = jax.jit(_many(_one(trace, row), is_fixed), donate_argnums=1)
-        self._kept = _for_all_workers(row, is_fixed, num_workers)
+        self._run = jax.jit(_update_loop(_single_update(trace, row), is_fixed), donate_argnums=1)
+        self._worker_states = _replicate_state(row, is_fixed, num_workers)
         if saved is not None:
             self._restore(saved)
 
-    def _initial_row(self) -> Kept:
+    def _initial_row(self) -> AsyncWorkerState:
         """Return the state with which every worker starts."""
         params = self._state.params
         codec = self._task.init_codec.function(params)
         compensator = ()
         if self._rule.compensation is not None:
             compensator = self._rule.compensation.start.function(params)
-        return Kept(params, codec, codec, compensator)
+        return AsyncWorkerState(params, codec, codec, compensator)
 
     def _restore(self, saved: Mapping[str, Any]) -> None:
         copies = [jnp.array(leaf) for leaf in saved["tensors"]]  # they are donated, and may be one array
-        structure = jax.tree.structure((self._state, self._kept))
-        self._state, self._kept = jax.tree.unflatten(structure, copies)
+        structure = jax.tree.structure((self._state, self._worker_states))
+        self._state, self._worker_states = jax.tree.unflatten(structure, copies)
 
     def state(self) -> dict[str, Any]:
         """Return the state needed to resume."""
-        self._apply(len(self._todo))
-        _, losses, marks = _joined(self._unsaved)
+        self._apply(len(self._pending))
+        _, losses, marks = _concat_batches(self._unsaved)
         self._unsaved = []
-        self._note(marks)
+        self._check_marks(marks)
         self._saved.add(losses=losses, marks=marks)
-        return {"tensors": jax.tree.leaves((self._state, self._kept)), **self._saved.state()}
+        return {"tensors": jax.tree.leaves((self._state, self._worker_states)), **self._saved.state()}
 
     # --- what has been computed -------------------------------------------------------------------------------
 
-    def _note(self, marks: Array) -> None:
+    def _check_marks(self, marks: Array) -> None:
         """Update `has_marked`; this waits until the marks have been computed."""
         if np.asarray(marks).any():
             self.has_marked = True
@@ -148,26 +148,26 @@ class Values:
     def add(self, workers: Ints) -> None:
         """Queue the workers of the next gradients, which are computed in full batches or on demand."""
         if self._num_done < len(self._losses):  # a resumed run has not reached its checkpoint yet
-            known = slice(self._num_done, self._num_done + len(workers))
-            self._done.append(Batch(workers, self._losses[known], self._marks[known]))
-            self._steps += np.bincount(workers, minlength=self._num)
-            self._num_done = known.stop
+            replayed = slice(self._num_done, self._num_done + len(workers))
+            self._done.append(UpdateBatch(workers, self._losses[replayed], self._marks[replayed]))
+            self._steps += np.bincount(workers, minlength=self._num_workers)
+            self._num_done = replayed.stop
             return
-        self._todo = np.append(self._todo, workers)
-        while len(self._todo) >= LONGEST:
-            self._apply(LONGEST)
+        self._pending = np.append(self._pending, workers)
+        while len(self._pending) >= UPDATES_PER_BATCH:
+            self._apply(UPDATES_PER_BATCH)
 
     def params(self) -> Params:
         """Return the parameters after all updates so far."""
-        self._apply(len(self._todo))
+        self._apply(len(self._pending))
         return jax.tree.map(lambda leaf: leaf.copy(), self._state.params)  # the originals are donated to jax
 
-    def take(self) -> Batch:
+    def take_applied(self) -> UpdateBatch:
         """Return the updates applied since the last call, without padding."""
-        self._apply(len(self._todo))
-        batch = _joined(self._done)
+        self._apply(len(self._pending))
+        batch = _concat_batches(self._done)
         self._done = []
-        self._note(batch.marks)
+        self._check_marks(batch.marks)
         return batch
 
     def last_loss(self) -> float | None:
@@ -188,22 +188,22 @@ class Values:
         if not num:
             return
         if len(self._done) > 1:  # the last batch may be in flight; wait for the one before
-            self._note(self._done[-2].marks)
-        workers = self._todo[:num]
-        self._todo = self._todo[num:]
-        steps, ids = self._draw(workers)
-        server_steps = (self._num_done + np.arange(num)) // self._num
+            self._check_marks(self._done[-2].marks)
+        workers = self._pending[:num]
+        self._pending = self._pending[num:]
+        steps, ids = self._steps_and_samples(workers)
+        server_steps = (self._num_done + np.arange(num)) // self._num_workers
         # Padding gives every batch the same shapes, so that the loop is compiled once.
-        inputs = [_filled_up(each) for each in (workers, ids, steps, server_steps)]
-        state, losses, marks = self._run(self._consts, (self._state, self._kept), inputs, np.int32(num))
-        self._state, self._kept = state
-        batch = Batch(workers, losses, marks)
+        inputs = [_pad_to_batch(column) for column in (workers, ids, steps, server_steps)]
+        state, losses, marks = self._run(self._consts, (self._state, self._worker_states), inputs, np.int32(num))
+        self._state, self._worker_states = state
+        batch = UpdateBatch(workers, losses, marks)
         self._done.append(batch)
         if self._task.schedule.is_saved:
             self._unsaved.append(batch)
         self._num_done += num
 
-    def _draw(self, workers: Ints) -> tuple[Ints, Ints]:
+    def _steps_and_samples(self, workers: Ints) -> tuple[Ints, Ints]:
         """Return the step of each gradient, counted by its worker, and its sample ids."""
         # Sorted by worker, each one's gradients are consecutive steps, whose samples one call returns.
         order = np.argsort(workers, kind="stable")
@@ -217,14 +217,14 @@ class Values:
         unsort = np.argsort(order)
         return steps[unsort], ids[unsort]
 
-    def _trace(self, row: Kept) -> _Trace:
-        """Trace an update, given a worker's initial state; raise `Parted` if it cannot be the body of a loop."""
+    def _trace(self, row: AsyncWorkerState) -> _UpdateTrace:
+        """Trace an update, given a worker's initial state; raise `EngineNotApplicable` if it cannot be the body of a loop."""
         payload: Payload = None
 
-        def update(*arguments: PyTree) -> _Updated:
+        def update(*arguments: PyTree) -> _UpdateResult:
             nonlocal payload
             result, sent = self._update(*arguments)
-            payload = jax.tree.map(_shape, sent)
+            payload = jax.tree.map(_abstract_leaf, sent)
             return result
 
         zero = np.int32(0)
@@ -232,27 +232,30 @@ class Values:
         try:
             jaxpr, result = jax.make_jaxpr(update, return_shape=True)(self._state, row, zero, ids, zero, zero)
         except (jax.errors.JAXTypeError, jax.errors.JAXIndexError):
-            raise Parted("a kernel reads its values") from None
-        if trees.types(result.state) != trees.types(self._state) or _shapes(result.kept) != _shapes(row):
-            raise Parted("an update changes the type of a state")
-        return _Trace(jaxpr, result, payload)
+            raise EngineNotApplicable("a kernel reads its values") from None
+        if trees.type_signature(result.state) != trees.type_signature(self._state) or _shapes(
+            result.worker_state
+        ) != _shapes(row):
+            raise EngineNotApplicable("an update changes the type of a state")
+        return _UpdateTrace(jaxpr, result, payload)
 
-    def _fixed_leaves(self, trace: _Trace) -> list[bool]:
-        """Return for each leaf of `Kept` whether an update leaves it unchanged; all workers then share one copy."""
-        # Both the arguments and the result begin with the leaves of the server's state, and then those of `Kept`.
+    def _fixed_leaves(self, trace: _UpdateTrace) -> list[bool]:
+        """Return for each leaf of `AsyncWorkerState` whether an update leaves it unchanged; all workers then share one copy."""
+        # Both the arguments and the result begin with the leaves of the server's state, and then those of
+        # `AsyncWorkerState`.
         first = len(jax.tree.leaves(self._state))
-        num = len(jax.tree.leaves(trace.result.kept))
-        came_from = forwards(trace.jaxpr.jaxpr)
+        num = len(jax.tree.leaves(trace.result.worker_state))
+        came_from = forwarded_arguments(trace.jaxpr.jaxpr)
         return [came_from[place] == place for place in range(first, first + num)]
 
     def _update(
-        self, state: TrainState, kept: Kept, worker: Array, ids: Array, step: Array, server_step: Array
-    ) -> tuple[_Updated, Payload]:
+        self, state: TrainState, local: AsyncWorkerState, worker: Array, ids: Array, step: Array, server_step: Array
+    ) -> tuple[_UpdateResult, Payload]:
         """Compute one gradient and apply it, as the programs of `parameter_server` do.
 
         Args:
             state: the server's state.
-            kept: the worker's state.
+            local: the worker's state.
             worker: the worker's rank.
             ids: the ids of the samples.
             step: the worker's step.
@@ -262,72 +265,72 @@ class Values:
             The result of the update, and the payload that the worker sent.
         """
         task = self._task
-        [loss], [gradient] = task.gradients.function([kept.params], [ids], *task.draws(step))
-        encoded = task.encode.function(gradient, kept.encoder, worker, step)
+        [loss], [gradient] = task.gradients.function([local.params], [ids], *task.draws(step))
+        encoded = task.encode.function(gradient, local.encoder, worker, step)
         mark: Array = np.int32(0)
         if task.encode.judge is not None:  # a kernel with a judge returns a mark beside its result
             encoded, mark = encoded
         payload, encoder = encoded
-        gradient, decoder = task.decode.function(payload, kept.decoder, state.params)
+        gradient, decoder = task.decode.function(payload, local.decoder, state.params)
 
         compensation = self._rule.compensation
-        compensator = kept.compensator
+        compensator = local.compensator
         if compensation is not None:
-            gradient, compensator = compensation.compensate.function(gradient, state.params, kept.params, compensator)
+            gradient, compensator = compensation.compensate.function(gradient, state.params, local.params, compensator)
         if task.optimizer.schedule is not None:  # a schedule counts the server's steps, not single updates
             state = state._replace(step=server_step)
         state = task.apply.function(state, gradient)
-        return _Updated(state, Kept(state.params, encoder, decoder, compensator), loss, mark), payload
+        return _UpdateResult(state, AsyncWorkerState(state.params, encoder, decoder, compensator), loss, mark), payload
 
 
-def _one(trace: _Trace, example: Kept) -> Callable[..., _Updated]:
+def _single_update(trace: _UpdateTrace, example: AsyncWorkerState) -> Callable[..., _UpdateResult]:
     """Return a traced update as a function `(consts, state, leaves of a row, worker, ...)`."""
     from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
     row_structure: TreeDef = jax.tree.structure(example)
     result_structure: TreeDef = jax.tree.structure(trace.result)
 
-    def one(consts: Sequence[Array], state: TrainState, row: list[Array], *others: Array) -> _Updated:
+    def update(consts: Sequence[Array], state: TrainState, row: list[Array], *others: Array) -> _UpdateResult:
         arguments = jax.tree.leaves((state, row_structure.unflatten(row), *others))
         function = jaxpr_as_fun(ClosedJaxpr(trace.jaxpr.jaxpr, consts))
-        result: _Updated = result_structure.unflatten(function(*arguments))
+        result: _UpdateResult = result_structure.unflatten(function(*arguments))
         return result
 
-    return one
+    return update
 
 
-def _many(one: Callable[..., _Updated], is_fixed: Sequence[bool]) -> Callable[..., PyTree]:
+def _update_loop(update: Callable[..., _UpdateResult], is_fixed: Sequence[bool]) -> Callable[..., PyTree]:
     """Return a function that takes a padded batch of updates and applies the first `num`.
 
     Args:
-        one: a single update; see `_one`.
-        is_fixed: for each leaf of `Kept`, whether all workers share one copy that never changes.
+        update: a single update; see `_single_update`.
+        is_fixed: for each leaf of `AsyncWorkerState`, whether all workers share one copy that never changes.
     """
-    changing = [place for place, is_shared in enumerate(is_fixed) if not is_shared]
+    changing = [index for index, is_shared in enumerate(is_fixed) if not is_shared]
 
-    def many(consts: Sequence[Array], carry: _Carry, inputs: list[Array], num: Array) -> PyTree:
+    def apply_batch(consts: Sequence[Array], carry: _Carry, inputs: list[Array], num: Array) -> PyTree:
         def body(i: Array, loop: PyTree) -> PyTree:
-            (state, kept), losses, marks = loop
-            worker, *others = [each[i] for each in inputs]
-            row = list(kept)
-            for place in changing:
-                row[place] = kept[place][worker]
+            (state, stacks), losses, marks = loop
+            worker, *others = [column[i] for column in inputs]
+            row = list(stacks)
+            for index in changing:
+                row[index] = stacks[index][worker]
 
-            updated = one(consts, state, row, worker, *others)
-            row = jax.tree.leaves(updated.kept)
-            kept = list(kept)
-            for place in changing:
-                kept[place] = kept[place].at[worker].set(row[place])
-            return (updated.state, kept), losses.at[i].set(updated.loss), marks.at[i].set(updated.mark)
+            updated = update(consts, state, row, worker, *others)
+            row = jax.tree.leaves(updated.worker_state)
+            stacks = list(stacks)
+            for index in changing:
+                stacks[index] = stacks[index].at[worker].set(row[index])
+            return (updated.state, stacks), losses.at[i].set(updated.loss), marks.at[i].set(updated.mark)
 
-        losses = jnp.zeros(LONGEST, jnp.float32)
-        marks = jnp.zeros(LONGEST, jnp.int32)
+        losses = jnp.zeros(UPDATES_PER_BATCH, jnp.float32)
+        marks = jnp.zeros(UPDATES_PER_BATCH, jnp.int32)
         return jax.lax.fori_loop(0, num, body, (carry, losses, marks))
 
-    return many
+    return apply_batch
 
 
-def _for_all_workers(row: Kept, is_fixed: Sequence[bool], num: int) -> list[Array]:
+def _replicate_state(row: AsyncWorkerState, is_fixed: Sequence[bool], num: int) -> list[Array]:
     """Return the leaves of a state, with a row for each of `num` workers unless the leaf is fixed."""
     leaves = []
     for leaf, is_shared in zip(jax.tree.leaves(row), is_fixed, strict=True):
@@ -339,7 +342,7 @@ def _for_all_workers(row: Kept, is_fixed: Sequence[bool], num: int) -> list[Arra
     return leaves
 
 
-def _joined(batches: Sequence[Batch]) -> Batch:
+def _concat_batches(batches: Sequence[UpdateBatch]) -> UpdateBatch:
     """Concatenate batches, without their padding."""
     # The empty arrays give the result its dtypes, also if there are no batches.
     workers = [np.zeros(0, np.int64)]
@@ -350,19 +353,19 @@ def _joined(batches: Sequence[Batch]) -> Batch:
         workers.append(batch.workers)
         losses.append(np.asarray(batch.losses)[:num])
         marks.append(np.asarray(batch.marks)[:num])
-    return Batch(np.concatenate(workers), np.concatenate(losses), np.concatenate(marks))
+    return UpdateBatch(np.concatenate(workers), np.concatenate(losses), np.concatenate(marks))
 
 
-def _filled_up(numbers: Ints) -> Array:
-    """Pad integers with zeros to `LONGEST` rows."""
-    found = np.zeros((LONGEST, *numbers.shape[1:]), np.int32)
-    found[: len(numbers)] = numbers
-    return found
+def _pad_to_batch(numbers: Ints) -> Array:
+    """Pad integers with zeros to `UPDATES_PER_BATCH` rows."""
+    padded = np.zeros((UPDATES_PER_BATCH, *numbers.shape[1:]), np.int32)
+    padded[: len(numbers)] = numbers
+    return padded
 
 
 def _shapes(tree: PyTree) -> tuple[TreeDef, list[tuple[int, ...]]]:
     return jax.tree.structure(tree), [np.shape(leaf) for leaf in jax.tree.leaves(tree)]
 
 
-def _shape(leaf: Array) -> jax.ShapeDtypeStruct:
+def _abstract_leaf(leaf: Array) -> jax.ShapeDtypeStruct:
     return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype)  # type: ignore[no-untyped-call]

@@ -9,21 +9,21 @@ from typing import Any
 import numpy as np
 
 from psgdsim.base.io.row_file import RowFile
-from psgdsim.base.io.row_series import RowSeries, chained
+from psgdsim.base.io.row_series import RowSeries, chain_rows
 from psgdsim.base.types import Array
-from psgdsim.core.columns import ACTIVITIES, Step, row_of
+from psgdsim.core.columns import ACTIVITIES, StepMeasurements, step_row
 from psgdsim.core.trace import RankReport
-from psgdsim.sim.arrivals_first.arrivals import Arrivals, Columns, Frames, FrameSize
+from psgdsim.sim.arrivals_first.arrivals import ArrivalLoop, FrameSize, ProtocolFrameSizes, WorkerStepColumns
 from psgdsim.sim.network.max_min import Ints
 
 
-def _rows(table: Mapping[str, Array]) -> Iterator[dict[str, Any]]:
+def _table_rows(table: Mapping[str, Array]) -> Iterator[dict[str, Any]]:
     """Yield the rows of a table that is given by its columns."""
     for values in zip(*(column.tolist() for column in table.values()), strict=True):
         yield dict(zip(table, values, strict=True))
 
 
-def _total(*parts: tuple[int, FrameSize]) -> FrameSize:
+def _total_size(*parts: tuple[int, FrameSize]) -> FrameSize:
     """Return the total size of frames, given as pairs of a count and a size."""
     nbytes = 0
     payload_nbytes = 0
@@ -45,7 +45,13 @@ class WorkerRows:
     """
 
     def __init__(
-        self, arrivals: Arrivals, frames: Frames, batch_size: int, file: RowFile | None, *, keeps_all: bool
+        self,
+        arrivals: ArrivalLoop,
+        frames: ProtocolFrameSizes,
+        batch_size: int,
+        file: RowFile | None,
+        *,
+        keeps_all: bool,
     ) -> None:
         self._batch_size = batch_size
         self._arrivals = arrivals
@@ -58,12 +64,12 @@ class WorkerRows:
         self._num_marked = np.zeros(num, np.int64)
         self._staleness = [Counter[int | float]() for _ in range(num)]
         self._tables: list[dict[str, Array]] = []
-        self._num_told = 0  # tables already returned by `new`
+        self._num_reported = 0  # tables already returned by `new_rows`
         self._file = file
         self._series: list[RowSeries] = []  # each worker's rows before those of the tables
-        self._told_of_series = np.zeros(num, np.int64)
+        self._num_stored_reported = np.zeros(num, np.int64)
 
-    def settle(self, workers: Ints, losses: Array, marks: Array) -> None:
+    def add_finished_steps(self, workers: Ints, losses: Array, marks: Array) -> None:
         """Make the rows of the steps that have ended since the last call.
 
         Args:
@@ -73,7 +79,7 @@ class WorkerRows:
         """
         arrivals = self._arrivals
         columns = arrivals.columns
-        arrivals.columns = Columns()
+        arrivals.columns = WorkerStepColumns()
         worker = np.array(columns.worker)
 
         # A step ends when its reply arrives. Its gradient is among `losses`, or was applied before the last call.
@@ -82,30 +88,30 @@ class WorkerRows:
         loss = self._losses[worker]
         loss[is_new] = losses[place[is_new]]
         self._add(columns, worker, loss)
-        self.mark(workers, marks)
+        self.count_marks(workers, marks)
 
         # Keep each worker's latest loss, because its reply may still be in flight.
-        latest = np.array(arrivals.update) - self._first_update
+        latest = np.array(arrivals.last_update) - self._first_update
         has_new = latest >= 0
         self._losses[has_new] = losses[latest[has_new]]
         self._first_update += len(workers)
 
-    def store(self) -> None:
+    def move_to_file(self) -> None:
         """Move the finished rows to the file, if all are kept."""
         if not self._keeps_all:
             return
         self._series = self._series or [RowSeries(self._file) for _ in self._steps]
-        for table in self._tables[: self._num_told]:
-            self._told_of_series += np.bincount(table["rank"], minlength=len(self._steps))
+        for table in self._tables[: self._num_reported]:
+            self._num_stored_reported += np.bincount(table["rank"], minlength=len(self._steps))
         for rank, series in enumerate(self._series):
             for table in self._tables:
-                own = slice(*np.searchsorted(table["rank"], [rank, rank + 1]))
-                series.extend(_rows({name: column[own] for name, column in table.items()}))
+                span = slice(*np.searchsorted(table["rank"], [rank, rank + 1]))
+                series.extend(_table_rows({name: column[span] for name, column in table.items()}))
             series.flush()
         self._tables = []
-        self._num_told = 0
+        self._num_reported = 0
 
-    def mark(self, workers: Ints, marks: Array) -> None:
+    def count_marks(self, workers: Ints, marks: Array) -> None:
         """Count the updates that the codec has marked.
 
         Args:
@@ -114,7 +120,7 @@ class WorkerRows:
         """
         np.add.at(self._num_marked, workers, marks != 0)
 
-    def _add(self, columns: Columns, worker: Ints, loss: Array) -> None:
+    def _add(self, columns: WorkerStepColumns, worker: Ints, loss: Array) -> None:
         order = np.argsort(worker, kind="stable")  # by worker, and each one's steps in their order
         rank = worker[order]
         step = self._count_steps(rank)
@@ -126,9 +132,9 @@ class WorkerRows:
         zero = np.zeros(len(rank))
         spent = computing, zero, transfer, zero  # in the order of `ACTIVITIES`
         time = np.array(columns.time)[order]
-        nbytes = self._frames.question[0] + step * self._frames.push[0]
+        nbytes = self._frames.request[0] + step * self._frames.push[0]
         samples = np.full(len(rank), self._batch_size)
-        table = row_of(Step(rank, step, time, nbytes, spent, samples, staleness))
+        table = step_row(StepMeasurements(rank, step, time, nbytes, spent, samples, staleness))
         version = np.array(columns.update)[order] + 1
         self._tables.append(table | {"loss": loss[order], "version": version})
         if not self._keeps_all:
@@ -163,29 +169,29 @@ class WorkerRows:
         num = len(self._steps)
         num_in_flight = sum(self._arrivals.num_pushed_since(worker) for worker in range(num))
         num_pushed = int(self._steps.sum()) + len(self._arrivals.columns) + num_in_flight
-        nbytes, _ = _total((num, self._frames.question), (num_pushed, self._frames.push))
+        nbytes, _ = _total_size((num, self._frames.request), (num_pushed, self._frames.push))
         return nbytes
 
     @property
     def num_new(self) -> int:
-        """The number of rows added since the last call of `new`; 0 unless all rows are kept."""
+        """The number of rows added since the last call of `new_rows`; 0 unless all rows are kept."""
         if not self._keeps_all:
             return 0
-        num_stored = sum(map(len, self._series)) - int(self._told_of_series.sum())
-        return num_stored + sum(len(table["step"]) for table in self._tables[self._num_told :])
+        num_stored = sum(map(len, self._series)) - int(self._num_stored_reported.sum())
+        return num_stored + sum(len(table["step"]) for table in self._tables[self._num_reported :])
 
-    def new(self, every: int) -> Iterator[dict[str, Any]]:
+    def new_rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Yield the rows added since the last call, for the steps that are multiples of `every`."""
         if not self._keeps_all:
             return
         for rank, series in enumerate(self._series):
-            yield from series.thinned(int(self._told_of_series[rank]), len(series), every)
-            self._told_of_series[rank] = len(series)
-        tables = self._tables[self._num_told :]
-        self._num_told += len(tables)
+            yield from series.iter_every(int(self._num_stored_reported[rank]), len(series), every)
+            self._num_stored_reported[rank] = len(series)
+        tables = self._tables[self._num_reported :]
+        self._num_reported += len(tables)
         for table in tables:
             places = np.flatnonzero(table["step"] % every == 0)
-            yield from _rows({name: column[places] for name, column in table.items()})
+            yield from _table_rows({name: column[places] for name, column in table.items()})
 
     def reports(self, digest: str) -> list[RankReport]:
         """Return the reports of all workers.
@@ -195,17 +201,17 @@ class WorkerRows:
         """
         rows: list[list[dict[str, Any]]] = [[] for _ in self._steps]
         for table in self._tables:
-            for row in _rows(table):
+            for row in _table_rows(table):
                 rows[row["rank"]].append(row)
-        whole = map(chained, zip(self._series, rows, strict=True)) if self._series else rows
-        return [self._report(rank, own, digest) for rank, own in enumerate(whole)]
+        all_rows = map(chain_rows, zip(self._series, rows, strict=True)) if self._series else rows
+        return [self._report(rank, rank_rows, digest) for rank, rank_rows in enumerate(all_rows)]
 
     def _report(self, rank: int, rows: Sequence[dict[str, Any]], digest: str) -> RankReport:
         num_pushed = int(self._steps[rank]) + self._arrivals.num_pushed_since(rank)
-        sent = _total((1, self._frames.question), (num_pushed, self._frames.push))
-        seconds = self._arrivals.seconds(rank)
+        sent = _total_size((1, self._frames.request), (num_pushed, self._frames.push))
+        seconds = self._arrivals.activity_seconds(rank)
         num_replaced = int(self._num_marked[rank])
-        report = _report(rank, rows, seconds, sent, digest, dict(self._staleness[rank]), num_replaced)
+        report = _build_report(rank, rows, seconds, sent, digest, dict(self._staleness[rank]), num_replaced)
         report.samples = int(self._steps[rank]) * self._batch_size
         return report
 
@@ -220,7 +226,7 @@ class ServerRows:
         file: takes the older rows of a long run.
     """
 
-    def __init__(self, rank: int, arrivals: Arrivals, frames: Frames, file: RowFile | None) -> None:
+    def __init__(self, rank: int, arrivals: ArrivalLoop, frames: ProtocolFrameSizes, file: RowFile | None) -> None:
         self._rank = rank
         self._arrivals = arrivals
         self._frames = frames
@@ -228,25 +234,25 @@ class ServerRows:
         self._since = 0.0  # when the current step began [s]
         self._idle = 0.0  # the server's total idle time until then [s]
 
-    def add(self, staleness: Sequence[int]) -> dict[str, Any]:
+    def end_step(self, staleness: Sequence[int]) -> dict[str, Any]:
         """End the current step, given the staleness of its gradients, and return its row."""
         arrivals = self._arrivals
         idle = arrivals.idle - self._idle
         seconds = arrivals.now - self._since
         spent = (0.0, 0.0, seconds - idle, idle)  # in the order of `ACTIVITIES`
         mean = sum(staleness) / len(staleness)
-        nbytes, _ = self._sent()
-        row = row_of(Step(self._rank, len(self.rows) + 1, arrivals.now, nbytes, spent, 0, mean))
+        nbytes, _ = self._sent_size()
+        row = step_row(StepMeasurements(self._rank, len(self.rows) + 1, arrivals.now, nbytes, spent, 0, mean))
         row["version"] = arrivals.num_updates
         self.rows.extend([row])
         self._since = arrivals.now
         self._idle = arrivals.idle
         return row
 
-    def _sent(self) -> FrameSize:
+    def _sent_size(self) -> FrameSize:
         arrivals = self._arrivals
         num_answers = arrivals.num_updates + arrivals.num_workers  # one per gradient, and one per first request
-        return _total((num_answers, self._frames.answer), (arrivals.num_told, self._frames.end))
+        return _total_size((num_answers, self._frames.reply), (arrivals.num_stopped, self._frames.stop))
 
     def report(self, digest: str) -> RankReport:
         """Return the server's report."""
@@ -254,10 +260,10 @@ class ServerRows:
         spent = (0.0, 0.0, arrivals.now - arrivals.idle, arrivals.idle)
         seconds = dict(zip(ACTIVITIES, spent, strict=True))
         staleness = dict(Counter(row["staleness"] for row in self.rows))
-        return _report(self._rank, chained([self.rows]), seconds, self._sent(), digest, staleness, 0)
+        return _build_report(self._rank, chain_rows([self.rows]), seconds, self._sent_size(), digest, staleness, 0)
 
 
-def _report(
+def _build_report(
     rank: int,
     rows: Sequence[dict[str, Any]],
     seconds: Mapping[Any, float],

@@ -12,69 +12,69 @@ from psgdsim.base import rng
 from psgdsim.base.errors import Interrupted, Standstill
 from psgdsim.base.io.row_file import RowFile
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Parted
-from psgdsim.base.system.signals import signals_to
+from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.base.system.signals import route_interrupts
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import EvaluationTimer, Score
-from psgdsim.core.trace import Journal, Outcome, Progress
+from psgdsim.core.stop_rules import EvaluationTimer, TargetScore
+from psgdsim.core.trace import Outcome, ProgressCallback, RunJournal
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim import ways
-from psgdsim.sim.arrivals_first.arrivals import Arrivals, Frames
-from psgdsim.sim.arrivals_first.gradients import Values
+from psgdsim.sim.arrivals_first.arrivals import ArrivalLoop, ProtocolFrameSizes
+from psgdsim.sim.arrivals_first.gradients import AsyncUpdateRunner
 from psgdsim.sim.arrivals_first.reports import ServerRows, WorkerRows
-from psgdsim.sim.arrivals_first.timeline import Timeline
-from psgdsim.sim.garbage import rare_collections
-from psgdsim.sim.network.link_stats import LinkStats, Occupancy
+from psgdsim.sim.arrivals_first.timeline import AsyncServerTimeline
+from psgdsim.sim.garbage import reduced_gc
+from psgdsim.sim.network.link_stats import LinkOccupancy, LinkStats
 from psgdsim.sim.network.server_links import ServerLinks
-from psgdsim.sim.ranks.frame_sizes import FrameSizes
-from psgdsim.sim.ranks.standstill import PassingTime
-from psgdsim.sim.recovery.resuming import Resuming
-from psgdsim.sim.recovery.row_archive import INTERVAL
-from psgdsim.sim.values import Digests, numbers
-from psgdsim.sim.values.evaluations import Evaluations
+from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
+from psgdsim.sim.ranks.standstill import StandstillDetector
+from psgdsim.sim.recovery.resuming import ResumeManager
+from psgdsim.sim.recovery.row_archive import ARCHIVE_INTERVAL
+from psgdsim.sim.values import DigestCache, to_numpy
+from psgdsim.sim.values.evaluations import SimEvaluations
 from psgdsim.sim.values.handles import leaf_handle
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.async_updates import AsyncUpdates
 
-MAX_OPEN: Final = 2**16
+MAX_PENDING_STEPS: Final = 2**16
 """The maximum number of worker steps that wait for their rows, when only each worker's last row is kept."""
 
 
-def has_written(saved: RunState) -> bool:
+def wrote_checkpoint(saved: RunState) -> bool:
     """Return whether a checkpoint was written by this engine."""
     return "updates" in saved.ranks[0]
 
 
-def run(experiment: Experiment, progress: Progress | None = None, journal: Journal | None = None) -> Outcome:
+def run(experiment: Experiment, progress: ProgressCallback | None = None, journal: RunJournal | None = None) -> Outcome:
     """Run an experiment to which `ways.ARRIVALS_FIRST` applies; `progress` is called after every step of the server.
 
     Raises:
-        Parted: the network, a kernel or an update turns out to need the event-driven engine.
+        EngineNotApplicable: the network, a kernel or an update turns out to need the event-driven engine.
     """
-    links = ServerLinks.of(experiment, experiment.topology.build(experiment.num_ranks))
+    links = ServerLinks.for_experiment(experiment, experiment.topology.build(experiment.num_ranks))
     rule = experiment.strategy.engines.arrivals_first
     if links is None or rule is None:
-        raise Parted("messages may meet on other links than the server's")
-    with rare_collections(experiment.num_ranks):
-        whole = _Run(experiment, links, rule, progress, journal)
+        raise EngineNotApplicable("messages may meet on other links than the server's")
+    with reduced_gc(experiment.num_ranks):
+        engine = _ArrivalsFirstRun(experiment, links, rule, progress, journal)
         try:
-            return whole.run()
+            return engine.run()
         except BaseException as error:
-            if whole.interrupted is not None:
-                raise whole.interrupted from error  # an interrupted run must not start again
+            if engine.interrupted is not None:
+                raise engine.interrupted from error  # an interrupted run must not start again
             raise
 
 
-class _Run:
-    """A run and its results so far (see `trace.Findings`)."""
+class _ArrivalsFirstRun:
+    """A run and its results so far (see `trace.PartialResults`)."""
 
     def __init__(
         self,
         experiment: Experiment,
         links: ServerLinks,
         rule: AsyncUpdates,
-        progress: Progress | None,
-        journal: Journal | None,
+        progress: ProgressCallback | None,
+        journal: RunJournal | None,
     ) -> None:
         self._experiment = experiment
         self._links = links
@@ -83,16 +83,18 @@ class _Run:
         num = experiment.world_size
         saved = experiment.resumed
         updates = None if saved is None else saved.ranks[0]["updates"]
-        self._resuming = Resuming(experiment, Shapes(), journal)
-        self._values = Values(experiment.task, rule, num, updates, None if journal is None else journal.row_file)
+        self._resumer = ResumeManager(experiment, ShapeBackend(), journal)
+        self._updates = AsyncUpdateRunner(
+            experiment.task, rule, num, updates, None if journal is None else journal.row_file
+        )
         self._first_step = 1 if saved is None else saved.step  # the model is that of the checkpoint until then
-        self._frames = self._measured(rule)
+        self._frames = self._measure_frames(rule)
         overhead = experiment.scenario.network.message_overhead.nbytes
-        self._timeline = Timeline(num, experiment.max_events) if experiment.max_events else None
-        occupancy = Occupancy(len(links.topology.links))
-        self._accounts = LinkStats(links, occupancy, len(links.topology.links))
-        self._arrivals = Arrivals(
-            self._draws(), self._frames, overhead, links, occupancy, self._accounts.series, self._timeline
+        self._timeline = AsyncServerTimeline(num, experiment.max_events) if experiment.max_events else None
+        occupancy = LinkOccupancy(len(links.topology.links))
+        self._link_stats = LinkStats(links, occupancy, len(links.topology.links))
+        self._arrivals = ArrivalLoop(
+            self._time_samplers(), self._frames, overhead, links, occupancy, self._link_stats.series, self._timeline
         )
         # A resumed run makes all rows again from the losses in its checkpoint, so this file need not last.
         file = None if journal is None else RowFile(journal.scratch_folder / "rows.bin")
@@ -100,11 +102,11 @@ class _Run:
         self._keeps_all = experiment.trace != "off"
         batch_size = experiment.task.global_rows // num
         self._workers = WorkerRows(self._arrivals, self._frames, batch_size, file, keeps_all=self._keeps_all)
-        self._evaluations = Evaluations(experiment, journal, self._resuming.evals)
+        self._evaluations = SimEvaluations(experiment, journal, self._resumer.saved_evals)
         self._timer = EvaluationTimer(experiment.task.schedule)
-        self._evaluations.begin()
-        self._num_told = 0  # server rows already reported
-        self._time = PassingTime(experiment)
+        self._evaluations.evaluate_initial()
+        self._num_reported = 0  # server rows already reported
+        self._standstill = StandstillDetector(experiment)
         self.interrupted: Interrupted | Standstill | None = None  # set by a signal, or if time stands still
 
     @property
@@ -112,32 +114,32 @@ class _Run:
         """Whether the run is ending early."""
         return self.interrupted is not None
 
-    def _measured(self, rule: AsyncUpdates) -> Frames:
+    def _measure_frames(self, rule: AsyncUpdates) -> ProtocolFrameSizes:
         """Return the sizes of all messages."""
-        push = jax.tree.map(leaf_handle, rule.push(self._values.payload))
-        answer = jax.tree.map(leaf_handle, rule.answer(self._values.params()))
-        return Frames(*map(FrameSizes().of, (rule.QUESTION, push, answer, rule.END)))
+        push = jax.tree.map(leaf_handle, rule.push(self._updates.payload))
+        answer = jax.tree.map(leaf_handle, rule.answer(self._updates.params()))
+        return ProtocolFrameSizes(*map(FrameSizeCache().measure, (rule.QUESTION, push, answer, rule.END)))
 
-    def _draws(self) -> list[Callable[[float], float]]:
+    def _time_samplers(self) -> list[Callable[[float], float]]:
         """Return each worker's sampler of gradient times; all workers have the same batch size."""
         experiment = self._experiment
         topology = self._links.topology
         load = experiment.task.global_rows / experiment.world_size / experiment.compute_rows
 
-        def drawer(rank: int) -> Callable[[float], float]:
+        def make_sampler(rank: int) -> Callable[[float], float]:
             draw = experiment.compute.start(rank, rng.stream(experiment.scenario.seed, "compute", rank))
             speed = topology.speed(rank)
             return lambda now: float(draw(now, load) / speed)
 
-        return [drawer(rank) for rank in range(experiment.world_size)]
+        return [make_sampler(rank) for rank in range(experiment.world_size)]
 
     def run(self) -> Outcome:
         """Run to the end or, after a signal, to the end of the server's current step."""
-        with signals_to(self._interrupt):
+        with route_interrupts(self._interrupt):
             while self._step():
                 pass
             if not (self.is_interrupted or self._has_failed):
-                self._arrivals.end()
+                self._arrivals.stop_workers()
         return self._outcome()
 
     def _interrupt(self, signum: int) -> None:
@@ -149,22 +151,22 @@ class _Run:
         """Run one step of the server; return whether to continue."""
         arrivals = self._arrivals
         arrivals.run_until(arrivals.num_updates + arrivals.num_workers)
-        workers, staleness = zip(*arrivals.taken, strict=True)
-        arrivals.taken.clear()
-        step = self._server.add(staleness)["step"]
+        workers, staleness = zip(*arrivals.applied, strict=True)
+        arrivals.applied.clear()
+        step = self._server.end_step(staleness)["step"]
         if self._timeline is not None:
             self._timeline.end_step(arrivals.num_workers)
-        self._values.add(np.array(workers))
+        self._updates.add(np.array(workers))
         if self._progress is not None:
-            loss = self._values.last_loss()
+            loss = self._updates.last_loss()
             self._progress(arrivals.now, step, self._experiment.task.schedule.last_step, loss, self._sent_nbytes())
         if self._journal is not None and self._journal.is_due:
             self._journal.write(self)
-        if not self._keeps_all and len(arrivals.columns) > MAX_OPEN:
-            self._workers.settle(*self._values.take())
-        if self._journal is not None and step % INTERVAL == 0:
-            self._workers.settle(*self._values.take())
-            self._workers.store()
+        if not self._keeps_all and len(arrivals.columns) > MAX_PENDING_STEPS:
+            self._workers.add_finished_steps(*self._updates.take_applied())
+        if self._journal is not None and step % ARCHIVE_INTERVAL == 0:
+            self._workers.add_finished_steps(*self._updates.take_applied())
+            self._workers.move_to_file()
         return self._end_step(step)
 
     def _end_step(self, step: int) -> bool:
@@ -172,14 +174,14 @@ class _Run:
         arrivals = self._arrivals
         is_evaluation = self._timer.is_due(step, arrivals.now)
         score = self._evaluate(step) if is_evaluation else None
-        self.interrupted = self.interrupted or self._time.look(arrivals.num_workers, step, arrivals.now)
+        self.interrupted = self.interrupted or self._standstill.check_step(arrivals.num_workers, step, arrivals.now)
         is_end = self._experiment.task.schedule.is_end(step, arrivals.now, score)
         if is_end and not is_evaluation:
             self._evaluate(step)
-        if self._resuming.is_due(step, is_end=is_end):
-            state = self._values.state()
+        if self._resumer.is_due(step, is_end=is_end):
+            state = self._updates.state()
             if not self._has_failed:
-                self._resuming.save(step, {0: {"updates": state}}, self._evaluations.known())
+                self._resumer.save(step, {0: {"updates": state}}, self._evaluations.ready_rows())
         # A resumed run has no model of its own to stop with before it has reached its checkpoint.
         is_stopped = self.is_interrupted and step >= self._first_step
         return not (is_end or is_stopped or self._has_failed)
@@ -187,11 +189,11 @@ class _Run:
     @property
     def _has_failed(self) -> bool:
         """Whether an update has come that must not be used."""
-        return self._values.has_marked and self._experiment.task.on_nonfinite != "skip"
+        return self._updates.has_marked and self._experiment.task.on_nonfinite != "skip"
 
-    def _evaluate(self, step: int) -> Score:
+    def _evaluate(self, step: int) -> TargetScore:
         """Evaluate the model; return `Schedule.score` if it may end the run."""
-        return self._evaluations.add(self._arrivals.now, step, [self._values.params()])
+        return self._evaluations.add(self._arrivals.now, step, [self._updates.params()])
 
     def _sent_nbytes(self) -> int:
         """Return the total that all ranks have sent so far [byte]."""
@@ -206,32 +208,32 @@ class _Run:
 
     def evals(self) -> Sequence[dict[str, Any]]:
         """Return the rows of all evaluations."""
-        return self._evaluations.known()
+        return self._evaluations.ready_rows()
 
     def num_rows(self) -> int:
         """Return the number of step rows that have not been reported yet."""
         if self._keeps_all:
-            self._workers.settle(*self._values.take())
-        return self._workers.num_new + len(self._server.rows) - self._num_told
+            self._workers.add_finished_steps(*self._updates.take_applied())
+        return self._workers.num_new + len(self._server.rows) - self._num_reported
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Yield the step rows since the last call, of one step in `every`."""
-        start, self._num_told = self._num_told, len(self._server.rows)
-        yield from self._server.rows.thinned(start, self._num_told, every)
-        yield from self._workers.new(every)
+        start, self._num_reported = self._num_reported, len(self._server.rows)
+        yield from self._server.rows.iter_every(start, self._num_reported, every)
+        yield from self._workers.new_rows(every)
 
     # --- the end ----------------------------------------------------------------------------------------------
 
     def _outcome(self) -> Outcome:
         now = self._arrivals.now
-        digests = Digests()
-        self._workers.settle(*self._values.take())
-        models = numbers([self._values.params()])
+        digests = DigestCache()
+        self._workers.add_finished_steps(*self._updates.take_applied())
+        models = to_numpy([self._updates.params()])
         if self._experiment.task.encode.judge is not None:
-            self._judge_last()
+            self._check_late_gradients()
         if self._has_failed and not self.is_interrupted:
-            raise Parted("an update must not be used, and the error must name its rank and step")
-        reports = [*self._workers.reports(digests.of(())), self._server.report(digests.of(models))]
+            raise EngineNotApplicable("an update must not be used, and the error must name its rank and step")
+        reports = [*self._workers.reports(digests.digest(())), self._server.report(digests.digest(models))]
         if self._timeline is not None:
             for report, events, num in zip(reports, self._timeline.events, self._timeline.num_dropped, strict=True):
                 report.events = events
@@ -243,13 +245,13 @@ class _Run:
             models=models,
             error=self.interrupted,
             ways=[ways.ARRIVALS_FIRST.name],
-            links=self._accounts.reports(now),
-            link_bins=self._accounts.bins(now),
+            links=self._link_stats.reports(now),
+            link_bins=self._link_stats.bins(now),
         )
 
-    def _judge_last(self) -> None:
+    def _check_late_gradients(self) -> None:
         """Pass the gradients that were pushed too late through the codec; the model is no longer needed."""
         num = self._arrivals.num_workers
-        self._values.add(np.flatnonzero([self._arrivals.num_pushed_since(worker) for worker in range(num)]))
-        workers, _, marks = self._values.take()
-        self._workers.mark(workers, marks)
+        self._updates.add(np.flatnonzero([self._arrivals.num_pushed_since(worker) for worker in range(num)]))
+        workers, _, marks = self._updates.take_applied()
+        self._workers.count_marks(workers, marks)

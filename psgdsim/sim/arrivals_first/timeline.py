@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from psgdsim.core.trace import Event
+from psgdsim.core.trace import TraceEvent
 
 
-class Timeline:
+class AsyncServerTimeline:
     """The compute, send and receive events of each rank.
 
     Args:
@@ -20,7 +20,7 @@ class Timeline:
     def __init__(self, num_workers: int, max_events: int) -> None:
         self._server = num_workers
         self._max_events = max_events
-        self.events: list[list[Event]] = [[] for _ in range(num_workers + 1)]
+        self.events: list[list[TraceEvent]] = [[] for _ in range(num_workers + 1)]
         self.num_dropped = [0] * (num_workers + 1)
         self._steps = [1] * (num_workers + 1)  # each rank's current step
 
@@ -28,22 +28,22 @@ class Timeline:
         """Record that a rank begins its next step."""
         self._steps[rank] += 1
 
-    def compute(self, worker: int, start: float, end: float) -> None:
+    def record_compute(self, worker: int, start: float, end: float) -> None:
         """Record the computation of a gradient."""
         self._add(worker, "compute", "gradients", start, end)
 
-    def push(self, worker: int, start: float, end: float, nbytes: int) -> None:
+    def record_push(self, worker: int, start: float, end: float, nbytes: int) -> None:
         """Record a message from a worker to the server."""
         self._add(worker, "send", "push", start, end, self._server, nbytes)
         self._add(self._server, "receive", "push", start, end, worker, nbytes)
 
-    def pull(self, worker: int, start: float, end: float, nbytes: int) -> None:
+    def record_pull(self, worker: int, start: float, end: float, nbytes: int) -> None:
         """Record a reply from the server to a worker."""
         self._add(self._server, "send", "pull", start, end, worker, nbytes)
         self._add(worker, "receive", "pull", start, end, self._server, nbytes)
 
     def _add(self, rank: int, kind: str, name: str, start: float, end: float, peer: int = -1, nbytes: int = 0) -> None:
         if len(self.events[rank]) < self._max_events:
-            self.events[rank].append(Event(kind, name, start, end, self._steps[rank], peer, nbytes))
+            self.events[rank].append(TraceEvent(kind, name, start, end, self._steps[rank], peer, nbytes))
         elif self._max_events:
             self.num_dropped[rank] += 1

@@ -10,9 +10,9 @@ from psgdsim.base.types import Payload
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.collectives.base import CUT
 from psgdsim.core.collectives.direct import STACK, UNSTACK
-from psgdsim.core.fast_paths import Pattern
-from psgdsim.sim.network.ring_model import SUM
-from psgdsim.sim.values.rows import OfAllRanks
+from psgdsim.core.fast_paths import CollectivePattern
+from psgdsim.sim.network.ring_model import RING_SUM
+from psgdsim.sim.values.rows import CollectiveKernel
 
 
 def _sum_in_order(vectors: Any) -> Any:
@@ -20,35 +20,35 @@ def _sum_in_order(vectors: Any) -> Any:
     return jax.lax.scan(lambda total, vector: (total + vector, None), vectors[0], vectors[1:])[0]
 
 
-def _swapped(stacks: Any) -> Any:
+def _swap_axes(stacks: Any) -> Any:
     return jax.tree.map(lambda leaf: jnp.swapaxes(leaf, 0, 1), stacks)
 
 
-OF_STACKED: Final = {
-    Pattern.RING_ALL_REDUCE: OfAllRanks(SUM.name, SUM.function, is_concurrent=True),
-    Pattern.DIRECT_ALL_REDUCE: OfAllRanks("direct_sum", lazy_jit(_sum_in_order), is_concurrent=True),
-    Pattern.SWAP_STACKED: OfAllRanks("swap", lazy_jit(_swapped), is_concurrent=True, is_shared=False),
-    Pattern.GATHER_STACKED: OfAllRanks("gather", lambda payloads: payloads, is_concurrent=True),
+STACKED_KERNELS: Final = {
+    CollectivePattern.RING_ALL_REDUCE: CollectiveKernel(RING_SUM.name, RING_SUM.function, is_concurrent=True),
+    CollectivePattern.DIRECT_ALL_REDUCE: CollectiveKernel("direct_sum", lazy_jit(_sum_in_order), is_concurrent=True),
+    CollectivePattern.SWAP_STACKED: CollectiveKernel("swap", lazy_jit(_swap_axes), is_concurrent=True, is_shared=False),
+    CollectivePattern.GATHER_STACKED: CollectiveKernel("gather", lambda payloads: payloads, is_concurrent=True),
 }
 """The kernels that take the stacked values of all members."""
 
 
-async def results_of(
-    pattern: Pattern, values: list[Payload], compute: Callable[..., Coroutine[Any, Any, Any]]
+async def collective_results(
+    pattern: CollectivePattern, values: list[Payload], compute: Callable[..., Coroutine[Any, Any, Any]]
 ) -> Sequence[Any]:
     """Return each member's result of a ring or of a collective of `direct`, given each member's value."""
     num = len(values)
     match pattern:
-        case Pattern.RING_PASS:
+        case CollectivePattern.RING_PASS:
             return values
-        case Pattern.RING_ALL_GATHER:
+        case CollectivePattern.RING_ALL_GATHER:
             return [values] * num
-        case Pattern.RING_ALL_REDUCE:
-            return [await compute(SUM, values)] * num
-        case Pattern.RING_REDUCE_SCATTER:  # the sum of part j begins at member j + 1
-            total = await compute(SUM, [*values[1:], values[0]])
+        case CollectivePattern.RING_ALL_REDUCE:
+            return [await compute(RING_SUM, values)] * num
+        case CollectivePattern.RING_REDUCE_SCATTER:  # the sum of part j begins at member j + 1
+            total = await compute(RING_SUM, [*values[1:], values[0]])
             return cast(Sequence[Any], await compute(CUT, total, num))
-    kernel = OF_STACKED[pattern]
+    kernel = STACKED_KERNELS[pattern]
     result = await compute(kernel, await compute(STACK, values))
     if kernel.is_shared:
         return [result] * num

@@ -10,67 +10,67 @@ from typing import Final
 
 import numpy as np
 
-from psgdsim.core.fast_paths import Exchange
-from psgdsim.sim.collectives.frames import Stage
-from psgdsim.sim.network.all_to_all_model import Star
+from psgdsim.core.fast_paths import CollectiveSpec
+from psgdsim.sim.collectives.frames import AllToAllStage
+from psgdsim.sim.network.all_to_all_model import StarAllToAll
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.ring_in_chunks import ChunkedRing
-from psgdsim.sim.network.ring_model import Ring, Ways
+from psgdsim.sim.network.ring_model import RingModel, RingRoutes
 
 MAX_GROUPS: Final = 1024
 
 
-class Routes:
+class GroupRouteCache:
     """A cache of each group's links, which is cleared when a link changes."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: SimNetwork) -> None:
         self._network = network
         self._num_changes = 0
-        self._ways = lru_cache(MAX_GROUPS)(self._find_ways)
+        self._ring_routes = lru_cache(MAX_GROUPS)(self._find_ring_routes)
         self._stars = lru_cache(MAX_GROUPS)(self._find_star)
 
-    def ways(self, ranks: Sequence[int]) -> Ways | None:
+    def ring_routes(self, ranks: Sequence[int]) -> RingRoutes | None:
         """Return the paths around a ring; None if two of them share a link, or one is down."""
         self._refresh()
-        return self._ways(ranks)
+        return self._ring_routes(ranks)
 
-    def star(self, ranks: Sequence[int]) -> Star | None:
+    def star(self, ranks: Sequence[int]) -> StarAllToAll | None:
         """Return the links of an all-to-all; None unless they form a star that its model describes."""
         self._refresh()
         return self._stars(ranks)
 
-    def ring(self, exchange: Exchange, ways: Ways, frames: Ints) -> Ring:
+    def ring_model(self, exchange: CollectiveSpec, routes: RingRoutes, frames: Ints) -> RingModel:
         """Return the model of a ring, given the sizes of each member's first message."""
         nbits = self._network.nbits(frames[:, 0])
         if exchange.chunk is None:
-            return Ring(ways, nbits, exchange.num_phases)
+            return RingModel(routes, nbits, exchange.num_phases)
         num_laps = self._network.model.num_laps(float(frames[:, 1].max()), exchange.chunk)
-        return ChunkedRing(ways, nbits, 8.0 * exchange.chunk, num_laps)
+        return ChunkedRing(routes, nbits, 8.0 * exchange.chunk, num_laps)
 
-    def nbits(self, stage: Stage) -> Floats:
-        """Return the messages of an all-to-all as `Star` takes them [bit]."""
+    def nbits(self, stage: AllToAllStage) -> Floats:
+        """Return the messages of an all-to-all as `StarAllToAll` takes them [bit]."""
         nbits = self._network.nbits(stage.sizes[..., 0])
-        return np.broadcast_to(nbits, (stage.num, nbits.shape[1]))
+        return np.broadcast_to(nbits, (stage.num_members, nbits.shape[1]))
 
     def _refresh(self) -> None:
         if self._num_changes != self._network.num_changes:
             self._num_changes = self._network.num_changes
-            self._ways.cache_clear()
+            self._ring_routes.cache_clear()
             self._stars.cache_clear()
 
-    def _find_ways(self, ranks: Sequence[int]) -> Ways | None:
+    def _find_ring_routes(self, ranks: Sequence[int]) -> RingRoutes | None:
         network = self._network
         hosts = [network.topology.host_of(rank) for rank in ranks]
         paths = [network.path(src, dst) for src, dst in itertools.pairwise([*hosts, hosts[0]])]
         are_up = all(network.bandwidth(link) for path in paths for link in path.links)
-        return Ways(paths, network.bandwidths) if are_up and Ways.are_apart(paths) else None
+        return RingRoutes(paths, network.bandwidths) if are_up and RingRoutes.are_disjoint(paths) else None
 
-    def _find_star(self, ranks: Sequence[int]) -> Star | None:
+    def _find_star(self, ranks: Sequence[int]) -> StarAllToAll | None:
         network = self._network
-        if network.model.model != "fluid" or network.model.tcp_model is not None or self.ways(ranks) is None:
+        if network.model.model != "fluid" or network.model.tcp_model is not None or self.ring_routes(ranks) is None:
             return None
         topology = network.topology
         states = zip(topology.links, network.bandwidths, network.latencies, strict=True)
         links = tuple(replace(link, bandwidth=bandwidth, latency=latency) for link, bandwidth, latency in states)
-        return Star.of(replace(topology, links=links), [topology.host_of(rank) for rank in ranks])
+        return StarAllToAll.for_hosts(replace(topology, links=links), [topology.host_of(rank) for rank in ranks])

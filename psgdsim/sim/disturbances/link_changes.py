@@ -12,18 +12,27 @@ import simpy
 
 from psgdsim.base import rng
 from psgdsim.base.units import horizon
-from psgdsim.scenario.disturbances.changes import AS_USUAL, Background, Change, Course, Effect, Jitter, Loss, Moment
+from psgdsim.scenario.disturbances.changes import (
+    NO_LINK_EFFECT,
+    BackgroundLoad,
+    Jitter,
+    LinkEffect,
+    LinkSchedule,
+    LinkUpdate,
+    NetworkChange,
+    PacketLoss,
+)
 from psgdsim.scenario.disturbances.link_rows import links_matching
-from psgdsim.sim.clock import Clock
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.virtual_links import RELAY, VirtualTopology
-from psgdsim.sim.notes import Notes
+from psgdsim.sim.notes import DisturbanceLog
 from psgdsim.topologies.base import Topology
 
 MAX_BACKGROUND: Final = 64
 """The maximum number of messages in flight per source of background traffic."""
 
-Links = Sequence[int]
+LinkIndices = Sequence[int]
 
 
 class _LinkState(NamedTuple):
@@ -36,49 +45,49 @@ class _LinkState(NamedTuple):
 class LinkConditions:
     """The combined effect of all changes and faults on each link.
 
-    `on_stop` is called with a link whose bandwidth drops to zero, and `on_go` with a link that recovers.
+    `on_down` is called with a link whose bandwidth drops to zero, and `on_up` with a link that recovers.
     """
 
-    def __init__(self, network: Network, on_stop: Callable[[int], None], on_go: Callable[[int], None]) -> None:
+    def __init__(self, network: SimNetwork, on_down: Callable[[int], None], on_up: Callable[[int], None]) -> None:
         self._network = network
-        self._on_stop = on_stop
-        self._on_go = on_go
+        self._on_down = on_down
+        self._on_up = on_up
         self._nominal = network.topology.links
-        self._effects: dict[int, dict[int, Effect]] = defaultdict(dict)  # by link, and then by source
+        self._effects: dict[int, dict[int, LinkEffect]] = defaultdict(dict)  # by link, and then by source
         self._num_stops: Counter[int] = Counter()  # by link: the effects whose factor is 0
-        self._now = [_LinkState(link.bandwidth, link.latency) for link in self._nominal]
+        self._current = [_LinkState(link.bandwidth, link.latency) for link in self._nominal]
 
-    def set(self, source: int, links: Iterable[int], effect: Effect) -> None:
+    def set(self, source: int, links: Iterable[int], effect: LinkEffect) -> None:
         """Set the effect of a source (a change or a fault, by index) on links, replacing its previous effect."""
         for link in links:
-            last = self._effects[link].pop(source, AS_USUAL)
+            last = self._effects[link].pop(source, NO_LINK_EFFECT)
             if last.factor == 0:
                 self._num_stops[link] -= 1
-            if effect != AS_USUAL:
+            if effect != NO_LINK_EFFECT:
                 self._effects[link][source] = effect
             if effect.factor == 0:
                 self._num_stops[link] += 1
             # A link that stays down keeps its state whatever its other effects are, unless the latency changes.
-            stays_down = self._now[link].bandwidth == 0 and self._num_stops[link] > 0
+            stays_down = self._current[link].bandwidth == 0 and self._num_stops[link] > 0
             if not stays_down or last.latency != effect.latency:
                 self._update(link)
 
     def _update(self, link: int) -> None:
         """Pass a link's state on to the network if it has changed."""
-        before = self._now[link]
-        state = self._state(link)
+        before = self._current[link]
+        state = self._combine_effects(link)
         if state == before:
             return
-        self._now[link] = state
+        self._current[link] = state
         self._network.set_link(link, bandwidth=state.bandwidth, latency=state.latency)
         was_down = before.bandwidth == 0
         is_down = state.bandwidth == 0
         if is_down and not was_down:
-            self._on_stop(link)
+            self._on_down(link)
         elif was_down and not is_down:
-            self._on_go(link)
+            self._on_up(link)
 
-    def _state(self, link: int) -> _LinkState:
+    def _combine_effects(self, link: int) -> _LinkState:
         """Combine a link's effects: factors multiply, and the last source that sets a bandwidth or latency wins."""
         bandwidth = self._nominal[link].bandwidth
         latency = self._nominal[link].latency
@@ -94,60 +103,60 @@ class LinkConditions:
         return _LinkState(bandwidth * factor, latency)
 
 
-class _Conditions(Protocol):
-    def set(self, source: int, links: Links, effect: Effect) -> None: ...
+class _EffectTarget(Protocol):
+    def set(self, source: int, links: LinkIndices, effect: LinkEffect) -> None: ...
 
 
-class Courses:
+class LinkScheduler:
     """A scheduler that applies link schedules as time passes, and calls `request_check` after each change."""
 
     def __init__(
         self,
-        env: Clock,
+        env: VirtualClock,
         topology: Topology,
-        conditions: _Conditions,
-        notes: Notes,
-        look: Callable[[], None],
+        conditions: _EffectTarget,
+        event_log: DisturbanceLog,
+        request_check: Callable[[], None],
     ) -> None:
         self._env = env
         self._topology = topology
         self._conditions = conditions
-        self._notes = notes
-        self._look = look
-        self._known: dict[tuple[str, ...], Links] = {}
+        self._event_log = event_log
+        self._request_check = request_check
+        self._links_by_pattern: dict[tuple[str, ...], LinkIndices] = {}
 
-    def start(self, source: int, course: Course) -> None:
+    def start(self, source: int, schedule: LinkSchedule) -> None:
         """Start a schedule; its entries for time 0 apply immediately."""
-        self._go_on(source, course.unfold())
+        self._advance(source, schedule.repeated_updates())
 
-    def _go_on(self, source: int, moments: Iterator[Moment]) -> None:
+    def _advance(self, source: int, entries: Iterator[LinkUpdate]) -> None:
         """Apply the entries that are due, and wait for the next one."""
-        for moment in moments:
-            if moment.time > self._env.now:
-                self._wait(source, moment, moments)
+        for entry in entries:
+            if entry.time > self._env.now:
+                self._schedule_entry(source, entry, entries)
                 return
-            self._apply(source, moment)
+            self._apply(source, entry)
 
-    def _wait(self, source: int, moment: Moment, moments: Iterator[Moment]) -> None:
+    def _schedule_entry(self, source: int, entry: LinkUpdate, entries: Iterator[LinkUpdate]) -> None:
         def reach() -> None:
-            self._apply(source, moment)
-            self._go_on(source, moments)
-            self._look()
+            self._apply(source, entry)
+            self._advance(source, entries)
+            self._request_check()
 
-        self._env.at_written(moment.time, reach)
+        self._env.call_first_at(entry.time, reach)
 
-    def _apply(self, source: int, moment: Moment) -> None:
-        links = self._known.get(moment.links)
+    def _apply(self, source: int, entry: LinkUpdate) -> None:
+        links = self._links_by_pattern.get(entry.links)
         if links is None:
-            links = links_matching("links", moment.links, self._topology)
-            self._known[moment.links] = links
-        self._conditions.set(source, links, moment.effect)
-        names = ", ".join(moment.links)
-        self._notes.end((source, names))
-        if moment.effect != AS_USUAL and any(self._matters(link, moment.effect) for link in links):
-            self._notes.begin((source, names), "change", f"{names}: {moment.effect}")
+            links = links_matching("links", entry.links, self._topology)
+            self._links_by_pattern[entry.links] = links
+        self._conditions.set(source, links, entry.effect)
+        names = ", ".join(entry.links)
+        self._event_log.end((source, names))
+        if entry.effect != NO_LINK_EFFECT and any(self._changes_link(link, entry.effect) for link in links):
+            self._event_log.begin((source, names), "change", f"{names}: {entry.effect}")
 
-    def _matters(self, link: int, effect: Effect) -> bool:
+    def _changes_link(self, link: int, effect: LinkEffect) -> bool:
         """Return whether an effect on its own changes a link's nominal bandwidth or latency."""
         nominal = self._topology.links[link]
         changes_bandwidth = effect.bandwidth not in {None, nominal.bandwidth} or effect.factor != 1
@@ -155,41 +164,41 @@ class Courses:
         return changes_bandwidth or changes_latency
 
 
-class _Delaying(NamedTuple):
+class _DelaySource(NamedTuple):
     """A change that delays messages, with its index among the scenario's changes and the links that it affects."""
 
     source: int
-    change: Jitter | Loss
+    change: Jitter | PacketLoss
     links: frozenset[int]
 
 
-class Delays:
+class MessageDelays:
     """The extra delays of messages caused by jitter and packet loss."""
 
-    def __init__(self, changes: Sequence[Change], virtual: VirtualTopology, seed: int) -> None:
+    def __init__(self, changes: Sequence[NetworkChange], virtual: VirtualTopology, seed: int) -> None:
         self._virtual = virtual
-        self._topology = virtual.bare
+        self._topology = virtual.physical
         self._seed = seed
-        self._delaying = [
-            _Delaying(i, change, frozenset(links_matching("links", change.links, self._topology)))
+        self._sources = [
+            _DelaySource(i, change, frozenset(links_matching("links", change.links, self._topology)))
             for i, change in enumerate(changes)
-            if isinstance(change, Jitter | Loss)
+            if isinstance(change, Jitter | PacketLoss)
         ]
-        self._known: dict[tuple[int, int], list[Callable[[int], float]]] = {}
+        self._samplers: dict[tuple[int, int], list[Callable[[int], float]]] = {}
         self._windows: dict[tuple[int, int], float] = {}
 
     @property
     def has_any(self) -> bool:
         """Whether any message can be delayed."""
-        return bool(self._delaying)
+        return bool(self._sources)
 
     def __call__(self, src: int, dst: int, nbytes: int) -> float:
         """Draw the delay of one message between two ranks, or a rank and the relay [s]."""
-        known = self._known.get((src, dst))
-        if known is None:
-            known = list(self._between(src, dst))
-            self._known[src, dst] = known
-        return sum(delay(nbytes) for delay in known)
+        samplers = self._samplers.get((src, dst))
+        if samplers is None:
+            samplers = list(self._make_samplers(src, dst))
+            self._samplers[src, dst] = samplers
+        return sum(delay(nbytes) for delay in samplers)
 
     def topology(self, src: int, dsts: Sequence[int], nbytes: int) -> Topology:
         """Return the topology for a message; one that fits in one window is not limited by TCP's long-run rate."""
@@ -202,23 +211,23 @@ class Delays:
         if (src, dst) not in self._windows:
             route = self._route(src, dst)
             windows = []
-            for _, change, links in self._delaying:
+            for _, change, links in self._sources:
                 num = len(links.intersection(route))
-                if num and isinstance(change, Loss):
+                if num and isinstance(change, PacketLoss):
                     windows.append(change.window(num))
             self._windows[src, dst] = min(windows, default=math.inf)
         return self._windows[src, dst]
 
-    def _between(self, src: int, dst: int) -> Iterator[Callable[[int], float]]:
+    def _make_samplers(self, src: int, dst: int) -> Iterator[Callable[[int], float]]:
         """Yield a function `nbytes -> delay [s]` for each change on the route between two ranks."""
         route = self._route(src, dst)
         rtt = 2 * self._topology.latency(route)
-        for i, change, links in self._delaying:
+        for i, change, links in self._sources:
             num = len(links.intersection(route))
             if num:
                 # Each pair has its own stream, so its delays do not depend on the messages of other pairs.
                 generator = rng.stream(self._seed, "delay", i, src, dst)
-                yield _delay(change, num, rtt, generator)
+                yield _delay_sampler(change, num, rtt, generator)
 
     def _route(self, src: int, dst: int) -> tuple[int, ...]:
         host_of = self._topology.host_of
@@ -229,22 +238,24 @@ class Delays:
         return self._topology.route(host_of(src), host_of(dst))
 
 
-def _delay(change: Jitter | Loss, num: int, rtt: float, generator: np.random.Generator) -> Callable[[int], float]:
+def _delay_sampler(
+    change: Jitter | PacketLoss, num: int, rtt: float, generator: np.random.Generator
+) -> Callable[[int], float]:
     if isinstance(change, Jitter):
         return lambda _nbytes: change.draw(generator)
     return lambda nbytes: change.delay(num, rtt, nbytes, generator)
 
 
 class BackgroundTraffic:
-    """A generator of traffic that belongs to no rank; it calls `look` whenever a message starts."""
+    """A generator of traffic that belongs to no rank; it calls `request_check` whenever a message starts."""
 
     def __init__(
         self,
         env: simpy.Environment,
-        network: Network,
-        background: Background,
+        network: SimNetwork,
+        background: BackgroundLoad,
         generator: np.random.Generator,
-        look: Callable[[], None],
+        request_check: Callable[[], None],
     ) -> None:
         hosts = network.topology.hosts
         self._env = env
@@ -252,20 +263,20 @@ class BackgroundTraffic:
         self._background = background
         self._ends = hosts.index(background.src), hosts.index(background.dst)
         self._generator = generator
-        self._look = look
-        self._num_under_way = 0
-        self._wait(background.at)
+        self._request_check = request_check
+        self._num_in_flight = 0
+        self._schedule_send(background.at)
 
-    def _wait(self, seconds: float) -> None:
+    def _schedule_send(self, seconds: float) -> None:
         if horizon(self._env.now + seconds) < self._background.until and math.isfinite(seconds):
             self._env.timeout(seconds).callbacks.append(self._send)
 
     def _send(self, _: simpy.Event) -> None:
-        if self._num_under_way < MAX_BACKGROUND:
-            self._num_under_way += 1
-            self._network.send(*self._ends, self._background.nbytes).callbacks.append(self._end)
-        self._wait(self._background.gap(self._generator))
-        self._look()
+        if self._num_in_flight < MAX_BACKGROUND:
+            self._num_in_flight += 1
+            self._network.send(*self._ends, self._background.nbytes).callbacks.append(self._on_arrival)
+        self._schedule_send(self._background.gap(self._generator))
+        self._request_check()
 
-    def _end(self, _: simpy.Event) -> None:
-        self._num_under_way -= 1
+    def _on_arrival(self, _: simpy.Event) -> None:
+        self._num_in_flight -= 1

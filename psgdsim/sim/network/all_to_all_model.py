@@ -16,16 +16,16 @@ from typing import TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from psgdsim.sim.network.fluid import SAME_TIME
-from psgdsim.sim.network.max_min import Floats, Ints, levels
-from psgdsim.sim.network.processor_sharing import FASTEST
-from psgdsim.sim.network.ring_model import Course
+from psgdsim.sim.network.fluid import TIME_TOLERANCE
+from psgdsim.sim.network.max_min import Floats, Ints, fair_levels
+from psgdsim.sim.network.processor_sharing import UNLIMITED_RATE
+from psgdsim.sim.network.ring_model import RingTiming
 from psgdsim.topologies.base import Topology
 
 _Number = TypeVar("_Number", bound=np.generic)
 
 
-class Star:
+class StarAllToAll:
     """The all-to-all model of N ranks; `links` holds their uplinks and downlinks, with shape (2, N).
 
     The messages of rank i enter `delay[i]` after it sends them [s].
@@ -34,19 +34,21 @@ class Star:
     def __init__(self, topology: Topology, links: Ints) -> None:
         self.links = links
         self.num_links = len(topology.links)
-        self._num = links.shape[1]
-        self.bandwidth = np.array([min(link.bandwidth, FASTEST) for link in topology.links])[links]
+        self._num_ranks = links.shape[1]
+        self.bandwidth = np.array([min(link.bandwidth, UNLIMITED_RATE) for link in topology.links])[links]
         latency = np.array([link.latency for link in topology.links])[links]
         self.delay = latency.sum(axis=0)
 
         has_fast_downlinks = self.bandwidth[0].max() <= self.bandwidth[1].min()
         has_one_downlink_latency = np.ptp(latency[1]) == 0
-        self._is_even = bool(has_fast_downlinks and has_one_downlink_latency)
-        self._rate = self.bandwidth[0] / (self._num - 1)  # of each message, while all of its sender's are in flight
-        self._is_other = ~np.eye(self._num, dtype=bool)
+        self._fits_model = bool(has_fast_downlinks and has_one_downlink_latency)
+        self._rate = self.bandwidth[0] / (
+            self._num_ranks - 1
+        )  # of each message, while all of its sender's are in flight
+        self._is_other = ~np.eye(self._num_ranks, dtype=bool)
 
     @staticmethod
-    def of(topology: Topology, hosts: Sequence[int]) -> Star | None:
+    def for_hosts(topology: Topology, hosts: Sequence[int]) -> StarAllToAll | None:
         """Return the star of the ranks on these hosts; None if the network is not one that the model describes."""
         # The routes around a ring reveal each host's uplink and its successor's downlink.
         successors = [*hosts[1:], hosts[0]]
@@ -55,9 +57,9 @@ class Star:
             return None
         ups = [up for up, _ in routes]
         downs = [down for _, down in [routes[-1], *routes[:-1]]]
-        star = Star(topology, np.array([ups, downs]))
+        star = StarAllToAll(topology, np.array([ups, downs]))
         has_shared_link = len({*ups, *downs}) < 2 * len(hosts)
-        if not star._is_even or has_shared_link:
+        if not star._fits_model or has_shared_link:
             return None
         receivers = list(zip(hosts, downs, strict=True))
         for src, up in zip(hosts, ups, strict=True):
@@ -69,31 +71,33 @@ class Star:
         """Return whether all tails surely end before the next message of any rank can enter."""
         return bool(np.ptp(nbits, axis=1).max() / self._rate.min() <= self.delay.min())
 
-    def course(self, starts: Floats, nbits: Floats) -> tuple[Course, Floats]:
+    def timing(self, starts: Floats, nbits: Floats) -> tuple[RingTiming, Floats]:
         """Return the timing, and when each message arrives [s]; `nbits[i, j]` is what rank i sends to rank j [bit]."""
         enters = starts + self.delay
         arrivals = self._arrivals(enters, nbits)
-        return self._course(starts, enters, arrivals, nbits), _whole(arrivals)
+        return self._build_timing(starts, enters, arrivals, nbits), _as_square(arrivals)
 
-    def until(self, starts: Floats, nbits: Floats, now: float) -> tuple[Course, Floats]:
+    def timing_until(self, starts: Floats, nbits: Floats, now: float) -> tuple[RingTiming, Floats]:
         """Return the timing up to a time [s], and the rest of each message [bit]; a tail counts at its head's rate."""
         enters = starts + self.delay
         arrivals = self._arrivals(enters, nbits)
         carried = np.minimum((self._rate * np.maximum(now - enters, 0.0))[:, None], nbits)
-        carried = np.where(arrivals <= now * (1 + SAME_TIME), nbits, carried)
-        course = self._course(np.minimum(starts, now), np.minimum(enters, now), np.minimum(arrivals, now), carried)
-        return course, _whole(nbits - carried)
+        carried = np.where(arrivals <= now * (1 + TIME_TOLERANCE), nbits, carried)
+        timing = self._build_timing(
+            np.minimum(starts, now), np.minimum(enters, now), np.minimum(arrivals, now), carried
+        )
+        return timing, _as_square(nbits - carried)
 
-    def _course(self, starts: Floats, enters: Floats, arrivals: Floats, nbits: Floats) -> Course:
+    def _build_timing(self, starts: Floats, enters: Floats, arrivals: Floats, nbits: Floats) -> RingTiming:
         ends, gaps = self._ends_and_gaps(starts, arrivals)
-        traffic = _Traffic(
+        traffic = _AllToAllTraffic(
             star=self,
             enters=enters,
-            ends=_own(arrivals),
+            ends=_diagonal(arrivals),
             amounts=(nbits, arrivals - enters[:, None]),
-            at_once=self._most(enters, arrivals),
+            peak_by_rank=self._peak_messages(enters, arrivals),
         )
-        return Course(ends, ends - starts - gaps, traffic)
+        return RingTiming(ends, ends - starts - gaps, traffic)
 
     def _ends_and_gaps(self, starts: Floats, arrivals: Floats) -> tuple[Floats, Floats]:
         """Return when each rank ends, and how long it waits with no message from or to it in flight [s]."""
@@ -104,8 +108,8 @@ class Star:
         # Only the idle time after a rank's own start counts, so the sums run from the last sender backwards.
         idle_later = np.cumsum(np.vstack([np.zeros_like(idle[0]), idle[::-1]]), axis=0)[::-1]
         position = np.argsort(order)
-        ends = _whole(busy_until)[-1]
-        gaps = _whole(idle_later)[position, np.arange(self._num)]
+        ends = _as_square(busy_until)[-1]
+        gaps = _as_square(idle_later)[position, np.arange(self._num_ranks)]
         return ends, gaps
 
     def _arrivals(self, enters: Floats, nbits: Floats) -> Floats:
@@ -116,37 +120,37 @@ class Star:
         least = np.min(nbits, axis=1, where=self._is_other, initial=np.inf)
         heads = enters + least / self._rate  # when each sender's shortest message arrives
         (src, dst) = np.nonzero((nbits > least[:, None]) & self._is_other)
-        arrivals = np.repeat(heads[:, None], self._num, axis=1)
+        arrivals = np.repeat(heads[:, None], self._num_ranks, axis=1)
         if len(src):
-            arrivals[src, dst] = self._tails(enters, heads, src, dst, nbits[src, dst] - least[src])
+            arrivals[src, dst] = self._tail_arrivals(enters, heads, src, dst, nbits[src, dst] - least[src])
         np.fill_diagonal(arrivals, arrivals.max(axis=1))
         return arrivals
 
-    def _tails(self, enters: Floats, heads: Floats, src: Ints, dst: Ints, left: Floats) -> Floats:
+    def _tail_arrivals(self, enters: Floats, heads: Floats, src: Ints, dst: Ints, left: Floats) -> Floats:
         """Return when the tails arrive [s], which begin at their senders' `heads` with `left` bits.
 
         Tails that cannot meet in time form separate groups. Each group has its own clock and its own copy of the
         links, so that one pass takes all groups to their next events.
         """
-        now, group_of_sender = self._groups(heads, left.max() / self._rate)
+        now, group_of_sender = self._tail_groups(heads, left.max() / self._rate)
         group = group_of_sender[src]
         changes = np.sort(np.r_[enters, heads, np.inf])  # the times at which the spare capacity changes
         arrivals = np.empty(len(src))
         tail = np.arange(len(src))
         while len(tail):
             active = np.flatnonzero(heads[src] <= now[group])
-            own = group[active]
-            capacity = self._capacity(enters, heads, now)
-            rate = self._tail_rates(capacity, own, src[active], dst[active])
+            active_group = group[active]
+            capacity = self._spare_capacity(enters, heads, now)
+            rate = self._tail_rates(capacity, active_group, src[active], dst[active])
 
             # A group's next event is the next change, or the end of one of its tails if that is earlier.
-            finish = now[own] + left[active] / rate
-            then = changes[np.searchsorted(changes[:-1], now, "right")]
-            np.minimum.at(then, own, finish)
-            left[active] = np.maximum(left[active] - rate * (then[own] - now[own]), 0.0)
-            now = then
+            finish = now[active_group] + left[active] / rate
+            next_event = changes[np.searchsorted(changes[:-1], now, "right")]
+            np.minimum.at(next_event, active_group, finish)
+            left[active] = np.maximum(left[active] - rate * (next_event[active_group] - now[active_group]), 0.0)
+            now = next_event
 
-            done = active[finish <= now[own] * (1 + SAME_TIME)]
+            done = active[finish <= now[active_group] * (1 + TIME_TOLERANCE)]
             arrivals[tail[done]] = now[group[done]]
             tail = np.delete(tail, done)
             src = np.delete(src, done)
@@ -156,7 +160,7 @@ class Star:
         return arrivals
 
     @staticmethod
-    def _groups(heads: Floats, longest: Floats) -> tuple[Floats, Ints]:
+    def _tail_groups(heads: Floats, longest: Floats) -> tuple[Floats, Ints]:
         """Return when each group begins [s], and the group of each sender, whose tails take at most `longest` [s]."""
         order = np.argsort(heads)
         begins = heads[order]
@@ -165,7 +169,7 @@ class Star:
         group = np.cumsum(is_first) - 1
         return begins[is_first], group[np.argsort(order)]
 
-    def _capacity(self, enters: Floats, heads: Floats, now: Floats) -> Floats:
+    def _spare_capacity(self, enters: Floats, heads: Floats, now: Floats) -> Floats:
         """Return the capacity left for tails [bit/s]: for each group at its time, N uplinks and then N downlinks."""
         is_sending = (enters <= now[:, None]) & (now[:, None] < heads)
         used = np.where(is_sending, self._rate, 0.0)
@@ -175,12 +179,12 @@ class Star:
 
     def _tail_rates(self, capacity: Floats, group: Ints, src: Ints, dst: Ints) -> Floats:
         """Return the max-min fair rate of each tail on its group's copy of the links [bit/s]."""
-        first_link = 2 * self._num * group
-        links = np.r_[first_link + src, first_link + self._num + dst]
+        first_link = 2 * self._num_ranks * group
+        links = np.r_[first_link + src, first_link + self._num_ranks + dst]
         flows = np.arange(len(group))
-        return levels(capacity, np.r_[flows, flows], links, np.ones(len(links)), np.full(len(flows), np.inf))
+        return fair_levels(capacity, np.r_[flows, flows], links, np.ones(len(links)), np.full(len(flows), np.inf))
 
-    def _most(self, enters: Floats, arrivals: Floats) -> Ints:
+    def _peak_messages(self, enters: Floats, arrivals: Floats) -> Ints:
         """Return the most messages that each uplink and downlink has at once.
 
         A count peaks when messages enter, so time is measured in entries: entry k is that of the k-th sender.
@@ -189,56 +193,56 @@ class Star:
         entry = np.argsort(order)
         gone = np.maximum(np.searchsorted(enters[order], arrivals), entry[:, None])  # the first entry after an arrival
         width = arrivals.shape[1]
-        leaving = np.bincount((gone * width + np.arange(width)).ravel(), minlength=(self._num + 1) * width)
+        leaving = np.bincount((gone * width + np.arange(width)).ravel(), minlength=(self._num_ranks + 1) * width)
         present = np.cumsum(1 - leaving.reshape(-1, width)[:-1], axis=0)
 
         # `present` includes the diagonal, but no rank sends to itself.
-        entries = np.arange(self._num)[:, None]
-        has_own = (entry <= entries) & (entries < _own(gone))
+        entries = np.arange(self._num_ranks)[:, None]
+        has_own = (entry <= entries) & (entries < _diagonal(gone))
         on_downlinks = np.where(has_own, present - 1, present).max(axis=0)
-        on_uplinks = np.where(_own(arrivals) > enters, self._num - 1, 0)
+        on_uplinks = np.where(_diagonal(arrivals) > enters, self._num_ranks - 1, 0)
         return np.array([on_uplinks, on_downlinks])
 
 
-def _whole(matrix: NDArray[_Number]) -> NDArray[_Number]:
+def _as_square(matrix: NDArray[_Number]) -> NDArray[_Number]:
     """Return a matrix with a column per receiver, also if it has a single column."""
     return np.broadcast_to(matrix, (len(matrix), len(matrix)))
 
 
-def _own(matrix: NDArray[_Number]) -> NDArray[_Number]:
+def _diagonal(matrix: NDArray[_Number]) -> NDArray[_Number]:
     """Return the entry of each rank for itself."""
-    return _whole(matrix).diagonal()
+    return _as_square(matrix).diagonal()
 
 
 @dataclass
-class _Traffic:
-    """The traffic of an all-to-all; see `ring_model.Traffic`. Each sender's rate is constant.
+class _AllToAllTraffic:
+    """The traffic of an all-to-all; see `ring_model.AnalyticTraffic`. Each sender's rate is constant.
 
     `amounts` are the matrices of the messages' bits, and of their seconds on the links.
     """
 
-    star: Star
+    star: StarAllToAll
     enters: Floats
     ends: Floats
     amounts: tuple[Floats, Floats]
-    at_once: Ints
+    peak_by_rank: Ints
 
     def __post_init__(self) -> None:
         self.start = float(self.enters.min())
         self._end = float(self.ends.max())
-        self._sent = [len(each) * each.mean(axis=1) - _own(each) for each in self.amounts]
+        self._sent = [len(matrix) * matrix.mean(axis=1) - _diagonal(matrix) for matrix in self.amounts]
         self.total = self._counters(np.ones(len(self.ends)))
-        self.most = np.zeros(self.star.num_links, np.int64)
-        self.most[self.star.links] = self.at_once
+        self.peak_messages = np.zeros(self.star.num_links, np.int64)
+        self.peak_messages[self.star.links] = self.peak_by_rank
 
-    def until(self, time: float) -> Floats:
+    def counters_until(self, time: float) -> Floats:
         if time >= self._end:
             return self.total
-        past = np.clip(time, self.enters, self.ends) - self.enters
-        whole = self.ends - self.enters
+        elapsed = np.clip(time, self.enters, self.ends) - self.enters
+        duration = self.ends - self.enters
         # A sender whose messages take no time has sent either all or nothing.
         progress = np.where(time >= self.ends, 1.0, 0.0)
-        np.divide(past, whole, out=progress, where=whole > 0)
+        np.divide(elapsed, duration, out=progress, where=duration > 0)
         return self._counters(progress)
 
     def _counters(self, progress: Floats) -> Floats:
@@ -246,10 +250,10 @@ class _Traffic:
         on_links = []
         for matrix, sent in zip(self.amounts, self._sent, strict=True):
             on_uplinks = progress * sent
-            on_downlinks = np.einsum("i,ij", progress, matrix) - progress * _own(matrix)
+            on_downlinks = np.einsum("i,ij", progress, matrix) - progress * _diagonal(matrix)
             on_links.append(np.array([on_uplinks, on_downlinks]))
         nbits, seconds = on_links
-        busy = np.where(self.star.bandwidth < FASTEST, nbits / self.star.bandwidth, 0.0)
+        busy = np.where(self.star.bandwidth < UNLIMITED_RATE, nbits / self.star.bandwidth, 0.0)
         counters = np.zeros((self.star.num_links, 3))
         counters[self.star.links] = np.stack([nbits, busy, seconds], axis=-1)
         return counters

@@ -16,13 +16,13 @@ from itertools import chain
 import simpy
 
 from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.max_min import TIE
-from psgdsim.sim.network.paths import Path
+from psgdsim.sim.network.max_min import TIE_TOLERANCE
+from psgdsim.sim.network.paths import FlowPath
 
 OnArrivals = Callable[[list[int]], None]
 
 
-class Batch:
+class MessageBatch:
     """Messages sent together. Simultaneous arrivals are reported in one callback, as ascending indices."""
 
     def __init__(self, env: simpy.Environment, on_arrival: OnArrivals) -> None:
@@ -30,47 +30,47 @@ class Batch:
         self._on_arrival = on_arrival
         self._arrived: list[int] = []
 
-    def note(self, messages: Sequence[int]) -> None:
+    def record_arrivals(self, messages: Sequence[int]) -> None:
         """Record the arrival of the messages with these indices."""
         if not self._arrived:  # otherwise an event is already scheduled, and will report these too
             event = self._env.event()
-            event.callbacks.append(self._tell)
+            event.callbacks.append(self._report_arrivals)
             event.succeed()
         self._arrived += messages
 
-    def _tell(self, _: simpy.Event) -> None:
+    def _report_arrivals(self, _: simpy.Event) -> None:
         arrived = self._arrived
         self._arrived = []
         self._on_arrival(sorted(arrived))
 
 
-class Part:
-    """A subset of a batch's messages, by index, with their destination hosts; it acts as a `Delivery`."""
+class BatchDelivery:
+    """A subset of a batch's messages, by index, with their destination hosts; it acts as a `DeliveryEvent`."""
 
-    __slots__ = ("batch", "flow", "is_cancelled", "numbers", "receivers")
+    __slots__ = ("batch", "flow", "indices", "is_cancelled", "receivers")
 
-    def __init__(self, batch: Batch, numbers: Sequence[int], receivers: Sequence[int] = ()) -> None:
+    def __init__(self, batch: MessageBatch, indices: Sequence[int], receivers: Sequence[int] = ()) -> None:
         self.batch = batch
-        self.numbers = numbers
+        self.indices = indices
         self.receivers = receivers
         self.flow: Flow | None = None
         self.is_cancelled = False
 
     def succeed(self) -> None:
         """Record that the messages have arrived."""
-        self.batch.note(self.numbers)
+        self.batch.record_arrivals(self.indices)
 
 
-class Aggregate(Flow):
+class AggregateFlow(Flow):
     """Messages of equal size that start together; their paths have equal delays, and none crosses a link twice."""
 
     __slots__ = ("paths",)
 
-    def __init__(self, paths: Sequence[Path], nbits: float, batch: Batch) -> None:
+    def __init__(self, paths: Sequence[FlowPath], nbits: float, batch: MessageBatch) -> None:
         route = tuple(chain.from_iterable([path.route for path in paths]))
         members_on = Counter(route)
         weights = tuple(map(float, members_on.values()))
-        path = Path(
+        path = FlowPath(
             route=route,
             links=tuple(members_on),
             coefficients=weights,
@@ -81,16 +81,16 @@ class Aggregate(Flow):
             delay=paths[0].delay,
             is_plain=False,
         )
-        super().__init__(path, nbits, Part(batch, range(len(paths))))
+        super().__init__(path, nbits, BatchDelivery(batch, range(len(paths))))
         self.paths = paths
 
-    def is_even(self, rate: float, bandwidth: Sequence[float]) -> bool:
+    def is_fair_rate(self, rate: float, bandwidth: Sequence[float]) -> bool:
         """Return whether every member crosses a link that `rate` [bit/s] saturates, assuming no other flows."""
         loads = zip(self.path.links, self.path.weights, strict=True)
-        full = {link for link, weight in loads if bandwidth[link] <= weight * rate * (1 + TIE)}
+        full = {link for link, weight in loads if bandwidth[link] <= weight * rate * (1 + TIE_TOLERANCE)}
         return not any(full.isdisjoint(path.route) for path in self.paths)
 
     def members(self) -> list[Flow]:
         """Return a flow for each message."""
         batch = self.owner.batch
-        return [Flow(path, self.nbits, Part(batch, (i,))) for i, path in enumerate(self.paths)]
+        return [Flow(path, self.nbits, BatchDelivery(batch, (i,))) for i, path in enumerate(self.paths)]

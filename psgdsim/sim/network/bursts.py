@@ -8,22 +8,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from psgdsim.sim.network.paths import Path
+from psgdsim.sim.network.paths import FlowPath
 
 
-class Bursts:
+class BurstScheduler:
     """The turns of the last bursts on the senders' links, given the links' current bandwidths [bit/s]."""
 
     def __init__(self, nbytes: float, bandwidth: Sequence[float]) -> None:
         self.nbits = 8.0 * nbytes
         self._bandwidth = bandwidth
-        self._is_free: dict[int, float] = {}  # by link: when its last turn ends [s]
+        self._free_at: dict[int, float] = {}  # by link: when its last turn ends [s]
 
-    def wait(self, path: Path, nbits: float, ready: float) -> float:
+    def reserve_turn(self, path: FlowPath, nbits: float, ready: float) -> float:
         """Reserve the link for a burst that is ready at time `ready`, and return how long it waits [s]."""
         link = path.route[0]
         rate = self._bandwidth[link] * path.goodput
-        start = max(ready, self._is_free.get(link, 0.0))
+        start = max(ready, self._free_at.get(link, 0.0))
         # A turn ends by the clock, so that a slow receiver holds up no other. A link that is down stalls the flow.
-        self._is_free[link] = start + (nbits / rate if rate else 0.0)
+        self._free_at[link] = start + (nbits / rate if rate else 0.0)
         return start - ready

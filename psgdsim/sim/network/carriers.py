@@ -14,17 +14,17 @@ from simpy.events import EventPriority
 from psgdsim.base.units import horizon
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
-from psgdsim.sim.network.link_stats import Occupancy
+from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats
 
 OnArrival = Callable[[Flow], None]
 
-LATE = EventPriority(2)
+LATE_PRIORITY = EventPriority(2)
 """The SimPy priority of events that must run after all others at the same instant; ordinary events have priority 1."""
 
 
 @dataclass(eq=False)
-class Carrier(ABC):
+class MessageCarrier(ABC):
     """The base class of models that carry messages over links.
 
     Args:
@@ -39,14 +39,14 @@ class Carrier(ABC):
     bandwidth: Sequence[float]
     latency: Sequence[float]
     on_arrival: OnArrival
-    occupancy: Occupancy | None = None
+    occupancy: LinkOccupancy | None = None
 
     @abstractmethod
     def start(self, message: Flow) -> None:
         """Start sending a message now."""
 
     @abstractmethod
-    def give_up(self, message: Flow) -> None:
+    def cancel(self, message: Flow) -> None:
         """Cancel a message that has not arrived."""
 
     @abstractmethod
@@ -61,19 +61,19 @@ class Carrier(ABC):
         """
 
 
-class FlowCarrier(Carrier):
+class FlowCarrier(MessageCarrier):
     """A carrier in which a message becomes a flow once its latency has passed."""
 
     def start(self, message: Flow) -> None:
         """Admit a message after its latency."""
         if message.path.delay > 0:
-            self.env.timeout(message.path.delay, message).callbacks.append(self._enter)
+            self.env.timeout(message.path.delay, message).callbacks.append(self._after_latency)
         else:
             self._admit(message)
 
-    def _enter(self, timer: simpy.Event) -> None:
+    def _after_latency(self, timer: simpy.Event) -> None:
         message: Flow = timer.value  # type: ignore[assignment]
-        if not message.is_given_up:
+        if not message.is_cancelled:
             self._admit(message)
 
     @abstractmethod
@@ -87,9 +87,9 @@ class FluidCarrier(FlowCarrier):
 
     def __post_init__(self) -> None:
         self._links = FluidLinks(self.bandwidth)
-        self._will_share = False  # whether `_share` is scheduled
-        self._due = math.inf  # when `_timer` fires [s]
-        self._through = 0.0  # after a bandwidth change, flows due by this time complete despite rounding
+        self._has_pending_update = False  # whether `_update_rates` is scheduled
+        self._wake_time = math.inf  # when `_timer` fires [s]
+        self._finish_horizon = 0.0  # after a bandwidth change, flows due by this time complete despite rounding
         self._timer: simpy.Event | None = None
 
     def _admit(self, message: Flow) -> None:
@@ -101,9 +101,9 @@ class FluidCarrier(FlowCarrier):
         finish = self._links.add(message, self.env.now)
         self._reschedule(finish)
 
-    def give_up(self, message: Flow) -> None:
+    def cancel(self, message: Flow) -> None:
         """Cancel a flow; the bits that it has carried so far stay counted."""
-        message.is_given_up = True
+        message.is_cancelled = True
         if message in self._links:
             self._links.end(message, self.env.now, is_complete=False)
             if self.occupancy is not None:
@@ -113,47 +113,47 @@ class FluidCarrier(FlowCarrier):
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
         """Recompute the rates for a new capacity; 0 stalls all flows on the link until the next change."""
         self._links.set_bandwidth(link, bandwidth, self.env.now)
-        self._through = horizon(self.env.now)
+        self._finish_horizon = horizon(self.env.now)
         self._wake_at(self.env.now)
         self._reschedule(math.inf)
 
     def usage(self, now: float) -> Floats:
-        """As in `Carrier`."""
+        """As in `MessageCarrier`."""
         return self._links.usage(now)
 
     def _reschedule(self, next_finish: float) -> None:
         """Recompute the rates after all other events of this instant, or just wait if no rate can have changed."""
         if not self._links.is_dirty:
             self._wake_at(next_finish)
-        elif not self._will_share:
-            self._will_share = True
+        elif not self._has_pending_update:
+            self._has_pending_update = True
             late = self.env.event()
-            late.callbacks.append(self._share)
+            late.callbacks.append(self._update_rates)
             # `succeed` would schedule the event with the ordinary priority.
             late._ok = True  # noqa: SLF001
             late._value = None  # noqa: SLF001
-            self.env.schedule(late, LATE)
+            self.env.schedule(late, LATE_PRIORITY)
 
-    def _share(self, _: simpy.Event) -> None:
-        self._will_share = False
-        self._links.share(self.env.now)
+    def _update_rates(self, _: simpy.Event) -> None:
+        self._has_pending_update = False
+        self._links.update_rates(self.env.now)
         self._wake_at(self._links.next_finish())
 
     def _wake_at(self, time: float) -> None:
         """Schedule a wake-up no later than `time`; one that turns out to be early just schedules the next."""
-        if time >= self._due:
+        if time >= self._wake_time:
             return
-        self._due = time
+        self._wake_time = time
         self._timer = self.env.timeout(max(0.0, time - self.env.now))
         self._timer.callbacks.append(self._wake)
 
     def _wake(self, timer: simpy.Event) -> None:
         if timer is not self._timer:  # an earlier one has replaced it, and SimPy cannot cancel a timeout
             return
-        self._due = math.inf
+        self._wake_time = math.inf
         self._timer = None
         now = self.env.now
-        for flow in self._links.due(max(now, self._through)):
+        for flow in self._links.due_flows(max(now, self._finish_horizon)):
             self._links.end(flow, now)
             if self.occupancy is not None:
                 self.occupancy.leave(flow.path.route, now)
@@ -165,7 +165,7 @@ class FluidCarrier(FlowCarrier):
 
 
 @dataclass(eq=False)
-class IdealCarrier(Carrier):
+class IdealCarrier(MessageCarrier):
     """A carrier without contention: latency + size / bottleneck bandwidth (Hockney's alpha-beta model).
 
     A change of bandwidth applies to messages that start after it.
@@ -174,8 +174,8 @@ class IdealCarrier(Carrier):
     def __post_init__(self) -> None:
         self._carried = [0.0] * len(self.bandwidth)
         self._busy = [0.0] * len(self.bandwidth)
-        self._under_way: dict[Flow, tuple[float, list[float]]] = {}  # arrival time, link bandwidths
-        self._stopped: dict[Flow, None] = {}  # stalled by a link without bandwidth
+        self._in_flight: dict[Flow, tuple[float, list[float]]] = {}  # arrival time, link bandwidths
+        self._stalled: dict[Flow, None] = {}  # stalled by a link without bandwidth
 
     def start(self, message: Flow) -> None:
         """Schedule the arrival regardless of other traffic; if a link has no bandwidth, wait until it recovers."""
@@ -184,54 +184,56 @@ class IdealCarrier(Carrier):
             bandwidths = [self.bandwidth[link] for link in message.path.route]
             narrowest = min(bandwidths) if bandwidths else math.inf
             if narrowest == 0:
-                self._stopped[message] = None
+                self._stalled[message] = None
                 return
             time += message.nbits / narrowest
-            self._under_way[message] = self.env.now + time, bandwidths
+            self._in_flight[message] = self.env.now + time, bandwidths
         self.env.timeout(time, message).callbacks.append(self._arrive)
 
     def _arrive(self, timer: simpy.Event) -> None:
         message: Flow = timer.value  # type: ignore[assignment]
-        if message.is_given_up:
+        if message.is_cancelled:
             return
         if message.nbits:
-            _, bandwidths = self._under_way.pop(message)
-            _count(message, message.nbits, bandwidths, self._carried, self._busy)
+            _, bandwidths = self._in_flight.pop(message)
+            _count_bits(message, message.nbits, bandwidths, self._carried, self._busy)
         self.on_arrival(message)
 
     def _count_so_far(self, message: Flow, now: float, carried: list[float], busy: list[float]) -> None:
         """Count the bits that a message in flight has put on its links up to `now`."""
-        end, bandwidths = self._under_way[message]
+        end, bandwidths = self._in_flight[message]
         left = 0.0
         if end > now:
             left = (end - now) * min(bandwidths, default=math.inf)
-        _count(message, max(0.0, message.nbits - left), bandwidths, carried, busy)
+        _count_bits(message, max(0.0, message.nbits - left), bandwidths, carried, busy)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:  # noqa: ARG002 - any change may release them
         """Retry the stalled messages; the others keep the bandwidths that they started with."""
-        stopped = self._stopped
-        self._stopped = {}
-        for message in stopped:
-            if not message.is_given_up:
+        stalled = self._stalled
+        self._stalled = {}
+        for message in stalled:
+            if not message.is_cancelled:
                 self.start(message)
 
-    def give_up(self, message: Flow) -> None:
+    def cancel(self, message: Flow) -> None:
         """Cancel a message; the bits that it has carried so far stay counted."""
-        message.is_given_up = True
-        if message in self._under_way:
+        message.is_cancelled = True
+        if message in self._in_flight:
             self._count_so_far(message, self.env.now, self._carried, self._busy)
-            del self._under_way[message]
+            del self._in_flight[message]
 
     def usage(self, now: float) -> Floats:
-        """As in `Carrier`."""
+        """As in `MessageCarrier`."""
         carried = list(self._carried)
         busy = list(self._busy)
-        for message in self._under_way:
+        for message in self._in_flight:
             self._count_so_far(message, now, carried, busy)
         return np.array([carried, busy]).T
 
 
-def _count(message: Flow, nbits: float, bandwidths: Sequence[float], carried: list[float], busy: list[float]) -> None:
+def _count_bits(
+    message: Flow, nbits: float, bandwidths: Sequence[float], carried: list[float], busy: list[float]
+) -> None:
     """Count bits that a message has put on its links."""
     for link, bandwidth in zip(message.path.route, bandwidths, strict=True):
         carried[link] += nbits

@@ -6,17 +6,17 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 
-class Claimant(Protocol):
+class LinkHolder(Protocol):
     """A collective that holds links."""
 
     def is_over_by(self, time: float) -> bool:
         """Return whether the collective's last message is known to arrive by `time` [s]."""
 
-    def cut(self) -> None:
+    def fall_back(self) -> None:
         """Release the links, and continue with individually simulated messages."""
 
 
-class Claims:
+class LinkClaims:
     """The holder of each link and its number of messages, including those that still wait for their latency.
 
     `on_change` is called with a link just before its bandwidth or latency changes.
@@ -24,17 +24,17 @@ class Claims:
 
     def __init__(self, num_links: int) -> None:
         self.on_change: Callable[[int], None] = lambda _link: None
-        self._holders: dict[int, Claimant] = {}
+        self._holders: dict[int, LinkHolder] = {}
         self._num_messages = [0] * num_links
 
-    def claim(self, claimant: Claimant, links: Sequence[int], enters: float) -> bool:
+    def claim(self, claimant: LinkHolder, links: Sequence[int], enters: float) -> bool:
         """Reserve links from the time `enters` on [s]; return False if other traffic uses them."""
-        if self._cut_holders(links, enters) or any(self._num_messages[link] for link in links):
+        if self._evict_holders(links, enters) or any(self._num_messages[link] for link in links):
             return False
         self._holders.update(dict.fromkeys(links, claimant))
         return True
 
-    def release(self, claimant: Claimant, links: Sequence[int]) -> None:
+    def release(self, claimant: LinkHolder, links: Sequence[int]) -> None:
         """Give up links, unless a later collective holds them already."""
         for link in links:
             if self._holders.get(link) is claimant:
@@ -43,7 +43,7 @@ class Claims:
     def add_message(self, links: Sequence[int], enters: float) -> None:
         """Count a message that enters links at the time `enters` [s], and evict conflicting collectives."""
         if self._holders:
-            self._cut_holders(links, enters)
+            self._evict_holders(links, enters)
         for link in links:
             self._num_messages[link] += 1
 
@@ -52,10 +52,10 @@ class Claims:
         for link in links:
             self._num_messages[link] -= 1
 
-    def _cut_holders(self, links: Sequence[int], enters: float) -> bool:
+    def _evict_holders(self, links: Sequence[int], enters: float) -> bool:
         """Make collectives that hold any of `links` after `enters` [s] fall back; return whether any did."""
         holders = dict.fromkeys(self._holders[link] for link in links if link in self._holders)
-        in_the_way = [holder for holder in holders if not holder.is_over_by(enters)]
-        for holder in in_the_way:
-            holder.cut()
-        return bool(in_the_way)
+        conflicting = [holder for holder in holders if not holder.is_over_by(enters)]
+        for holder in conflicting:
+            holder.fall_back()
+        return bool(conflicting)

@@ -9,17 +9,17 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from psgdsim.sim.network.max_min import Floats, Ints, levels
-from psgdsim.sim.network.paths import Path
-from psgdsim.sim.network.processor_sharing import FASTEST, ProcessorSharing
+from psgdsim.sim.network.max_min import Floats, Ints, fair_levels
+from psgdsim.sim.network.paths import FlowPath
+from psgdsim.sim.network.processor_sharing import UNLIMITED_RATE, ProcessorSharing
 
-SMALL: Final = 32
+MAX_SCALAR_ROWS: Final = 32
 """For up to this many rows, plain Python is faster than a numpy call."""
 
-SAME_RATE: Final = 2e-15
+RATE_TOLERANCE: Final = 2e-15
 """Smaller relative changes of a rate are ignored, so that the flow's finish time stays bit-for-bit the same."""
 
-_UNUSED: Final = {
+_UNUSED_ROW: Final = {
     "rate": 0.0,
     "left": math.inf,
     "since": 0.0,
@@ -34,15 +34,15 @@ time [s], and the path's penalty and ceiling. Sizes and rates are in gross bits,
 """
 
 
-class _Matrix(NamedTuple):
-    """The entries of the sparse flow-link matrix; see `max_min.levels`."""
+class _FlowLinkMatrix(NamedTuple):
+    """The entries of the sparse flow-link matrix; see `max_min.fair_levels`."""
 
     flow: Ints
     link: Ints
     weight: Floats
 
 
-_EMPTY: Final = _Matrix(np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0))
+_EMPTY_MATRIX: Final = _FlowLinkMatrix(np.zeros(0, np.int64), np.zeros(0, np.int64), np.zeros(0))
 
 
 class Flow:
@@ -51,20 +51,20 @@ class Flow:
     A flow is either in a `FlowTable`, or in a `queue` of flows with a common rate.
     """
 
-    __slots__ = ("accounted", "is_given_up", "nbits", "order", "owner", "path", "queue", "row")
+    __slots__ = ("accounted", "is_cancelled", "nbits", "order", "owner", "path", "queue", "row")
 
-    def __init__(self, path: Path, nbits: float, owner: Any = None) -> None:
+    def __init__(self, path: FlowPath, nbits: float, owner: Any = None) -> None:
         self.path = path
         self.nbits = nbits
         self.owner = owner
         self.row = -1  # in the table; negative while it is not there
         self.order = -1  # of entry; flows that finish together are delivered in this order
-        self.queue: Queue | None = None
+        self.queue: BottleneckQueue | None = None
         self.accounted = 0.0  # the bits that the busy times of its links already include
-        self.is_given_up = False
+        self.is_cancelled = False
 
 
-class Queue(ProcessorSharing[Flow]):
+class BottleneckQueue(ProcessorSharing[Flow]):
     """Flows that share one bottleneck link and share no link with flows outside the queue.
 
     `limit` is a rate up to which none of their other links saturates [bit/s]; the true limit may since have grown.
@@ -81,15 +81,15 @@ class FlowTable:
 
     def __init__(self) -> None:
         self._flows: list[Flow | None] = []  # by row; rows are not reused until the table is rebuilt
-        self._num = 0
+        self._num_flows = 0
         self._columns: dict[str, Floats] = {}
-        self._make(64)
+        self._rebuild(64)
 
-    def _make(self, size: int) -> None:
+    def _rebuild(self, size: int) -> None:
         """Rebuild the columns with a new size, dropping the rows of removed flows."""
         rows = [row for row, flow in enumerate(self._flows) if flow is not None]
         before = self._columns
-        cells = {name: array("d", [unused]) * size for name, unused in _UNUSED.items()}
+        cells = {name: array("d", [unused]) * size for name, unused in _UNUSED_ROW.items()}
         self._columns = {name: np.frombuffer(column) for name, column in cells.items()}
         for name, column in before.items():
             self._columns[name][: len(rows)] = column[rows]
@@ -104,19 +104,19 @@ class FlowTable:
         self._penalty = cells["penalty"]
         self._ceiling = cells["ceiling"]
         self._num_listed = 0  # the number of rows already in the flow-link matrix
-        self._matrix = _EMPTY
+        self._matrix = _EMPTY_MATRIX
 
     def add(self, flow: Flow, left: float, now: float) -> None:
         """Add a row for a flow that has `left` bits to carry and no rate yet."""
         if len(self._flows) == len(self._rate):
-            self._make(max(64, 2 * self._num))
+            self._rebuild(max(64, 2 * self._num_flows))
         row = len(self._flows)
         flow.row = row
         self._flows.append(flow)
-        self._num += 1
+        self._num_flows += 1
         self._left[row] = left
         self._since[row] = now
-        # `share` also assigns rates to unused rows, so this one may not be blank.
+        # `update_rates` also assigns rates to unused rows, so this one may not be blank.
         self._rate[row] = 0.0
         self._finish[row] = math.inf
         self._penalty[row] = flow.path.penalty
@@ -127,14 +127,14 @@ class FlowTable:
         row = flow.row
         self._flows[row] = None
         flow.row = -1
-        self._num -= 1
+        self._num_flows -= 1
         self._rate[row] = 0.0
         self._left[row] = math.inf
         self._finish[row] = math.inf
-        if not self._num:
+        if not self._num_flows:
             self._flows.clear()
             self._num_listed = 0
-            self._matrix = _EMPTY
+            self._matrix = _EMPTY_MATRIX
 
     # --- rates ------------------------------------------------------------------------------------------------
 
@@ -142,8 +142,8 @@ class FlowTable:
         """Change a flow's rate [bit/s]."""
         row = flow.row
         old = self._rate[row]
-        rate = min(rate, FASTEST)
-        if abs(rate - old) <= SAME_RATE * old and old > 0:
+        rate = min(rate, UNLIMITED_RATE)
+        if abs(rate - old) <= RATE_TOLERANCE * old and old > 0:
             return
         left = max(0.0, self._left[row] - old * (now - self._since[row]))
         self._left[row] = left
@@ -151,15 +151,15 @@ class FlowTable:
         self._rate[row] = rate
         self._finish[row] = now + left / rate if rate > 0 else math.inf
 
-    def share(self, capacity: Floats, now: float) -> None:
+    def update_rates(self, capacity: Floats, now: float) -> None:
         """Give all flows their max-min fair rates, given the capacity of each link [bit/s]."""
         rows = {name: column[: len(self._flows)] for name, column in self._columns.items()}
         is_live = np.isfinite(rows["left"])
-        level = levels(capacity, *self._listed(), rows["ceiling"], is_live)
-        granted = np.minimum(level / rows["penalty"], FASTEST)
+        level = fair_levels(capacity, *self._flow_link_matrix(), rows["ceiling"], is_live)
+        granted = np.minimum(level / rows["penalty"], UNLIMITED_RATE)
 
         # The rest is `set_rate`, for all rows at once.
-        changed = np.flatnonzero(np.abs(granted - rows["rate"]) > SAME_RATE * rows["rate"])
+        changed = np.flatnonzero(np.abs(granted - rows["rate"]) > RATE_TOLERANCE * rows["rate"])
         rate = granted[changed]
         carried = rows["rate"][changed] * (now - rows["since"][changed])
         left = np.maximum(rows["left"][changed] - carried, 0.0)
@@ -169,7 +169,7 @@ class FlowTable:
         with np.errstate(divide="ignore", invalid="ignore"):
             rows["finish"][changed] = np.where(rate > 0, now + left / rate, math.inf)
 
-    def _listed(self) -> _Matrix:
+    def _flow_link_matrix(self) -> _FlowLinkMatrix:
         """Return the sparse flow-link matrix, which may still contain removed flows."""
         new = [flow for flow in self._flows[self._num_listed :] if flow is not None]
         if new:
@@ -178,7 +178,7 @@ class FlowTable:
             links = np.fromiter(itertools.chain.from_iterable(path.links for path in paths), np.int64, len(rows))
             weights = np.fromiter(itertools.chain.from_iterable(path.weights for path in paths), float, len(rows))
             flow, link, weight = self._matrix
-            self._matrix = _Matrix(np.append(flow, rows), np.append(link, links), np.append(weight, weights))
+            self._matrix = _FlowLinkMatrix(np.append(flow, rows), np.append(link, links), np.append(weight, weights))
         self._num_listed = len(self._flows)
         return self._matrix
 
@@ -186,22 +186,22 @@ class FlowTable:
 
     def next_finish(self) -> float:
         """Return when the next flow ends if no rate changes [s]; infinite if none does."""
-        if not self._num:
+        if not self._num_flows:
             return math.inf
         top = len(self._flows)
-        if top <= SMALL:
+        if top <= MAX_SCALAR_ROWS:
             return min(self._finish[:top])
         return float(self._columns["finish"][:top].min())
 
-    def due(self, horizon: float) -> list[Flow]:
+    def due_flows(self, horizon: float) -> list[Flow]:
         """Return the flows that finish by `horizon`."""
-        if len(self._flows) <= SMALL:
+        if len(self._flows) <= MAX_SCALAR_ROWS:
             return [flow for flow in self._flows if flow is not None and self._finish[flow.row] <= horizon]
         rows = np.flatnonzero(self._columns["finish"][: len(self._flows)] <= horizon)
         flows = [self._flows[row] for row in rows]
         return [flow for flow in flows if flow is not None]
 
-    def finish(self, flow: Flow) -> float:
+    def finish_time(self, flow: Flow) -> float:
         """Return when a flow ends if its rate does not change [s]."""
         return self._finish[flow.row]
 
@@ -209,7 +209,7 @@ class FlowTable:
         """Return the rate granted to a flow [bit/s]."""
         return self._rate[flow.row]
 
-    def left(self, flow: Flow, now: float) -> float:
+    def bits_left(self, flow: Flow, now: float) -> float:
         """Return the remaining size of a flow [bit]."""
         row = flow.row
         return max(0.0, self._left[row] - self._rate[row] * (now - self._since[row]))

@@ -10,15 +10,15 @@ from typing import Any
 import numpy as np
 from pydantic import ValidationError
 
-from psgdsim.base.errors import PsgdsimError, nearest, shown
+from psgdsim.base.errors import PsgdsimError, format_value, name_hint
 from psgdsim.core.network_model import TcpModel, tcp_model
-from psgdsim.scenario.reading.diagnostics import problems_of, scenario_error
+from psgdsim.scenario.reading.diagnostics import convert_errors, scenario_error
 from psgdsim.scenario.spec import read_spec
-from psgdsim.scenario.yaml.document import Document
+from psgdsim.scenario.yaml.document import YamlDocument
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.network.paths import Paths
+from psgdsim.sim.network.paths import PathFactory
 from psgdsim.sim.network.slow_start import SlowStart
 from psgdsim.topologies.base import Topology, TopologyPart, topologies
 
@@ -54,13 +54,13 @@ def simulate_flows(
         >>> simulate_flows(network, [("a", "b", 1000, 0.0), ("a", "b", 500, 0.0)])
         array([1.6, 1.1])
     """
-    network = _built(topology, num_hosts)
+    network = _build_topology(topology, num_hosts)
     todo = list(flows)
-    arrivals = _arrivals(network, todo, _tcp(tcp))
-    return _run(FluidLinks([link.bandwidth for link in network.links]), arrivals, len(todo))
+    arrivals = _entry_times(network, todo, _parse_tcp(tcp))
+    return _finish_times(FluidLinks([link.bandwidth for link in network.links]), arrivals, len(todo))
 
 
-def _run(links: FluidLinks, arrivals: list[tuple[float, Flow]], num: int) -> Floats:
+def _finish_times(links: FluidLinks, arrivals: list[tuple[float, Flow]], num: int) -> Floats:
     """Return each flow's finish time, given the entry times; a flow's `owner` is its index in the result."""
     ends = np.full(num, math.inf)
     arrivals.sort(key=lambda arrival: arrival[0])
@@ -70,62 +70,62 @@ def _run(links: FluidLinks, arrivals: list[tuple[float, Flow]], num: int) -> Flo
         now = min(next_entry, links.next_finish())
         if now == math.inf:
             return ends
-        for flow in links.due(now):
+        for flow in links.due_flows(now):
             links.end(flow, now)
             ends[flow.owner] = now
         while waiting and waiting[0][0] <= now:
             _, flow = waiting.popleft()
-            _enter(links, flow, ends, now)
+            _admit_flow(links, flow, ends, now)
         if links.is_dirty:
-            links.share(now)
+            links.update_rates(now)
 
 
-def _enter(links: FluidLinks, flow: Flow, ends: Floats, now: float) -> None:
+def _admit_flow(links: FluidLinks, flow: Flow, ends: Floats, now: float) -> None:
     if flow.nbits == 0 or not flow.path.links:
         ends[flow.owner] = now
     else:
         links.add(flow, now)
 
 
-def _arrivals(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None) -> list[tuple[float, Flow]]:
+def _entry_times(network: Topology, flows: Iterable[FlowSpec], tcp: TcpModel | None) -> list[tuple[float, Flow]]:
     """Validate the flows and return the time at which each enters the network, after its latency."""
     bandwidth = [link.bandwidth for link in network.links]
-    paths = Paths(bandwidth, [link.latency for link in network.links], tcp)
+    paths = PathFactory(bandwidth, [link.latency for link in network.links], tcp)
     hosts = {name: i for i, name in enumerate(network.hosts)}
     arrivals = []
     for i, (src, dst, nbytes, start) in enumerate(flows):
         for name in (src, dst):
             if name not in hosts:
-                raise PsgdsimError(f"flow {i}: no host is called {shown(name)}; {nearest(name, hosts)}")
+                raise PsgdsimError(f"flow {i}: no host is called {format_value(name)}; {name_hint(name, hosts)}")
         if not (0 <= nbytes < math.inf and 0 <= start < math.inf):
             raise PsgdsimError(
-                f"flow {i}: expected a size [byte] and a start [s] of at least 0; got {shown(nbytes)} and "
-                f"{shown(start)}"
+                f"flow {i}: expected a size [byte] and a start [s] of at least 0; got {format_value(nbytes)} and "
+                f"{format_value(start)}"
             )
         path = paths.between(network, hosts[src], hosts[dst])
-        slow_start = SlowStart.of(tcp, bandwidth)  # each flow is a connection of its own
+        slow_start = SlowStart.for_tcp(tcp, bandwidth)  # each flow is a connection of its own
         nbits = 8.0 * nbytes
         wait = 0.0
         if slow_start is not None:
-            wait = slow_start.wait(path, nbits, start)
+            wait = slow_start.extra_delay(path, nbits, start)
         arrivals.append((start + path.delay + wait, Flow(path, nbits, owner=i)))
     return arrivals
 
 
-def _tcp(tcp: str | Mapping[str, Any] | TcpModel | None) -> TcpModel | None:
+def _parse_tcp(tcp: str | Mapping[str, Any] | TcpModel | None) -> TcpModel | None:
     try:
         return tcp_model(tcp)
     except ValidationError as error:
-        problems = [f"{'.'.join(map(str, each['loc']))}: {each['msg']}" for each in error.errors()]
+        problems = [f"{'.'.join(map(str, detail['loc']))}: {detail['msg']}" for detail in error.errors()]
         raise PsgdsimError("; ".join(problems)) from None
 
 
-def _built(topology: Topology | TopologyPart | Mapping[str, Any], num_hosts: int | None) -> Topology:
+def _build_topology(topology: Topology | TopologyPart | Mapping[str, Any], num_hosts: int | None) -> Topology:
     """Return the network that a spec or a part describes."""
     if isinstance(topology, Topology):
         return topology
     if isinstance(topology, Mapping):
-        topology = _part(topology)
+        topology = _parse_topology(topology)
     if num_hosts is None:
         num_hosts = topology.max_hosts
     if num_hosts is None:
@@ -133,11 +133,11 @@ def _built(topology: Topology | TopologyPart | Mapping[str, Any], num_hosts: int
     return topology.build(num_hosts)
 
 
-def _part(spec: Mapping[str, Any]) -> TopologyPart:
+def _parse_topology(spec: Mapping[str, Any]) -> TopologyPart:
     try:
         part: TopologyPart = read_spec(topologies, spec).build()
     except ValidationError as error:
         data = {"topology": spec}
-        details = [{**each, "loc": ("topology", *each["loc"])} for each in error.errors()]
-        raise scenario_error(problems_of(details, data), Document(data=data)) from None  # type: ignore[arg-type]
+        details = [{**detail, "loc": ("topology", *detail["loc"])} for detail in error.errors()]
+        raise scenario_error(convert_errors(details, data), YamlDocument(data=data)) from None  # type: ignore[arg-type]
     return part

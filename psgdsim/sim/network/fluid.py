@@ -15,14 +15,14 @@ from typing import Final
 
 import numpy as np
 
-from psgdsim.sim.network.batches import Aggregate
-from psgdsim.sim.network.flow_table import Flow, FlowTable, Queue
-from psgdsim.sim.network.max_min import TIE, Floats, few_levels
+from psgdsim.sim.network.batches import AggregateFlow
+from psgdsim.sim.network.flow_table import BottleneckQueue, Flow, FlowTable
+from psgdsim.sim.network.max_min import TIE_TOLERANCE, Floats, fair_levels_scalar
 
-FEW: Final = 24
+FEW_FLOWS: Final = 24
 """Up to this many flows are traversed link by link and solved in Python; more than this can form a queue."""
 
-SAME_TIME: Final = 4e-15
+TIME_TOLERANCE: Final = 4e-15
 """Flows whose finish times have a smaller relative difference finish together, so rounding cannot separate them."""
 
 
@@ -34,14 +34,14 @@ class FluidLinks:
         self._capacity = np.array(bandwidths, float)
         num = len(bandwidths)
         # Dicts serve as sets that keep their order, so that every run adds the same numbers in the same order.
-        self._on: list[dict[Flow, None]] = [{} for _ in range(num)]  # the flows on each link
-        self._dirty: dict[int, None] = {}  # links that have changed since the last `share`
+        self._flows_on: list[dict[Flow, None]] = [{} for _ in range(num)]  # the flows on each link
+        self._dirty: dict[int, None] = {}  # links that have changed since the last `update_rates`
         self._newcomers: dict[Flow, None] = {}  # flows that have no rate yet
         self._flows: dict[Flow, None] = {}
         self._num_added = 0
         self._table = FlowTable()
-        self._queues: dict[Queue, None] = {}
-        self._until_queue = 0  # the number of rate updates before a queue is tried again
+        self._queues: dict[BottleneckQueue, None] = {}
+        self._queue_backoff = 0  # the number of rate updates before a queue is tried again
         self._num_aggregates = 0
         self._carried = [0.0] * num  # by flows that have ended: a sum of all their partial readings would not be exact
         self._granted = [0.0] * num  # gross bits since the link's last bandwidth change
@@ -57,71 +57,71 @@ class FluidLinks:
 
     @property
     def is_dirty(self) -> bool:
-        """Whether a change requires a call of `share`."""
+        """Whether a change requires a call of `update_rates`."""
         return bool(self._dirty)
 
     # --- events -----------------------------------------------------------------------------------------------
 
     def add(self, flow: Flow, now: float) -> float:
-        """Add a flow. If it is alone on its links it starts immediately; otherwise the next `share` sets its rate.
+        """Add a flow. If it is alone on its links it starts immediately; otherwise the next `update_rates` sets its rate.
 
         Returns its finish time if nothing changes [s], or infinity if that is not known yet.
         """
         self._num_added += 1
-        self._enter(flow, flow.nbits / flow.path.goodput, now, self._num_added)
+        self._insert_flow(flow, flow.nbits / flow.path.goodput, now, self._num_added)
         path = flow.path
-        on = self._on
-        if isinstance(flow, Aggregate):
+        flows_on = self._flows_on
+        if isinstance(flow, AggregateFlow):
             self._num_aggregates += 1
             self._num_added += len(flow.paths) - 1  # reserve an order number for each member
-        is_alone = max([len(on[link]) for link in path.links]) == 1
+        is_alone = max([len(flows_on[link]) for link in path.links]) == 1
         if is_alone:
             levels = [self._bandwidth[link] / weight for link, weight in zip(path.links, path.weights, strict=True)]
             level = min(path.ceiling, *levels)
-            if not isinstance(flow, Aggregate) or flow.is_even(level, self._bandwidth):
+            if not isinstance(flow, AggregateFlow) or flow.is_fair_rate(level, self._bandwidth):
                 self._table.set_rate(flow, level / path.penalty, now)
-                return self._table.finish(flow)
+                return self._table.finish_time(flow)
         self._newcomers[flow] = None
         for link in path.links:
             self._dirty[link] = None
         return math.inf
 
-    def _enter(self, flow: Flow, left: float, now: float, order: int) -> None:
+    def _insert_flow(self, flow: Flow, left: float, now: float, order: int) -> None:
         self._table.add(flow, left, now)
         self._flows[flow] = None
         flow.order = order
         for link in flow.path.links:
-            self._on[link][flow] = None
+            self._flows_on[link][flow] = None
 
     def end(self, flow: Flow, now: float, *, is_complete: bool = True) -> None:
         """Remove a flow that has arrived or was cancelled."""
         if is_complete:
             self._account(flow, flow.nbits)
         else:
-            self._account(flow, self._carried_of(flow, now))
+            self._account(flow, self._carried_bits(flow, now))
         _add_on_route(self._carried, flow, flow.accounted)
         del self._flows[flow]
         self._newcomers.pop(flow, None)
-        if isinstance(flow, Aggregate):
+        if isinstance(flow, AggregateFlow):
             self._num_aggregates -= 1
         if flow.queue is not None:
             flow.queue.leave(flow)
             if not len(flow.queue):
                 del self._queues[flow.queue]
-        elif flow.row >= 0:  # a flow that `due` took from its queue is in neither place
+        elif flow.row >= 0:  # a flow that `due_flows` took from its queue is in neither place
             self._table.remove(flow)
         for link in flow.path.links:
-            here = self._on[link]
-            del here[flow]
-            if here:
+            flows = self._flows_on[link]
+            del flows[flow]
+            if flows:
                 self._dirty[link] = None
 
     def set_bandwidth(self, link: int, bandwidth: float, now: float) -> None:
         """Change a link's capacity [bit/s]; 0 stalls all flows that cross it."""
-        for flow in self._on[link]:
-            self._account(flow, self._carried_of(flow, now))
+        for flow in self._flows_on[link]:
+            self._account(flow, self._carried_bits(flow, now))
             if flow.queue is not None:
-                flow.queue.limit = 0.0  # this makes `_settle` compute it again
+                flow.queue.limit = 0.0  # this makes `_update_queues` compute it again
         # Bits convert to busy time at the bandwidth under which they were granted.
         if self._bandwidth[link] > 0:
             self._busy[link] += self._granted[link] / self._bandwidth[link]
@@ -134,10 +134,10 @@ class FluidLinks:
         """Return when the next flow ends if nothing changes [s]; infinite if none does."""
         return min([self._table.next_finish(), *[queue.next_finish for queue in self._queues]])
 
-    def due(self, now: float) -> list[Flow]:
+    def due_flows(self, now: float) -> list[Flow]:
         """Return the flows that finish by `now`, in order of entry; the caller must call `end` for each."""
-        horizon = now * (1 + SAME_TIME)
-        due = self._table.due(horizon)
+        horizon = now * (1 + TIME_TOLERANCE)
+        due = self._table.due_flows(horizon)
         for queue in list(self._queues):
             while queue.next_finish <= horizon:
                 flow = queue.finish()
@@ -165,7 +165,7 @@ class FluidLinks:
         """
         carried = list(self._carried)
         for flow in self._flows:
-            self._account(flow, self._carried_of(flow, now))
+            self._account(flow, self._carried_bits(flow, now))
             _add_on_route(carried, flow, flow.accounted)
         usage = np.empty((len(carried), 2))
         bandwidth = self._capacity
@@ -174,11 +174,11 @@ class FluidLinks:
         np.add(self._busy, granted, out=usage[:, 1])
         return usage
 
-    def _carried_of(self, flow: Flow, now: float) -> float:
+    def _carried_bits(self, flow: Flow, now: float) -> float:
         """Return the payload that a flow has carried up to `now` [bit]."""
         if flow.queue is None:
-            return flow.nbits - self._table.left(flow, now) * flow.path.goodput
-        return flow.nbits - flow.queue.left(flow, now) * flow.path.goodput
+            return flow.nbits - self._table.bits_left(flow, now) * flow.path.goodput
+        return flow.nbits - flow.queue.bits_left(flow, now) * flow.path.goodput
 
     def _account(self, flow: Flow, total: float) -> None:
         """Add a flow's progress to the busy time of its links."""
@@ -195,38 +195,38 @@ class FluidLinks:
 
     # --- sharing ----------------------------------------------------------------------------------------------
 
-    def share(self, now: float) -> None:
+    def update_rates(self, now: float) -> None:
         """Recompute the rates on the links that have changed since the last call."""
         if self._num_aggregates:
-            self._loosen(now)
+            self._split_aggregates(now)
         changed = self._dirty
         self._dirty = {}
         newcomers = self._newcomers
         self._newcomers = {}
         if self._queues:
-            changed = self._settle(changed, newcomers, now)
+            changed = self._update_queues(changed, newcomers, now)
         if not changed:
             return
-        flows = self._reached(changed)
+        flows = self._connected_flows(changed)
         if flows is None:
-            self._table.share(self._capacity, now)
-            busiest = max(changed, key=lambda link: len(self._on[link]))
+            self._table.update_rates(self._capacity, now)
+            busiest = max(changed, key=lambda link: len(self._flows_on[link]))
             self._try_queue(busiest, now)
             return
-        levels = few_levels([flow.path for flow in flows], self._bandwidth)
+        levels = fair_levels_scalar([flow.path for flow in flows], self._bandwidth)
         for flow, level in zip(flows, levels, strict=True):
             self._table.set_rate(flow, level / flow.path.penalty, now)
 
-    def _reached(self, changed: Iterable[int]) -> list[Flow] | None:
-        """Return the flows connected to the changed links, or None if there are more than `FEW`."""
-        on = self._on
+    def _connected_flows(self, changed: Iterable[int]) -> list[Flow] | None:
+        """Return the flows connected to the changed links, or None if there are more than `FEW_FLOWS`."""
+        flows_on = self._flows_on
         links = list(changed)
         flows: dict[Flow, None] = {}
-        if max([len(on[link]) for link in links]) > FEW:
+        if max([len(flows_on[link]) for link in links]) > FEW_FLOWS:
             return None
         seen = set(links)
         for link in links:  # the list grows during the loop
-            for flow in on[link]:
+            for flow in flows_on[link]:
                 if flow in flows:
                     continue
                 flows[flow] = None
@@ -234,118 +234,120 @@ class FluidLinks:
                     if other not in seen:
                         seen.add(other)
                         links.append(other)
-            if len(flows) > FEW:
+            if len(flows) > FEW_FLOWS:
                 return None
         return list(flows)
 
-    def _loosen(self, now: float) -> None:
+    def _split_aggregates(self, now: float) -> None:
         """Split aggregates into individual flows if they share a link with others or their members' rates differ."""
-        met = dict.fromkeys(flow for link in self._dirty for flow in self._on[link] if isinstance(flow, Aggregate))
-        for aggregate in met:
-            left = self._table.left(aggregate, now)
+        aggregates = dict.fromkeys(
+            flow for link in self._dirty for flow in self._flows_on[link] if isinstance(flow, AggregateFlow)
+        )
+        for aggregate in aggregates:
+            left = self._table.bits_left(aggregate, now)
             self.end(aggregate, now, is_complete=False)
-            for place, part in enumerate(aggregate.members()):
-                part.accounted = aggregate.accounted  # `end` has counted these bits for every member
-                _add_on_route(self._carried, part, -part.accounted)  # its own end adds them again
-                self._enter(part, left, now, aggregate.order + place)
-                self._newcomers[part] = None
+            for index, member in enumerate(aggregate.members()):
+                member.accounted = aggregate.accounted  # `end` has counted these bits for every member
+                _add_on_route(self._carried, member, -member.accounted)  # its own end adds them again
+                self._insert_flow(member, left, now, aggregate.order + index)
+                self._newcomers[member] = None
             self._dirty.update(dict.fromkeys(aggregate.path.links))
 
     # --- queues -----------------------------------------------------------------------------------------------
 
-    def _settle(self, changed: dict[int, None], newcomers: Iterable[Flow], now: float) -> dict[int, None]:
+    def _update_queues(self, changed: dict[int, None], newcomers: Iterable[Flow], now: float) -> dict[int, None]:
         """Add new flows to queues, then update or dissolve the queues; return the changed links without a queue."""
         for flow in newcomers:
-            self._join(flow, now)
-        found = {link: self._queue_on(link) for link in changed}
-        for queue in dict.fromkeys(found.values()):
+            self._join_queue(flow, now)
+        queues = {link: self._queue_on(link) for link in changed}
+        for queue in dict.fromkeys(queues.values()):
             if queue is None:
                 continue
-            num = len(self._on[queue.link])
+            num = len(self._flows_on[queue.link])
             rate = self._bandwidth[queue.link] / num
             # The stored limit is only a lower bound; the true one takes a pass over all members.
-            if rate * (1 - TIE) > queue.limit:
-                queue.limit = self._limit(queue.link)
-            # A queue forms above `FEW` flows and lasts down to half of that, so it does not flip with each flow.
-            if 2 * num <= FEW or rate * (1 - TIE) > queue.limit:
-                self._dissolve(queue, now)
+            if rate * (1 - TIE_TOLERANCE) > queue.limit:
+                queue.limit = self._queue_rate_limit(queue.link)
+            # A queue forms above `FEW_FLOWS` flows and lasts down to half of that, so it does not flip with each flow.
+            if 2 * num <= FEW_FLOWS or rate * (1 - TIE_TOLERANCE) > queue.limit:
+                self._dissolve_queue(queue, now)
             else:
                 queue.set_rate(rate, now)
-        return {link: None for link, queue in found.items() if queue not in self._queues}
+        return {link: None for link, queue in queues.items() if queue not in self._queues}
 
-    def _queue_on(self, link: int) -> Queue | None:
+    def _queue_on(self, link: int) -> BottleneckQueue | None:
         """Return the queue of the flows on a link, judged by the first flow; new flows without a queue come last."""
-        flows = self._on[link]
+        flows = self._flows_on[link]
         if not flows:
             return None
         return next(iter(flows)).queue
 
-    def _join(self, flow: Flow, now: float) -> None:
+    def _join_queue(self, flow: Flow, now: float) -> None:
         """Add a new flow to the queue on its links; if it also shares a link with other flows, dissolve the queue."""
         links = flow.path.links
-        met = {queue: None for queue in map(self._queue_on, links) if queue is not None}
-        if not met:
+        queues = {queue: None for queue in map(self._queue_on, links) if queue is not None}
+        if not queues:
             return
-        queue = next(iter(met))
-        if not self._fits(flow, queue):
-            for queue in met:
-                self._dissolve(queue, now)
+        queue = next(iter(queues))
+        if not self._fits_queue(flow, queue):
+            for queue in queues:
+                self._dissolve_queue(queue, now)
             return
-        self._move(flow, queue, now)
+        self._move_to_queue(flow, queue, now)
         for link in links:
             if link != queue.link:
-                queue.limit = min(queue.limit, self._bandwidth[link] / len(self._on[link]))
+                queue.limit = min(queue.limit, self._bandwidth[link] / len(self._flows_on[link]))
 
-    def _fits(self, flow: Flow, queue: Queue) -> bool:
+    def _fits_queue(self, flow: Flow, queue: BottleneckQueue) -> bool:
         """Return whether a new flow is plain, crosses a queue's bottleneck, and meets no flow outside the queue."""
         for link in flow.path.links:
-            first = next(iter(self._on[link]))
+            first = next(iter(self._flows_on[link]))
             if first is not flow and first.queue is not queue:
                 return False
         return queue.link in flow.path.links and flow.path.is_plain
 
-    def _move(self, flow: Flow, queue: Queue, now: float) -> None:
+    def _move_to_queue(self, flow: Flow, queue: BottleneckQueue, now: float) -> None:
         """Move a flow from the table to a queue."""
-        left = self._table.left(flow, now)
+        left = self._table.bits_left(flow, now)
         self._table.remove(flow)
         flow.queue = queue
         queue.enter(flow, left, now)
 
-    def _dissolve(self, queue: Queue, now: float) -> None:
+    def _dissolve_queue(self, queue: BottleneckQueue, now: float) -> None:
         """Move the members of a queue back to the table; their rates must then be recomputed."""
         del self._queues[queue]
-        for flow in self._on[queue.link]:
+        for flow in self._flows_on[queue.link]:
             if flow.queue is queue:
                 flow.queue = None
-                self._table.add(flow, queue.left(flow, now), now)
+                self._table.add(flow, queue.bits_left(flow, now), now)
 
-    def _limit(self, bottleneck: int) -> float:
+    def _queue_rate_limit(self, bottleneck: int) -> float:
         """Return the common rate at which the flows on a bottleneck would saturate another of their links [bit/s]."""
-        links = {link for flow in self._on[bottleneck] for link in flow.path.links if link != bottleneck}
-        return min([self._bandwidth[link] / len(self._on[link]) for link in links], default=math.inf)
+        links = {link for flow in self._flows_on[bottleneck] for link in flow.path.links if link != bottleneck}
+        return min([self._bandwidth[link] / len(self._flows_on[link]) for link in links], default=math.inf)
 
     def _try_queue(self, link: int, now: float) -> None:
         """Turn the flows on a link into a queue if they qualify; otherwise back off before the next attempt."""
-        members = self._on[link]
-        if self._until_queue or len(members) <= FEW:
-            self._until_queue = max(0, self._until_queue - 1)
+        members = self._flows_on[link]
+        if self._queue_backoff or len(members) <= FEW_FLOWS:
+            self._queue_backoff = max(0, self._queue_backoff - 1)
             return
         rate = self._bandwidth[link] / len(members)
-        limit = self._limit(link)
-        if rate * (1 - TIE) > limit or not self._are_plain_and_apart(members):
+        limit = self._queue_rate_limit(link)
+        if rate * (1 - TIE_TOLERANCE) > limit or not self._can_form_queue(members):
             # An attempt takes a pass over all members, so the pause grows with their number.
-            self._until_queue = len(members) // 8
+            self._queue_backoff = len(members) // 8
             return
-        queue = Queue(link, limit)
+        queue = BottleneckQueue(link, limit)
         self._queues[queue] = None
         for flow in members:
-            self._move(flow, queue, now)
+            self._move_to_queue(flow, queue, now)
         queue.set_rate(rate, now)
 
-    def _are_plain_and_apart(self, flows: Collection[Flow]) -> bool:
+    def _can_form_queue(self, flows: Collection[Flow]) -> bool:
         """Return whether flows have plain paths, and share no link with any other flow."""
         nums = Counter(link for flow in flows for link in flow.path.links)
-        if any(num != len(self._on[link]) for link, num in nums.items()):
+        if any(num != len(self._flows_on[link]) for link, num in nums.items()):
             return False
         return all(flow.path.is_plain for flow in flows)
 

@@ -11,7 +11,7 @@ import numpy as np
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.core.trace import LinkBin, LinkReport
 from psgdsim.sim.network.max_min import Floats
-from psgdsim.sim.network.ring_model import Traffic
+from psgdsim.sim.network.ring_model import AnalyticTraffic
 from psgdsim.topologies.base import Topology
 
 MAX_BINS: Final = 256
@@ -30,7 +30,7 @@ def num_bins_for(num_links: int) -> int:
     return max(MIN_BINS, min(MAX_BINS, even))
 
 
-class Bins(NamedTuple):
+class BinnedUsage(NamedTuple):
     """The time series of all links.
 
     Args:
@@ -44,7 +44,7 @@ class Bins(NamedTuple):
     utilisation: Floats
 
 
-class Series:
+class LinkSeries:
     """Link counters sampled at the edges of equal-width bins; the width doubles when the run outgrows the bins.
 
     Counters are read only when time passes an edge. The code that advances the clock calls `advance` just before it
@@ -77,7 +77,7 @@ class Series:
         for i in range(int(since / self._width), len(self._readings)):
             self._readings[i] = self._readings[i] + missing((i + 1) * self._width)
 
-    def bins(self, now: float) -> Bins:
+    def bins(self, now: float) -> BinnedUsage:
         """Return the bins up to `now`, which must not be after `edge`."""
         starts = [i * self._width for i in range(len(self._readings) + 1)]
         edges = np.array([*starts, now])
@@ -89,7 +89,7 @@ class Series:
         length = np.diff(edges)[:, None]
         busy = np.diff(readings[..., 1], axis=0)
         utilisation = np.divide(busy, length, out=np.zeros_like(busy), where=length > 0)
-        return Bins(edges, nbytes, utilisation)
+        return BinnedUsage(edges, nbytes, utilisation)
 
 
 @dataclass(frozen=True)
@@ -107,7 +107,7 @@ class LinkUsage:
     busy: float
 
 
-class Occupancy:
+class LinkOccupancy:
     """The number of messages on each link, including those that are queued for it.
 
     Counts that last for zero time are ignored.
@@ -139,15 +139,15 @@ class Occupancy:
                 since[link] = now
             all_num[link] = num + change
 
-    def until(self, now: float) -> list[tuple[float, int]]:
+    def mean_and_max(self, now: float) -> list[tuple[float, int]]:
         """Return each link's time-averaged and maximum number of messages up to `now`."""
         self._add(0, range(len(self._num)), now)  # a change of 0 brings the integrals up to date
         if now > 0:
-            return [(integral / now, most) for integral, most in zip(self._integral, self._max, strict=True)]
-        return [(0.0, most) for most in self._max]
+            return [(integral / now, peak) for integral, peak in zip(self._integral, self._max, strict=True)]
+        return [(0.0, peak) for peak in self._max]
 
 
-class _Spread(NamedTuple):
+class _UniformTraffic(NamedTuple):
     """Link counters that grow uniformly from `start` to `end` [s], by `traffic` in total."""
 
     traffic: Floats
@@ -155,7 +155,7 @@ class _Spread(NamedTuple):
     end: float
 
 
-class _Network(Protocol):
+class _CounterSource(Protocol):
     topology: Topology
     model: NetworkModel
 
@@ -168,67 +168,67 @@ class LinkStats:
     The code that advances the clock must call `series.advance` before it passes `series.edge`.
     """
 
-    def __init__(self, network: _Network, occupancy: Occupancy, num_links: int) -> None:
+    def __init__(self, network: _CounterSource, occupancy: LinkOccupancy, num_links: int) -> None:
         self._network = network
         self._occupancy = occupancy
         self._names = [link.name for link in network.topology.links[:num_links]]
-        self.series = Series(self._counters, num_bins_for(num_links))
-        self._booked: Traffic | None = None
-        self._spread: _Spread | None = None
-        self._before = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
-        self._most = np.zeros(len(network.topology.links), np.int64)  # booked messages at once
-        self._of_training: list[LinkReport] = []
+        self.series = LinkSeries(self._counters, num_bins_for(num_links))
+        self._booked: AnalyticTraffic | None = None
+        self._uniform: _UniformTraffic | None = None
+        self._earlier_totals = np.zeros((len(network.topology.links), 3))  # totals of earlier bookings
+        self._peak_messages = np.zeros(len(network.topology.links), np.int64)  # booked messages at once
+        self._training_reports: list[LinkReport] = []
 
-    def book(self, traffic: Traffic) -> None:
+    def book_traffic(self, traffic: AnalyticTraffic) -> None:
         """Count traffic that bypasses the network; all previously booked traffic must have finished.
 
         The traffic may start in the past and end in the future.
         """
         if self._booked is not None:
-            self._before += self._booked.total
+            self._earlier_totals += self._booked.total
         self._booked = traffic
-        self._most = np.maximum(self._most, traffic.most)
-        self.series.amend(traffic.start, lambda time: traffic.until(time)[:, :2])
+        self._peak_messages = np.maximum(self._peak_messages, traffic.peak_messages)
+        self.series.amend(traffic.start, lambda time: traffic.counters_until(time)[:, :2])
 
     def _counters(self, now: float) -> Floats:
         counters = self._network.counters(now)
-        if self._booked is None and self._spread is None:
+        if self._booked is None and self._uniform is None:
             return counters
-        return counters + self._not_carried(now)[:, :2]
+        return counters + self._booked_counters(now)[:, :2]
 
     def totals(self, now: float) -> Floats:
         """Return each link's bits, busy seconds and message-seconds up to `now`."""
-        waiting = [mean * now for mean, _ in self._occupancy.until(now)]
+        waiting = [mean * now for mean, _ in self._occupancy.mean_and_max(now)]
         carried: Floats = np.column_stack([self._network.counters(now), waiting])
-        return carried + self._not_carried(now)
+        return carried + self._booked_counters(now)
 
-    def spread(self, traffic: Floats, start: float, end: float) -> None:
+    def book_uniform(self, traffic: Floats, start: float, end: float) -> None:
         """Count a difference of `totals` evenly from `start` to `end` [s]; all earlier such spans must have ended."""
-        if self._spread is not None:
-            self._before += self._spread.traffic
-        self._spread = _Spread(traffic, start, end)
+        if self._uniform is not None:
+            self._earlier_totals += self._uniform.traffic
+        self._uniform = _UniformTraffic(traffic, start, end)
 
-    def _not_carried(self, now: float) -> Floats:
+    def _booked_counters(self, now: float) -> Floats:
         """Return the booked traffic of each link up to `now`: bits, busy seconds, and seconds with a message."""
-        amounts = self._before
+        amounts = self._earlier_totals
         if self._booked is not None:
-            amounts = amounts + self._booked.until(now)
-        if self._spread is None:
+            amounts = amounts + self._booked.counters_until(now)
+        if self._uniform is None:
             return amounts
-        traffic, start, end = self._spread
+        traffic, start, end = self._uniform
         progress = min(1.0, max(0.0, (now - start) / (end - start)))
         return amounts + traffic * progress
 
     def end_training(self, now: float) -> None:
         """Count only bytes from `now` on, so that the time in which stragglers catch up dilutes no mean."""
-        self._of_training = self._reports_until(now)
+        self._training_reports = self._reports_until(now)
 
     def reports(self, now: float) -> list[LinkReport]:
         """Return the totals of each link up to `now`."""
         totals = self._reports_until(now)
-        if not self._of_training:
+        if not self._training_reports:
             return totals
-        return [link._replace(nbytes=total.nbytes) for link, total in zip(self._of_training, totals, strict=True)]
+        return [link._replace(nbytes=total.nbytes) for link, total in zip(self._training_reports, totals, strict=True)]
 
     def _reports_until(self, now: float) -> list[LinkReport]:
         elapsed = now or 1.0  # a run may end at time 0
@@ -238,21 +238,21 @@ class LinkStats:
         if self._network.model.model == "ideal":  # it has no queues
             return reports
 
-        booked_seconds = self._not_carried(now)[:, 2].tolist()
-        queues = self._occupancy.until(now)
+        booked_seconds = self._booked_counters(now)[:, 2].tolist()
+        queues = self._occupancy.mean_and_max(now)
         for link, report in enumerate(reports):
-            mean, most = queues[link]
+            mean, peak = queues[link]
             seconds = booked_seconds[link]
             if seconds > 0:
-                most = max(most, int(self._most[link]))
-            reports[link] = report._replace(queue_mean=mean + seconds / elapsed, queue_max=most)
+                peak = max(peak, int(self._peak_messages[link]))
+            reports[link] = report._replace(queue_mean=mean + seconds / elapsed, queue_max=peak)
         return reports
 
     def bins(self, now: float) -> list[LinkBin]:
         """Return the time series of each link up to `now`, ordered by bin."""
-        edges, nbytes, used = (each.tolist() for each in self.series.bins(now))
+        edges, nbytes, used = (array.tolist() for array in self.series.bins(now))
         return [
-            LinkBin(start, end, name, int(number), part)
-            for start, end, numbers, parts in zip(edges, edges[1:], nbytes, used, strict=False)
-            for name, number, part in zip(self._names, numbers, parts, strict=False)
+            LinkBin(start, end, name, int(size), fraction)
+            for start, end, sizes, fractions in zip(edges, edges[1:], nbytes, used, strict=False)
+            for name, size, fraction in zip(self._names, sizes, fractions, strict=False)
         ]

@@ -6,8 +6,8 @@ Networks", 2nd ed. 1992, section 6.5.2). The height at which a flow is frozen is
 
 Links need not be processed in order of level. A link is a local bottleneck for all its flows as soon as none of them
 would be frozen at a lower level elsewhere, because freezing other flows can only leave more capacity on their other
-links. `levels` freezes all local bottlenecks of a round at once, in a few numpy calls. `few_levels` avoids numpy, whose
-call overhead dominates for a handful of flows.
+links. `fair_levels` freezes all local bottlenecks of a round at once, in a few numpy calls. `fair_levels_scalar` avoids
+numpy, whose call overhead dominates for a handful of flows.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from psgdsim.sim.network.paths import Path
+from psgdsim.sim.network.paths import FlowPath
 
 Floats = NDArray[np.float64]
 Ints = NDArray[np.int64]
 Bools = NDArray[np.bool_]
 
-TIE: Final = 1e-13
+TIE_TOLERANCE: Final = 1e-13
 """Levels with a smaller relative difference are frozen in the same round, so that rounding adds no rounds."""
 
 
-def levels(
+def fair_levels(
     capacity: Floats, flow: Ints, link: Ints, weight: Floats, ceiling: Floats, is_live: Bools | None = None
 ) -> Floats:
     """Return the level of each flow.
@@ -60,7 +60,7 @@ def levels(
         flow = flow[keep]
         link = link[keep]
         weight = weight[keep]
-        share = _shares(left, np.bincount(link, weight, len(left)), share)
+        share = _saturation_levels(left, np.bincount(link, weight, len(left)), share)
         lowest = share.argmin()
         if ceiling.min() >= share[lowest] and np.count_nonzero(link == lowest) == num_pending:
             # Fast path for the common case: one link is the bottleneck of all flows.
@@ -72,20 +72,20 @@ def levels(
         # A link is a local bottleneck if none of its flows stops below the link's share.
         first = np.full(len(left), np.inf)
         np.minimum.at(first, link, reach[flow])
-        is_full = share <= first * (1 + TIE)
+        is_full = share <= first * (1 + TIE_TOLERANCE)
 
         stops = reach >= ceiling
         stops[flow[is_full[link]]] = True
         stops &= pending
         level[stops] = reach[stops]
         ceiling[stops] = np.inf  # the ceiling of a frozen flow must not block the fast path
-        left = _without(left, flow, link, weight, stops, reach)
+        left = _remaining_capacity(left, flow, link, weight, stops, reach)
         pending &= ~stops
         num_pending = np.count_nonzero(pending)
     return level
 
 
-def _shares(left: Floats, use: NDArray[Any], previous: Floats) -> Floats:
+def _saturation_levels(left: Floats, use: NDArray[Any], previous: Floats) -> Floats:
     """Return the level at which each link saturates; in exact arithmetic it never falls from one round to the next."""
     share = np.full(len(left), np.inf)
     np.divide(left, use, out=share, where=use > 0)
@@ -93,38 +93,38 @@ def _shares(left: Floats, use: NDArray[Any], previous: Floats) -> Floats:
     return share
 
 
-def _without(left: Floats, flow: Ints, link: Ints, weight: Floats, stops: Bools, reach: Floats) -> Floats:
+def _remaining_capacity(left: Floats, flow: Ints, link: Ints, weight: Floats, stops: Bools, reach: Floats) -> Floats:
     """Return each link's remaining capacity after the flows in `stops` are frozen; `left` is overwritten."""
-    gone = np.flatnonzero(stops[flow])
-    used = np.bincount(link[gone], weight[gone] * reach[flow[gone]], len(left))
+    frozen = np.flatnonzero(stops[flow])
+    used = np.bincount(link[frozen], weight[frozen] * reach[flow[frozen]], len(left))
     np.subtract(left, used, out=left, where=np.isfinite(left))  # on an unlimited link, inf - inf would be NaN
     return np.maximum(left, 0.0)
 
 
-def few_levels(flows: Sequence[Path], capacity: Sequence[float]) -> list[float]:
-    """Return the same levels as `levels`, faster for a few flows; `flows` must include all flows on their links."""
+def fair_levels_scalar(flows: Sequence[FlowPath], capacity: Sequence[float]) -> list[float]:
+    """Return the same levels as `fair_levels`, faster for a few flows; `flows` must include all flows on their links."""
     use: dict[int, float] = {}
-    for each in flows:
-        for link, weight in zip(each.links, each.weights, strict=True):
+    for path in flows:
+        for link, weight in zip(path.links, path.weights, strict=True):
             use[link] = use.get(link, 0.0) + weight
     height = {link: capacity[link] / used for link, used in use.items()}  # the level at which each link saturates
     # A flow's own bound is treated as a private link; these links are numbered from -1 downwards.
-    height |= {-1 - i: each.ceiling for i, each in enumerate(flows) if each.ceiling < math.inf}
+    height |= {-1 - i: path.ceiling for i, path in enumerate(flows) if path.ceiling < math.inf}
     full = min(height, key=height.__getitem__, default=0)
-    if height and all(full in each.links for each in flows):
+    if height and all(full in path.links for path in flows):
         return [height[full]] * len(flows)  # the common case: one bottleneck for all flows
-    return _fill(flows, capacity, use, height)
+    return _fill_progressively(flows, capacity, use, height)
 
 
-def _fill(
-    flows: Sequence[Path], capacity: Sequence[float], use: dict[int, float], height: dict[int, float]
+def _fill_progressively(
+    flows: Sequence[FlowPath], capacity: Sequence[float], use: dict[int, float], height: dict[int, float]
 ) -> list[float]:
     """Freeze the flows of one saturated link after the other; `use` and `height` are overwritten."""
     level = [math.inf] * len(flows)
     left = {link: capacity[link] for link in use}
     members: dict[int, dict[int, float]] = {link: {} for link in use}
-    for i, each in enumerate(flows):
-        for link, weight in zip(each.links, each.weights, strict=True):
+    for i, path in enumerate(flows):
+        for link, weight in zip(path.links, path.weights, strict=True):
             members[link][i] = weight
     while height:
         full = min(height, key=height.__getitem__)

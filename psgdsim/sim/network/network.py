@@ -8,30 +8,30 @@ from typing import Final
 import simpy
 
 from psgdsim.core.network_model import NetworkModel
-from psgdsim.sim.clock import Clock
-from psgdsim.sim.network.batches import Aggregate, Batch, OnArrivals, Part
-from psgdsim.sim.network.bursts import Bursts
-from psgdsim.sim.network.carriers import Carrier, FluidCarrier, IdealCarrier
-from psgdsim.sim.network.claims import Claims
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.network.batches import AggregateFlow, BatchDelivery, MessageBatch, OnArrivals
+from psgdsim.sim.network.bursts import BurstScheduler
+from psgdsim.sim.network.carriers import FluidCarrier, IdealCarrier, MessageCarrier
+from psgdsim.sim.network.claims import LinkClaims
 from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.link_stats import LinkUsage, Occupancy
+from psgdsim.sim.network.link_stats import LinkOccupancy, LinkUsage
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.paths import Path, Paths, Rest, hops
+from psgdsim.sim.network.paths import FlowPath, MessageRemainder, PathFactory, hop_tree
 from psgdsim.sim.network.server_links import ServerCarrier, ServerLinks
 from psgdsim.sim.network.slow_start import SlowStart
 from psgdsim.sim.network.store_and_forward import StoreAndForward
 from psgdsim.topologies.base import Topology
 
-MAX_KNOWN: Final = 2**16
+MAX_CACHED_PATHS: Final = 2**16
 """The maximum number of cached paths."""
 
-FEWEST: Final = 4
+MIN_AGGREGATE_SIZE: Final = 4
 """The minimum number of equally sized messages that are sent as one aggregate flow."""
 
-_CARRIERS: dict[str, type[Carrier]] = {"fluid": FluidCarrier, "fifo": StoreAndForward, "ideal": IdealCarrier}
+_CARRIERS: dict[str, type[MessageCarrier]] = {"fluid": FluidCarrier, "fifo": StoreAndForward, "ideal": IdealCarrier}
 
 
-class Delivery(simpy.Event):
+class DeliveryEvent(simpy.Event):
     """The event of a message in flight; it fires when the whole message has arrived at `receivers` (host indices).
 
     `receivers` is empty if no host is charged CPU time for the message. `has_burst_left` says that `flow` lacks the
@@ -46,7 +46,7 @@ class Delivery(simpy.Event):
         self.is_cancelled = False
 
 
-class Network:
+class SimNetwork:
     """A network that carries messages between host indices. Sizes are in bytes and exclude the model's overhead.
 
     `occupancy` tracks the number of messages on each link. `server_links` replaces the general model if messages
@@ -59,41 +59,41 @@ class Network:
         topology: Topology,
         model: NetworkModel | None = None,
         *,
-        occupancy: Occupancy | None = None,
+        occupancy: LinkOccupancy | None = None,
         server_links: ServerLinks | None = None,
     ) -> None:
         self.topology = topology
         self.model = NetworkModel() if model is None else model
-        self.claims = Claims(len(topology.links))
+        self.claims = LinkClaims(len(topology.links))
         self.num_changes = 0
         self._env = env
         self._bandwidth = [link.bandwidth for link in topology.links]
         self._latency = [link.latency for link in topology.links]
-        self._paths = Paths(self._bandwidth, self._latency, self.model.tcp_model)
-        self.slow_start = SlowStart.of(self.model.tcp_model, self._bandwidth)
-        self._known: dict[tuple[int, int], Path] = {}  # by (src, dst) host
+        self._paths = PathFactory(self._bandwidth, self._latency, self.model.tcp_model)
+        self.slow_start = SlowStart.for_tcp(self.model.tcp_model, self._bandwidth)
+        self._path_cache: dict[tuple[int, int], FlowPath] = {}  # by (src, dst) host
         self._has_hops = self.model.model == "fifo"
-        self._carrier: Carrier
+        self._carrier: MessageCarrier
         if server_links is not None:
-            assert isinstance(env, Clock)
+            assert isinstance(env, VirtualClock)
             self._carrier = ServerCarrier(env, server_links, self._arrive, occupancy)
         else:
             kind = _CARRIERS[self.model.model]
             self._carrier = kind(env, self._bandwidth, self._latency, self._arrive, occupancy)
-        self._header = 8.0 * self.model.message_overhead.nbytes
-        self._cpu = float(self.model.message_overhead.cpu)
-        self._bursts = None if self.model.burst is None else Bursts(self.model.burst, self._bandwidth)
-        self._has_aggregates = isinstance(self._carrier, FluidCarrier) and not self._cpu
-        self._cpu_is_free: dict[int, float] = {}  # by host: when its CPU has handled all queued messages [s]
+        self._header_bits = 8.0 * self.model.message_overhead.nbytes
+        self._cpu_overhead = float(self.model.message_overhead.cpu)
+        self._bursts = None if self.model.burst is None else BurstScheduler(self.model.burst, self._bandwidth)
+        self._has_aggregates = isinstance(self._carrier, FluidCarrier) and not self._cpu_overhead
+        self._cpu_free_at: dict[int, float] = {}  # by host: when its CPU has handled all queued messages [s]
 
     # --- messages ---------------------------------------------------------------------------------------------
 
-    def send(self, src: int, dst: int, nbytes: float, routes: Topology | None = None) -> Delivery:
+    def send(self, src: int, dst: int, nbytes: float, routes: Topology | None = None) -> DeliveryEvent:
         """Send one message; the event fires when all of it has arrived.
 
         `routes` has the same links as `topology`, but possibly different routes.
         """
-        delivery = Delivery(self._env, (dst,))
+        delivery = DeliveryEvent(self._env, (dst,))
         if routes is None:
             self._start(delivery, self.path(src, dst), nbytes, src)
         else:  # only the paths of the network's own routes are cached
@@ -116,56 +116,56 @@ class Network:
         if len(srcs) == 1:  # a single message needs no batch, and `send` is cheaper
             self.send(srcs[0], dsts[0], nbytes[0]).callbacks.append(lambda _: on_arrival([0]))
             return
-        batch = Batch(self._env, on_arrival)
+        batch = MessageBatch(self._env, on_arrival)
         paths = list(map(self.path, srcs, dsts))
-        if self._go_together(paths, nbytes):
-            self._carrier.start(Aggregate(paths, 8.0 * nbytes[0] + self._header, batch))
+        if self._can_aggregate(paths, nbytes):
+            self._carrier.start(AggregateFlow(paths, 8.0 * nbytes[0] + self._header_bits, batch))
             return
         for i, path in enumerate(paths):
-            self._start(Part(batch, (i,), (dsts[i],)), path, nbytes[i], srcs[i])
+            self._start(BatchDelivery(batch, (i,), (dsts[i],)), path, nbytes[i], srcs[i])
 
-    def _go_together(self, paths: Sequence[Path], nbytes: Sequence[float]) -> bool:
+    def _can_aggregate(self, paths: Sequence[FlowPath], nbytes: Sequence[float]) -> bool:
         """Return whether messages have equal sizes, enter at the same time, and are limited only by links."""
         return (
             self._has_aggregates
-            and len(paths) >= FEWEST
-            and nbytes[0] + self._header > 0
-            and all(each == nbytes[0] for each in nbytes)
+            and len(paths) >= MIN_AGGREGATE_SIZE
+            and nbytes[0] + self._header_bits > 0
+            and all(size == nbytes[0] for size in nbytes)
             and all(path.is_plain and path.links and path.delay == paths[0].delay for path in paths)
         )
 
     def nbits(self, nbytes: Ints) -> Floats:
         """Return the size on the links, including headers, of frames with these sizes [bit]."""
-        nbits: Floats = 8.0 * nbytes + self._header
+        nbits: Floats = 8.0 * nbytes + self._header_bits
         return nbits
 
-    def take_over(self, src: int, dst: int, rest: Rest) -> Delivery:
+    def send_remainder(self, src: int, dst: int, rest: MessageRemainder) -> DeliveryEvent:
         """Carry the rest of a message that a collective has begun without the network."""
-        delivery = Delivery(self._env, (dst,))
+        delivery = DeliveryEvent(self._env, (dst,))
         path = self.path(src, dst)._replace(delay=rest.delay)
-        self._carrier.start(self._flow(delivery, path, rest.nbits))
+        self._carrier.start(self._create_flow(delivery, path, rest.nbits))
         return delivery
 
-    def path(self, src: int, dst: int) -> Path:
+    def path(self, src: int, dst: int) -> FlowPath:
         """Return the path between two hosts, cached."""
-        path = self._known.get((src, dst))
+        path = self._path_cache.get((src, dst))
         if path is None:
-            if len(self._known) >= MAX_KNOWN:
-                self._known.clear()
+            if len(self._path_cache) >= MAX_CACHED_PATHS:
+                self._path_cache.clear()
             path = self._find_path(src, dst, self.topology)
-            self._known[src, dst] = path
+            self._path_cache[src, dst] = path
         return path
 
-    def _find_path(self, src: int, dst: int, routes: Topology) -> Path:
+    def _find_path(self, src: int, dst: int, routes: Topology) -> FlowPath:
         return self._with_hops(self._paths.between(routes, src, dst), [routes.route(src, dst)])
 
-    def _with_hops(self, path: Path, routes: Sequence[Sequence[int]]) -> Path:
+    def _with_hops(self, path: FlowPath, routes: Sequence[Sequence[int]]) -> FlowPath:
         """Add the tree of hops to a path if the carrier needs it, which only store and forward does."""
         if not self._has_hops:
             return path
-        return path._replace(hops=hops(routes))
+        return path._replace(hops=hop_tree(routes))
 
-    def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> Delivery:
+    def multicast(self, src: int, dsts: Sequence[int], nbytes: float, routes: Topology | None = None) -> DeliveryEvent:
         """Send one message to several hosts by native multicast: each link of the tree carries it once.
 
         It travels at the rate of its slowest branch, and the event fires when the last bit has reached the last host.
@@ -175,21 +175,21 @@ class Network:
         branches = [topology.route(src, dst) for dst in dsts]
         latencies = [sum(self._latency[link] for link in branch) for branch in branches]
         path = self._paths.path(topology.tree(src, dsts), latency=max(latencies, default=0.0))
-        delivery = Delivery(self._env, dsts)
+        delivery = DeliveryEvent(self._env, dsts)
         self._start(delivery, self._with_hops(path, branches), nbytes, src)
         return delivery
 
-    def carry(self, links: Sequence[int], nbytes: float, *, latency: float | None = None) -> Delivery:
+    def send_over_links(self, links: Sequence[int], nbytes: float, *, latency: float | None = None) -> DeliveryEvent:
         """Send one message over an explicit list of links, without charging CPU time to any host.
 
         The message enters after `latency` [s], by default the sum of the links' latencies.
         """
         path = self._paths.path(links, latency=latency)
-        delivery = Delivery(self._env)
+        delivery = DeliveryEvent(self._env)
         self._start(delivery, self._with_hops(path, [links]), nbytes, None)
         return delivery
 
-    def cancel(self, delivery: Delivery) -> None:
+    def cancel(self, delivery: DeliveryEvent) -> None:
         """Cancel a message: it is removed from the network, and its event never fires.
 
         Nothing happens if it has already arrived. The bits that links have carried stay counted.
@@ -199,27 +199,27 @@ class Network:
         delivery.is_cancelled = True
         if delivery.flow is not None:
             self.claims.remove_message(delivery.flow.path.links)
-            self._carrier.give_up(delivery.flow)
+            self._carrier.cancel(delivery.flow)
 
-    def _flow(self, delivery: Delivery | Part, path: Path, nbits: float) -> Flow:
-        if type(delivery) is Delivery:  # only the vectorized engine sends parts, and it claims no links
+    def _create_flow(self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbits: float) -> Flow:
+        if type(delivery) is DeliveryEvent:  # only the vectorized engine sends parts, and it claims no links
             self.claims.add_message(path.links, self._env.now + path.delay)
         flow = Flow(path, nbits, delivery)
         delivery.flow = flow
         return flow
 
-    def _start(self, delivery: Delivery | Part, path: Path, nbytes: float, src: int | None) -> None:
-        nbits = 8.0 * nbytes + self._header
+    def _start(self, delivery: DeliveryEvent | BatchDelivery, path: FlowPath, nbytes: float, src: int | None) -> None:
+        nbits = 8.0 * nbytes + self._header_bits
         if self.slow_start is not None:
-            path = path._replace(delay=path.delay + self.slow_start.wait(path, nbits, self._env.now))
-        until = self._cpu_until(src) if self._cpu and src is not None else None
-        if self._bursts is not None and path.route and type(delivery) is Delivery:
+            path = path._replace(delay=path.delay + self.slow_start.extra_delay(path, nbits, self._env.now))
+        until = self._reserve_cpu(src) if self._cpu_overhead and src is not None else None
+        if self._bursts is not None and path.route and type(delivery) is DeliveryEvent:
             delivery.has_burst_left = nbits > self._bursts.nbits
             if delivery.has_burst_left:
                 nbits -= self._bursts.nbits
             else:
-                path = path._replace(delay=path.delay + self._bursts.wait(path, nbits, until or self._env.now))
-        message = self._flow(delivery, path, nbits)
+                path = path._replace(delay=path.delay + self._bursts.reserve_turn(path, nbits, until or self._env.now))
+        message = self._create_flow(delivery, path, nbits)
         if until is None:
             self._carrier.start(message)
             return
@@ -230,28 +230,28 @@ class Network:
 
         self._env.timeout(until - self._env.now).callbacks.append(leave)
 
-    def _send_last_burst(self, delivery: Delivery, path: Path) -> None:
+    def _send_last_burst(self, delivery: DeliveryEvent, path: FlowPath) -> None:
         assert self._bursts is not None
         delivery.has_burst_left = False
         # Bits enter the links after the latency, so they have left their sender that much earlier.
-        wait = self._bursts.wait(path, self._bursts.nbits, self._env.now - path.delay)
-        self._carrier.start(self._flow(delivery, path._replace(delay=wait), self._bursts.nbits))
+        wait = self._bursts.reserve_turn(path, self._bursts.nbits, self._env.now - path.delay)
+        self._carrier.start(self._create_flow(delivery, path._replace(delay=wait), self._bursts.nbits))
 
-    def _cpu_until(self, host: int) -> float:
+    def _reserve_cpu(self, host: int) -> float:
         """Queue one message's overhead on a host's CPU, and return the time at which it is done."""
-        until = max(self._cpu_is_free.get(host, 0.0), float(self._env.now)) + self._cpu
-        self._cpu_is_free[host] = until
+        until = max(self._cpu_free_at.get(host, 0.0), float(self._env.now)) + self._cpu_overhead
+        self._cpu_free_at[host] = until
         return until
 
     def _arrive(self, message: Flow) -> None:
-        delivery: Delivery | Part = message.owner
+        delivery: DeliveryEvent | BatchDelivery = message.owner
         delivery.flow = None  # break the reference cycle, so that neither waits for the garbage collector
-        if type(delivery) is Delivery:
+        if type(delivery) is DeliveryEvent:
             self.claims.remove_message(message.path.links)
             if delivery.has_burst_left:
                 self._send_last_burst(delivery, message.path)
                 return
-        if not (self._cpu and delivery.receivers):
+        if not (self._cpu_overhead and delivery.receivers):
             delivery.succeed()
             return
 
@@ -259,7 +259,7 @@ class Network:
             if not delivery.is_cancelled:
                 delivery.succeed()
 
-        until = max(self._cpu_until(host) for host in delivery.receivers)
+        until = max(self._reserve_cpu(host) for host in delivery.receivers)
         self._env.timeout(until - self._env.now).callbacks.append(hand_over)
 
     # --- links ------------------------------------------------------------------------------------------------
@@ -276,7 +276,7 @@ class Network:
             self._carrier.set_bandwidth(link, bandwidth)
         if latency is not None:
             self._latency[link] = latency
-        self._known.clear()  # a path's delay and penalty were computed from the old values
+        self._path_cache.clear()  # a path's delay and penalty were computed from the old values
 
     @property
     def bandwidths(self) -> Sequence[float]:

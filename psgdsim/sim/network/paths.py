@@ -10,7 +10,7 @@ from psgdsim.core.network_model import TcpModel
 from psgdsim.topologies.base import Topology
 
 
-class Path(NamedTuple):
+class FlowPath(NamedTuple):
     """A message's route and its parameters for sharing.
 
     Args:
@@ -38,7 +38,7 @@ class Path(NamedTuple):
     hops: tuple[Hop, ...] = ()
 
 
-class Rest(NamedTuple):
+class MessageRemainder(NamedTuple):
     """The remainder of a message in flight: the time until it enters its links [s], and the bits left to carry."""
 
     delay: float
@@ -46,30 +46,33 @@ class Rest(NamedTuple):
 
 
 class Hop(NamedTuple):
-    """One link of a message's route; `after` holds the indices of the next hops, and is empty at a destination."""
+    """One link of a message's route; `next_hops` holds the indices of the next hops, and is empty at a destination."""
 
     link: int
     is_first: bool
-    after: tuple[int, ...]
+    next_hops: tuple[int, ...]
 
 
-def hops(routes: Iterable[Sequence[int]]) -> tuple[Hop, ...]:
+def hop_tree(routes: Iterable[Sequence[int]]) -> tuple[Hop, ...]:
     """Return the tree of hops of a message that takes several routes; common prefixes are merged."""
-    known: dict[tuple[int, ...], int] = {}  # the index of the hop with which each prefix ends
-    after: list[list[int]] = []
+    hop_index: dict[tuple[int, ...], int] = {}  # the index of the hop with which each prefix ends
+    next_hops: list[list[int]] = []
     for route in routes:
         for length in range(1, len(route) + 1):
-            way = tuple(route[:length])
-            if way in known:
+            prefix = tuple(route[:length])
+            if prefix in hop_index:
                 continue
             if length > 1:
-                after[known[way[:-1]]].append(len(after))
-            known[way] = len(after)
-            after.append([])
-    return tuple(Hop(link=way[-1], is_first=len(way) == 1, after=tuple(after[i])) for way, i in known.items())
+                next_hops[hop_index[prefix[:-1]]].append(len(next_hops))
+            hop_index[prefix] = len(next_hops)
+            next_hops.append([])
+    return tuple(
+        Hop(link=prefix[-1], is_first=len(prefix) == 1, next_hops=tuple(next_hops[i]))
+        for prefix, i in hop_index.items()
+    )
 
 
-class Paths:
+class PathFactory:
     """A factory of paths that uses the links' current bandwidths [bit/s] and latencies [s]."""
 
     def __init__(self, bandwidth: Sequence[float], latency: Sequence[float], tcp: TcpModel | None = None) -> None:
@@ -77,14 +80,14 @@ class Paths:
         self._latency = latency
         self._tcp = tcp
 
-    def between(self, topology: Topology, src: int, dst: int) -> Path:
+    def between(self, topology: Topology, src: int, dst: int) -> FlowPath:
         """Return the path of a message from host to host, by index."""
         route = topology.route(src, dst)
         if self._tcp is not None and self._tcp.cross_traffic > 0:
             return self.path(route, reverse=topology.route(dst, src))
         return self.path(route)
 
-    def path(self, route: Iterable[int], reverse: Iterable[int] = (), latency: float | None = None) -> Path:
+    def path(self, route: Iterable[int], reverse: Iterable[int] = (), latency: float | None = None) -> FlowPath:
         """Return the path of a message; by default its latency is the sum over the route [s].
 
         `reverse` is the route of the acknowledgements, if they are modelled.
@@ -94,15 +97,15 @@ class Paths:
             latency = sum(self._latency[link] for link in route)
         if self._tcp is None:
             return plain_path(route, latency)
-        return self._corrected(self._tcp, route, reverse, latency)
+        return self._tcp_path(self._tcp, route, reverse, latency)
 
-    def _corrected(self, tcp: TcpModel, route: tuple[int, ...], reverse: Iterable[int], latency: float) -> Path:
+    def _tcp_path(self, tcp: TcpModel, route: tuple[int, ...], reverse: Iterable[int], latency: float) -> FlowPath:
         """Return the path of a TCP flow.
 
         As in SimGrid, only a route with latency has a penalty and a window. A flow keeps its initial penalty when a
         link changes, and a link that is down adds nothing to it.
         """
-        load = _load(route)
+        load = _link_crossings(route)
         for link in reverse:
             load[link] = load.get(link, 0.0) + tcp.cross_traffic
         penalty = 1.0
@@ -114,31 +117,31 @@ class Paths:
             if window is not None:
                 bound = 8 * window / (2 * latency)  # one window per round trip
             if tcp.pause_every is not None:
-                pace = max((1 / self._bandwidth[link] for link in open_links), default=0.0)
-                bound = min(bound, 1 / (pace + tcp.goodput * 2 * latency / (8 * tcp.pause_every)))
-        return Path(
+                seconds_per_bit = max((1 / self._bandwidth[link] for link in open_links), default=0.0)
+                bound = min(bound, 1 / (seconds_per_bit + tcp.goodput * 2 * latency / (8 * tcp.pause_every)))
+        return FlowPath(
             route=route,
             links=tuple(load),
             coefficients=tuple(load.values()),
             penalty=penalty,
             ceiling=bound * penalty,
-            weights=tuple(each / penalty for each in load.values()),
+            weights=tuple(coefficient / penalty for coefficient in load.values()),
             goodput=tcp.goodput,
             delay=latency * tcp.latency_factor,
             is_plain=False,
         )
 
 
-def _load(route: tuple[int, ...]) -> dict[int, float]:
+def _link_crossings(route: tuple[int, ...]) -> dict[int, float]:
     """Return the number of times that a route crosses each link."""
     return {link: float(route.count(link)) for link in route}
 
 
-def plain_path(route: tuple[int, ...], latency: float = 0.0) -> Path:
+def plain_path(route: tuple[int, ...], latency: float = 0.0) -> FlowPath:
     """Return the path of a flow that is limited only by its links."""
     if len(set(route)) == len(route):
         ones = (1.0,) * len(route)
-        return Path(route, route, ones, 1.0, math.inf, ones, 1.0, latency, is_plain=True)
-    load = _load(route)
+        return FlowPath(route, route, ones, 1.0, math.inf, ones, 1.0, latency, is_plain=True)
+    load = _link_crossings(route)
     times = tuple(load.values())
-    return Path(route, tuple(load), times, 1.0, math.inf, times, 1.0, latency, is_plain=False)
+    return FlowPath(route, tuple(load), times, 1.0, math.inf, times, 1.0, latency, is_plain=False)

@@ -12,7 +12,7 @@ from collections.abc import Hashable
 from heapq import heappop, heappush
 from typing import Final, Generic, TypeVar
 
-FASTEST: Final = 1e200
+UNLIMITED_RATE: Final = 1e200
 """The rate of an unlimited message [bit/s]; it is finite because infinity would produce NaN in time arithmetic."""
 
 Key = TypeVar("Key", bound=Hashable)
@@ -36,7 +36,7 @@ class ProcessorSharing(Generic[Key]):
     def enter(self, key: Key, nbits: float, now: float) -> None:
         """Add a message of `nbits` bits; the caller must then call `set_rate`."""
         if self._ends:
-            self._pass(now)
+            self._advance_to(now)
         else:
             self._carried = 0.0
             self._since = now
@@ -51,16 +51,16 @@ class ProcessorSharing(Generic[Key]):
 
     def finish(self) -> Key:
         """Remove the message that finishes at `next_finish` and return its key; then call `set_rate`."""
-        self._pass(self.next_finish)
+        self._advance_to(self.next_finish)
         end, _, key = heappop(self._heap)
-        self._carried = end  # exact, whereas `_pass` rounds
+        self._carried = end  # exact, whereas `_advance_to` rounds
         del self._ends[key]
         return key
 
     def set_rate(self, rate: float, now: float) -> None:
         """Set the rate of all messages from `now` on [bit/s]."""
-        self._pass(now)
-        rate = min(rate, FASTEST)
+        self._advance_to(now)
+        rate = min(rate, UNLIMITED_RATE)
         self.rate = rate
         heap = self._heap
         ends = self._ends
@@ -75,13 +75,13 @@ class ProcessorSharing(Generic[Key]):
         else:
             self.next_finish = self._since
 
-    def _pass(self, now: float) -> None:
+    def _advance_to(self, now: float) -> None:
         """Advance the virtual time to `now` at the current rate."""
         seconds = now - self._since
         if seconds > 0:
             self._carried += self.rate * seconds
             self._since = now
 
-    def left(self, key: Key, now: float) -> float:
+    def bits_left(self, key: Key, now: float) -> float:
         """Return the remaining size of a message [bit]."""
         return max(0.0, self._ends[key] - self._carried - self.rate * (now - self._since))

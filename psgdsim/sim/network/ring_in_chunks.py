@@ -7,7 +7,7 @@ the whole part has been sent, including the last chunk that it received:
     end(i, p) = max(begin(i, p) + part, end(i - 1, p - 1) + latency + chunk)
 
 This is a flow shop of equal jobs, which is fully determined by its first and last job. With few chunks in flight,
-the ring runs through its phases in several laps, one after the other, and so takes at least their `chain`.
+the ring runs through its phases in several laps, one after the other, and so takes at least their `critical_path`.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from collections.abc import Iterable, Iterator
 
 import numpy as np
 
-from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.ring_model import Course, Ring, RingTraffic, Ways, from_predecessors
+from psgdsim.sim.network.ring_model import RingModel, RingRoutes, RingTiming, RingTraffic, from_predecessors
 
 
-def chain(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_laps: float) -> Floats:
+def critical_path(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_laps: float) -> Floats:
     """Return how long a part takes through all phases [s], given each hop's latency and times of chunk and part [s].
 
     The hops are the first axis; a second one has several rings.
@@ -35,13 +35,15 @@ def chain(delays: Floats, chunks: Floats, parts: Floats, num_phases: int, num_la
     return np.asarray(num_laps * slowest_walk + after_first_chunk)
 
 
-def chain_of_streams(exchange: Exchange, model: NetworkModel, sent: Ints, delays: Floats, seconds: Floats) -> Floats:
+def streams_critical_path(
+    exchange: CollectiveSpec, model: NetworkModel, sent: Ints, delays: Floats, seconds: Floats
+) -> Floats:
     """Return `critical_path`, given each hop's time for all parts [s] and the first member's total sizes."""
     assert exchange.chunk is not None
     frame_nbytes, tensor_nbytes = (sent / exchange.num_phases).tolist()
     parts = np.maximum(seconds - delays, 0.0) / exchange.num_phases
     chunks = parts * min(1.0, exchange.chunk / frame_nbytes)
-    return chain(delays, chunks, parts, exchange.num_phases, model.num_laps(tensor_nbytes, exchange.chunk))
+    return critical_path(delays, chunks, parts, exchange.num_phases, model.num_laps(tensor_nbytes, exchange.chunk))
 
 
 def chunked_phases(
@@ -61,34 +63,34 @@ def chunked_phases(
         last = from_predecessors(arrival)
 
 
-class ChunkedRing(Ring):
+class ChunkedRing(RingModel):
     """A ring all-reduce of vectors of a fixed size, forwarded in chunks of `chunk` bits."""
 
-    def __init__(self, ways: Ways, nbits: Floats, chunk: float, num_laps: float = 1.0) -> None:
-        super().__init__(ways, nbits)
-        self._chunk = chunk * ways.pace  # the time that each rank takes to send a chunk [s]
-        self._shortest = -np.inf
+    def __init__(self, routes: RingRoutes, nbits: Floats, chunk: float, num_laps: float = 1.0) -> None:
+        super().__init__(routes, nbits)
+        self._chunk = chunk * routes.seconds_per_bit  # the time that each rank takes to send a chunk [s]
+        self._min_duration = -np.inf
         if num_laps > 1:
-            parts = nbits.max() * ways.pace
-            self._shortest = float(chain(ways.delay, self._chunk, parts, self.num_phases, num_laps))
+            parts = nbits.max() * routes.seconds_per_bit
+            self._min_duration = float(critical_path(routes.delay, self._chunk, parts, self.num_phases, num_laps))
 
-    def course(self, starts: Floats) -> Course:
-        """Compute the timing of the all-reduce; see `Ring.course`."""
+    def timing(self, starts: Floats) -> RingTiming:
+        """Compute the timing of the all-reduce; see `RingModel.timing`."""
         gaps = np.zeros_like(starts)
         times = np.empty((2 * len(self._spans), len(starts)))
         phases = self.phases(starts)
         for num_phases, first, last in zip(self._spans, times[::2], times[1::2], strict=True):
             for i, (begin, end) in enumerate(itertools.islice(phases, num_phases)):
                 if i == 0:
-                    first[:] = begin + self.ways.delay
+                    first[:] = begin + self.routes.delay
                 gaps += np.maximum(from_predecessors(begin) - end, 0.0)
             last[:] = end
         # A rank is done once its own last part and that of its predecessor have arrived.
         ends = np.maximum(end, from_predecessors(end))
-        ends = np.maximum(ends, starts.max() + self._shortest)
-        return Course(ends, ends - starts - gaps, RingTraffic(self, float(starts.min()), times))
+        ends = np.maximum(ends, starts.max() + self._min_duration)
+        return RingTiming(ends, ends - starts - gaps, RingTraffic(self, float(starts.min()), times))
 
     def phases(self, starts: Floats) -> Iterator[tuple[Floats, Floats]]:
-        """As `Ring.phases`."""
-        lengths = (each[1:] for each in itertools.islice(self._lengths(), self.num_phases))
-        return chunked_phases(starts, self.ways.delay, self._chunk, lengths)
+        """As `RingModel.phases`."""
+        lengths = (row[1:] for row in itertools.islice(self._phase_durations(), self.num_phases))
+        return chunked_phases(starts, self.routes.delay, self._chunk, lengths)

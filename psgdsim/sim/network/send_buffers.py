@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import simpy
 
-from psgdsim.sim.network.network import Delivery
+from psgdsim.sim.network.network import DeliveryEvent
 
 
 class SendBuffers:
@@ -14,15 +14,15 @@ class SendBuffers:
         self._nbytes = nbytes
         self._arrivals: dict[int, simpy.Event] = {}
 
-    def occupant(self, dst: int) -> simpy.Event | None:
+    def pending_arrival(self, dst: int) -> simpy.Event | None:
         """Return the arrival that the next message to a peer must wait for, if any."""
         arrival = self._arrivals.get(dst)
-        is_lost = isinstance(arrival, Delivery) and arrival.is_cancelled  # with a former process of this rank
+        is_lost = isinstance(arrival, DeliveryEvent) and arrival.is_cancelled  # with a former process of this rank
         return None if arrival is None or arrival.processed or is_lost else arrival
 
-    def take(self, dst: int, nbytes: int, arrival: simpy.Event) -> bool:
+    def try_buffer(self, dst: int, nbytes: int, arrival: simpy.Event) -> bool:
         """Keep a message until its arrival, and return whether there was room for it."""
-        has_room = nbytes <= self._nbytes and self.occupant(dst) is None
+        has_room = nbytes <= self._nbytes and self.pending_arrival(dst) is None
         if has_room:
             self._arrivals[dst] = arrival
         return has_room

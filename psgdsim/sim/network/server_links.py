@@ -11,10 +11,10 @@ import numpy as np
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.clock import Clock
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.network.carriers import FlowCarrier, OnArrival
 from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.link_stats import Occupancy
+from psgdsim.sim.network.link_stats import LinkOccupancy
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.processor_sharing import ProcessorSharing
 from psgdsim.topologies.base import Topology
@@ -58,15 +58,15 @@ class SharedLink(ProcessorSharing[int]):
 
 
 @dataclass(frozen=True)
-class Direction:
+class ServerRoutes:
     """The routes from all workers to a server, or back.
 
-    Each message enters after `delay` [s]. It crosses its worker's private links (one row of `own` per worker) and the
-    `common` links. `link` models the bottleneck.
+    Each message enters after `delay` [s]. It crosses its worker's private links (one row of `private` per worker) and
+    the `common` links. `link` models the bottleneck.
     """
 
     delay: float
-    own: Ints
+    private: Ints
     common: Ints
     link: SharedLink
     routes: tuple[tuple[int, ...], ...]
@@ -74,49 +74,49 @@ class Direction:
     @property
     def links(self) -> set[int]:
         """All links that messages cross."""
-        return {*self.own.ravel().tolist(), *self.common.tolist()}
+        return {*self.private.ravel().tolist(), *self.common.tolist()}
 
     @staticmethod
-    def of(topology: Topology, ways: Sequence[tuple[int, int]]) -> Direction | None:
+    def for_host_pairs(topology: Topology, pairs: Sequence[tuple[int, int]]) -> ServerRoutes | None:
         """Return the direction for these (src, dst) host pairs, or None if their messages would differ in rate."""
-        routes = [topology.route(*way) for way in ways]
+        routes = [topology.route(*pair) for pair in pairs]
         num = len(routes)
         counts = np.zeros(len(topology.links), int)
         for route in routes:
             counts[list(route)] += 1
         # With a single worker, all links count as common.
-        own = [[link for link in route if counts[link] == 1 and num > 1] for route in routes]
+        private = [[link for link in route if counts[link] == 1 and num > 1] for route in routes]
         common = [link for link in dict.fromkeys(routes[0]) if counts[link] == num]
-        if not _meet_only_on(common, own, routes):
+        if not _share_only_common(common, private, routes):
             return None
 
         delays = {topology.latency(route) for route in routes}
         capacity = min((topology.links[link].bandwidth for link in common), default=math.inf)
-        ceilings = {topology.bandwidth(each) for each in own}
+        ceilings = {topology.bandwidth(links) for links in private}
         # Private links may differ if none is slower than the common ones, because they then limit no message.
         are_alike = len(ceilings) == 1 or min(ceilings) >= capacity
         if len(delays) > 1 or not are_alike:
             return None
-        return Direction(
+        return ServerRoutes(
             delay=delays.pop(),
-            own=np.array(own, np.int64).reshape(num, -1),
+            private=np.array(private, np.int64).reshape(num, -1),
             common=np.array(common, np.int64),
             link=SharedLink(capacity, min(ceilings), num),
             routes=tuple(routes),
         )
 
 
-def _meet_only_on(common: list[int], own: list[list[int]], routes: list[tuple[int, ...]]) -> bool:
+def _share_only_common(common: list[int], private_links: list[list[int]], routes: list[tuple[int, ...]]) -> bool:
     """Return whether each route consists of the common links and equally many private links."""
-    for route, private in zip(routes, own, strict=True):
+    for route, private in zip(routes, private_links, strict=True):
         if len(set(route)) < len(route):
             return False  # it crosses a link twice
         if len(private) + len(common) != len(route):
             return False  # it shares a link with only some of the others
-    num_own = {len(private) for private in own}
+    num_private = {len(private) for private in private_links}
     # A message's worker is found by its route, so routes must differ.
-    are_identical = num_own == {0} and len(routes) > 1
-    return len(num_own) == 1 and not are_identical
+    are_identical = num_private == {0} and len(routes) > 1
+    return len(num_private) == 1 and not are_identical
 
 
 class ServerLinks:
@@ -125,17 +125,19 @@ class ServerLinks:
     `now` is the time up to which all events have been processed [s].
     """
 
-    def __init__(self, topology: Topology, model: NetworkModel, up: Direction, down: Direction) -> None:
+    def __init__(self, topology: Topology, model: NetworkModel, up: ServerRoutes, down: ServerRoutes) -> None:
         self.topology = topology
         self.model = model
         self.up = up
         self.down = down
         self.now = 0.0
         self._bandwidth = np.array([link.bandwidth for link in topology.links])
-        self._ways = {route: (each.link, i) for each in (up, down) for i, route in enumerate(each.routes)}
+        self._by_route = {
+            route: (direction.link, i) for direction in (up, down) for i, route in enumerate(direction.routes)
+        }
 
     @staticmethod
-    def of(experiment: Experiment, topology: Topology) -> ServerLinks | None:
+    def for_experiment(experiment: Experiment, topology: Topology) -> ServerLinks | None:
         """Return the server links of an asynchronous server experiment, or None if messages may contend elsewhere."""
         model = experiment.scenario.network
         num_workers = experiment.world_size
@@ -145,25 +147,25 @@ class ServerLinks:
             return None
         server = topology.host_of(num_workers)  # its rank follows those of the workers
         hosts = [topology.host_of(worker) for worker in range(num_workers)]
-        up = Direction.of(topology, [(host, server) for host in hosts])
-        down = Direction.of(topology, [(server, host) for host in hosts])
+        up = ServerRoutes.for_host_pairs(topology, [(host, server) for host in hosts])
+        down = ServerRoutes.for_host_pairs(topology, [(server, host) for host in hosts])
         if up is None or down is None:
             return None
         if not up.links.isdisjoint(down.links):
             return None
         return ServerLinks(topology, model, up, down)
 
-    def way(self, route: tuple[int, ...]) -> tuple[SharedLink, int]:
+    def link_and_worker(self, route: tuple[int, ...]) -> tuple[SharedLink, int]:
         """Return the bottleneck of a route, and the worker that uses the route."""
-        return self._ways[route]
+        return self._by_route[route]
 
     def counters(self, now: float) -> Floats:
         """Return each link's carried bits and its equivalent busy time at full bandwidth [s], up to `now`."""
         nbits = np.zeros(len(self._bandwidth))
-        for each in (self.up, self.down):
-            by_worker = each.link.carried(now)
-            nbits[each.own] = by_worker[:, None]
-            nbits[each.common] = by_worker.sum()
+        for direction in (self.up, self.down):
+            by_worker = direction.link.carried(now)
+            nbits[direction.private] = by_worker[:, None]
+            nbits[direction.common] = by_worker.sum()
         return np.stack([nbits, nbits / self._bandwidth], 1)
 
 
@@ -175,45 +177,45 @@ class ServerCarrier(FlowCarrier):
     """
 
     def __init__(
-        self, env: Clock, links: ServerLinks, on_arrival: OnArrival, occupancy: Occupancy | None = None
+        self, env: VirtualClock, links: ServerLinks, on_arrival: OnArrival, occupancy: LinkOccupancy | None = None
     ) -> None:
         super().__init__(env, (), (), on_arrival, occupancy)
         self._clock = env
         self._links = links
-        self._under_way: dict[SharedLink, dict[int, Flow]] = {links.up.link: {}, links.down.link: {}}
-        self._due = dict.fromkeys(self._under_way, math.inf)  # the time of each link's next wake-up
+        self._in_flight: dict[SharedLink, dict[int, Flow]] = {links.up.link: {}, links.down.link: {}}
+        self._wake_times = dict.fromkeys(self._in_flight, math.inf)  # the time of each link's next wake-up
 
     def _admit(self, message: Flow) -> None:
-        link, worker = self._links.way(message.path.route)
-        self._let_out(link)  # a message that finishes at this instant leaves before the new one enters
+        link, worker = self._links.link_and_worker(message.path.route)
+        self._deliver_finished(link)  # a message that finishes at this instant leaves before the new one enters
         if self.occupancy is not None:
             self.occupancy.enter(message.path.route, self.env.now)
-        self._under_way[link][worker] = message
+        self._in_flight[link][worker] = message
         link.enter(worker, message.nbits, self.env.now)
-        self._wait(link)
+        self._schedule_wake(link)
 
-    def _wait(self, link: SharedLink) -> None:
+    def _schedule_wake(self, link: SharedLink) -> None:
         """Schedule a wake-up for the current estimate of the next finish time."""
         time = link.next_finish
-        if time < self._due[link]:
-            self._due[link] = time
-            self._clock.at(time, lambda: self._look(link, time))
+        if time < self._wake_times[link]:
+            self._wake_times[link] = time
+            self._clock.call_at(time, lambda: self._wake(link, time))
 
-    def _look(self, link: SharedLink, time: float) -> None:
-        if self._due[link] == time:  # otherwise an earlier wake-up has replaced this one
-            self._due[link] = math.inf
-            self._let_out(link)
-            self._wait(link)
+    def _wake(self, link: SharedLink, time: float) -> None:
+        if self._wake_times[link] == time:  # otherwise an earlier wake-up has replaced this one
+            self._wake_times[link] = math.inf
+            self._deliver_finished(link)
+            self._schedule_wake(link)
 
-    def _let_out(self, link: SharedLink) -> None:
+    def _deliver_finished(self, link: SharedLink) -> None:
         """Deliver the messages that have finished by now."""
         while link.next_finish <= self.env.now:
-            message = self._under_way[link].pop(link.finish())
+            message = self._in_flight[link].pop(link.finish())
             if self.occupancy is not None:
                 self.occupancy.leave(message.path.route, self.env.now)
             self.on_arrival(message)
 
-    def give_up(self, message: Flow) -> None:
+    def cancel(self, message: Flow) -> None:
         """Not supported: runs that can lose messages use `FluidCarrier`."""
         raise NotImplementedError
 
@@ -222,5 +224,5 @@ class ServerCarrier(FlowCarrier):
         raise NotImplementedError
 
     def usage(self, now: float) -> Floats:
-        """As in `Carrier`."""
+        """As in `MessageCarrier`."""
         return self._links.counters(now)

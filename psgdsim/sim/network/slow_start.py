@@ -9,10 +9,10 @@ import numpy as np
 
 from psgdsim.core.network_model import TcpModel
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.paths import Path
-from psgdsim.sim.network.ring_model import rate_alone
+from psgdsim.sim.network.paths import FlowPath
+from psgdsim.sim.network.ring_model import uncontended_rate
 
-IDLE: Final = 0.2
+IDLE_TIMEOUT: Final = 0.2
 """A connection restarts after being idle for this long plus one round trip; it is Linux's minimum timeout [s]."""
 
 
@@ -20,38 +20,38 @@ class SlowStart:
     """The congestion windows of connections, one per route; `first` is the window of an idle connection [bit]."""
 
     def __init__(self, first: float, bandwidth: Sequence[float]) -> None:
-        self._first = first
+        self._initial_window = first
         self._bandwidth = bandwidth
-        self._known: dict[tuple[int, ...], tuple[float, float]] = {}  # by route: window, time of last use
+        self._windows: dict[tuple[int, ...], tuple[float, float]] = {}  # by route: window, time of last use
 
     @classmethod
-    def of(cls, tcp: TcpModel | None, bandwidth: Sequence[float]) -> SlowStart | None:
+    def for_tcp(cls, tcp: TcpModel | None, bandwidth: Sequence[float]) -> SlowStart | None:
         """Return the slow-start state for a TCP model, or None if the model has no slow start."""
         if tcp is None or not tcp.slow_start:
             return None
         return cls(8.0 * tcp.first_window, bandwidth)
 
-    def wait(self, path: Path, nbits: float, now: float) -> float:
+    def extra_delay(self, path: FlowPath, nbits: float, now: float) -> float:
         """Return the extra delay of a message due to slow start [s]."""
-        rate = path.goodput * rate_alone(path, self._bandwidth)
+        rate = path.goodput * uncontended_rate(path, self._bandwidth)
         if not rate:
             return 0.0
         round_trip = 2 * path.delay
-        window, used = self._known.get(path.route, (self._first, now))
-        if now - used > IDLE + round_trip:
-            window = self._first
-        lost, window = ramp(nbits, rate, round_trip, window)
+        window, used = self._windows.get(path.route, (self._initial_window, now))
+        if now - used > IDLE_TIMEOUT + round_trip:
+            window = self._initial_window
+        lost, window = ramp_up_window(nbits, rate, round_trip, window)
         arrival = now + path.delay + lost + nbits / rate
-        self._known[path.route] = window, max(used, arrival)
+        self._windows[path.route] = window, max(used, arrival)
         return lost
 
-    def waits(self, paths: Sequence[Path], nbytes: Ints, starts: Floats) -> Floats:
-        """Apply `wait` to one message on each of several connections, given their sizes [byte]."""
+    def extra_delays(self, paths: Sequence[FlowPath], nbytes: Ints, starts: Floats) -> Floats:
+        """Apply `extra_delay` to one message on each of several connections, given their sizes [byte]."""
         messages = zip(paths, nbytes.tolist(), starts.tolist(), strict=True)
-        return np.array([self.wait(path, 8.0 * size, start) for path, size, start in messages], np.float64)
+        return np.array([self.extra_delay(path, 8.0 * size, start) for path, size, start in messages], np.float64)
 
 
-def ramp(nbits: float, rate: float, round_trip: float, window: float) -> tuple[float, float]:
+def ramp_up_window(nbits: float, rate: float, round_trip: float, window: float) -> tuple[float, float]:
     """Return the time that a message loses while the window limits it [s], and the final window [bit].
 
     Each window is sent at the full `rate` [bit/s]. Its acknowledgements arrive one round trip after it began, and

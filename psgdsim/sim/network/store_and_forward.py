@@ -9,12 +9,12 @@ import numpy as np
 import simpy
 
 from psgdsim.base.units import horizon
-from psgdsim.sim.network.carriers import Carrier
+from psgdsim.sim.network.carriers import MessageCarrier
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.max_min import Floats
 
 
-class _Copy:
+class _MessageAtHop:
     """A message, or one copy of a multicast, at one link of its route; `hop` indexes `message.path.hops`."""
 
     __slots__ = ("hop", "message")
@@ -24,7 +24,7 @@ class _Copy:
         self.hop = hop
 
 
-class _Queue:
+class _LinkQueue:
     """The FIFO queue of a link; the first message is being transmitted."""
 
     def __init__(self, carrier: StoreAndForward, link: int) -> None:
@@ -32,152 +32,152 @@ class _Queue:
         self._env = carrier.env
         self._occupancy = carrier.occupancy
         self._links = (link,)
-        self._waiting: deque[_Copy] = deque()
+        self._waiting: deque[_MessageAtHop] = deque()
         self._timer: simpy.Event | None = None
-        self._left = 0.0  # the bits of the first message that were left at `_since`
+        self._bits_left = 0.0  # the bits of the first message that were left at `_since`
         self._since = 0.0
         self._bandwidth = carrier.bandwidth[link]
         self._carried = 0.0
         self._busy = 0.0
 
-    def join(self, copy: _Copy) -> None:
+    def enqueue(self, copy: _MessageAtHop) -> None:
         """Append a message to the queue."""
         self._waiting.append(copy)
         if self._occupancy is not None:
             self._occupancy.enter(self._links, self._env.now)
         if len(self._waiting) == 1:
-            self._begin()
+            self._transmit_next()
 
-    def _begin(self) -> None:
+    def _transmit_next(self) -> None:
         """Start transmitting the first message."""
         if self._waiting:
-            self._left = self._waiting[0].message.nbits
+            self._bits_left = self._waiting[0].message.nbits
             self._since = self._env.now
             self._set_timer()
 
     def _set_timer(self) -> None:
         """Schedule the end of the current message; on a link that is down, only an empty one ends."""
-        if self._left == 0:
+        if self._bits_left == 0:
             seconds = 0.0
         elif self._bandwidth > 0:
-            seconds = self._left / self._bandwidth
+            seconds = self._bits_left / self._bandwidth
         else:
             self._timer = None
             return
         self._timer = self._env.timeout(seconds)
-        self._timer.callbacks.append(self._end)
+        self._timer.callbacks.append(self._on_transmitted)
 
-    def _end(self, timer: simpy.Event) -> None:
+    def _on_transmitted(self, timer: simpy.Event) -> None:
         if timer is not self._timer:  # the bandwidth has changed since, or the message was dropped
             return
         self._timer = None
-        self._settle(self._left)
+        self._count_carried(self._bits_left)
         copy = self._waiting.popleft()
         if self._occupancy is not None:
             self._occupancy.leave(self._links, self._env.now)
-        self._begin()
+        self._transmit_next()
         self._carrier.forward(copy)
 
-    def _settle(self, nbits: float) -> None:
+    def _count_carried(self, nbits: float) -> None:
         """Count `nbits` of the current message as carried."""
         self._carried += nbits
         if nbits:
             self._busy += self._env.now - self._since
-        self._left -= nbits
+        self._bits_left -= nbits
         self._since = self._env.now
 
-    def _done(self, now: float) -> float:
+    def _bits_since_change(self, now: float) -> float:
         """Return the bits carried since the last change."""
         elapsed = now - self._since
         if not self._waiting or not elapsed:  # on an unlimited link, inf * 0 would be NaN
             return 0.0
-        return min(self._left, self._bandwidth * elapsed)
+        return min(self._bits_left, self._bandwidth * elapsed)
 
     def usage(self, now: float) -> tuple[float, float]:
         """Return the bits carried until a time, and for how long the link was busy with them."""
-        done = self._done(now)
+        done = self._bits_since_change(now)
         if not done:
             return self._carried, self._busy
         return self._carried + done, self._busy + (now - self._since)
 
-    def change(self, bandwidth: float) -> None:
+    def set_bandwidth(self, bandwidth: float) -> None:
         """Change the bandwidth; a message that has finished up to rounding error completes now."""
         now = self._env.now
-        is_through = self._done(horizon(now)) == self._left
-        done = self._left if is_through else self._done(now)
-        self._settle(done)
+        is_through = self._bits_since_change(horizon(now)) == self._bits_left
+        done = self._bits_left if is_through else self._bits_since_change(now)
+        self._count_carried(done)
         self._bandwidth = bandwidth
         if self._waiting:
             self._set_timer()
 
     def drop(self, message: Flow) -> None:
         """Remove a message; if it was being transmitted, start the next one."""
-        kept = deque(copy for copy in self._waiting if copy.message is not message)
-        num = len(self._waiting) - len(kept)
+        remaining = deque(copy for copy in self._waiting if copy.message is not message)
+        num = len(self._waiting) - len(remaining)
         if not num:
             return
         is_first = self._waiting[0].message is message
         if is_first:
-            self._settle(self._done(self._env.now))
-        self._waiting = kept
+            self._count_carried(self._bits_since_change(self._env.now))
+        self._waiting = remaining
         if self._occupancy is not None:
             self._occupancy.leave(num * self._links, self._env.now)
         if is_first:
             self._timer = None
-            self._begin()
+            self._transmit_next()
 
 
 @dataclass(eq=False)
-class StoreAndForward(Carrier):
+class StoreAndForward(MessageCarrier):
     """A carrier whose links transmit whole messages in FIFO order; each then takes the link's latency to propagate."""
 
     def __post_init__(self) -> None:
-        self._queues = [_Queue(self, link) for link in range(len(self.bandwidth))]
-        self._num_ends: dict[Flow, int] = {}  # destinations that each message has not reached yet
+        self._queues = [_LinkQueue(self, link) for link in range(len(self.bandwidth))]
+        self._num_unreached: dict[Flow, int] = {}  # destinations that each message has not reached yet
 
     def start(self, message: Flow) -> None:
         """Queue a message at the first link of each branch of its route."""
-        self._num_ends[message] = len([hop for hop in message.path.hops if not hop.after])
+        self._num_unreached[message] = len([hop for hop in message.path.hops if not hop.next_hops])
         if not message.path.hops:  # it crosses no link, so no queue would deliver it
             self.env.timeout(message.path.delay, message).callbacks.append(lambda timer: self._finish(timer.value))
         for i, hop in enumerate(message.path.hops):
             if hop.is_first:
-                self._queues[hop.link].join(_Copy(message, i))
+                self._queues[hop.link].enqueue(_MessageAtHop(message, i))
 
-    def forward(self, copy: _Copy) -> None:
+    def forward(self, copy: _MessageAtHop) -> None:
         """Propagate a message that has left a link to the next links."""
         hop = copy.message.path.hops[copy.hop]
-        self.env.timeout(self.latency[hop.link], copy).callbacks.append(self._reach)
+        self.env.timeout(self.latency[hop.link], copy).callbacks.append(self._on_propagated)
 
-    def _reach(self, timer: simpy.Event) -> None:
-        copy: _Copy = timer.value  # type: ignore[assignment]
+    def _on_propagated(self, timer: simpy.Event) -> None:
+        copy: _MessageAtHop = timer.value  # type: ignore[assignment]
         message = copy.message
-        if message.is_given_up:
+        if message.is_cancelled:
             return
-        after = message.path.hops[copy.hop].after
+        after = message.path.hops[copy.hop].next_hops
         for i in after:
-            self._queues[message.path.hops[i].link].join(_Copy(message, i))
+            self._queues[message.path.hops[i].link].enqueue(_MessageAtHop(message, i))
         if not after:
-            self._num_ends[message] -= 1
-            if not self._num_ends[message]:
+            self._num_unreached[message] -= 1
+            if not self._num_unreached[message]:
                 self._finish(message)
 
     def _finish(self, message: Flow) -> None:
-        self._num_ends.pop(message, None)
-        if not message.is_given_up:
+        self._num_unreached.pop(message, None)
+        if not message.is_cancelled:
             self.on_arrival(message)
 
-    def give_up(self, message: Flow) -> None:
+    def cancel(self, message: Flow) -> None:
         """Remove a message from all queues."""
-        message.is_given_up = True
-        self._num_ends.pop(message, None)
+        message.is_cancelled = True
+        self._num_unreached.pop(message, None)
         for hop in message.path.hops:
             self._queues[hop.link].drop(message)
 
     def set_bandwidth(self, link: int, bandwidth: float) -> None:
         """Change a link's bandwidth, even in the middle of a message; 0 stalls the link."""
-        self._queues[link].change(bandwidth)
+        self._queues[link].set_bandwidth(bandwidth)
 
     def usage(self, now: float) -> Floats:
-        """As in `Carrier`."""
+        """As in `MessageCarrier`."""
         return np.array([queue.usage(now) for queue in self._queues]).reshape(-1, 2)

@@ -17,16 +17,16 @@ import simpy
 from psgdsim.base.errors import PeerLost
 from psgdsim.core.node import Message
 from psgdsim.core.trace import RankLog
-from psgdsim.sim.network.network import Delivery, Network
-from psgdsim.sim.network.paths import Rest
+from psgdsim.sim.network.network import DeliveryEvent, SimNetwork
+from psgdsim.sim.network.paths import MessageRemainder
 from psgdsim.sim.network.virtual_links import RELAY
 from psgdsim.topologies.base import Topology
 
 if TYPE_CHECKING:
-    from psgdsim.sim.disturbances.link_changes import Delays
+    from psgdsim.sim.disturbances.link_changes import MessageDelays
 
 
-class Transfer:
+class InFlightMessage:
     """A message in flight; its event fires on arrival, and fails if the destination rank is lost.
 
     A multicast, or a message for the relay to copy, ignores lost receivers.
@@ -52,12 +52,12 @@ class Transfer:
         self.start = start
         self.event = event
         self.is_group = is_group
-        self.delivery: Delivery | None = None
+        self.delivery: DeliveryEvent | None = None
         self.copies_to: list[int] = []  # the ranks that get a copy once it has reached the relay
         self.is_over = False
 
 
-class Endpoint(Protocol):
+class TransportEndpoint(Protocol):
     """The parts of a rank's node that its messages act on."""
 
     rank: int
@@ -70,7 +70,7 @@ class Endpoint(Protocol):
         """Fail every operation that waits for a lost peer."""
 
 
-class Transport:
+class SimTransport:
     """The transport of messages from rank to rank.
 
     `deliver` is called with each message that arrives, and `delay` gives the delay in addition to the network's own
@@ -80,10 +80,10 @@ class Transport:
     def __init__(
         self,
         env: simpy.Environment,
-        network: Network,
-        nodes: Sequence[Endpoint],
+        network: SimNetwork,
+        nodes: Sequence[TransportEndpoint],
         deliver: Callable[[int, Message], None],
-        delay: Delays | None = None,
+        delay: MessageDelays | None = None,
     ) -> None:
         self._env = env
         self._network = network
@@ -91,52 +91,52 @@ class Transport:
         self._deliver = deliver
         self._delay = delay
         self._topology = network.topology
-        self._under_way: dict[Transfer, None] = {}
-        self._num_others = 0  # messages in flight that bypass this transport; see `busy`
+        self._in_flight: dict[InFlightMessage, None] = {}
+        self._num_bypassing = 0  # messages in flight that bypass this transport; see `busy`
         self.lost: dict[int, dict[int, str]] = {}
 
     @property
     def is_busy(self) -> bool:
         """Whether any message is in flight."""
-        return bool(self._under_way) or self._num_others > 0
+        return bool(self._in_flight) or self._num_bypassing > 0
 
     @contextmanager
     def busy(self) -> Iterator[None]:
         """Count a message that bypasses this transport as in flight for the duration of a `with` block."""
-        self._num_others += 1
+        self._num_bypassing += 1
         try:
             yield
         finally:
-            self._num_others -= 1
+            self._num_bypassing -= 1
 
     # --- sending ----------------------------------------------------------------------------------------------
 
     def send(self, src: int, dst: int, message: Message, nbytes: int) -> simpy.Event:
         """Send a message to one rank; the event fires when it has arrived."""
-        cause = self.lost_by(src).get(dst)
+        cause = self.lost_peers(src).get(dst)
         if cause is not None:
             raise PeerLost(src, dst, cause)
         start = self._nodes[src].host
         end = self._nodes[dst].host
         if self._delay is None:
-            return self._follow(self._network.send(start, end, nbytes), dst, message, nbytes)
-        transfer = Transfer(src, (dst,), message, nbytes, self._env.now, self._env.event())
+            return self._track_delivery(self._network.send(start, end, nbytes), dst, message, nbytes)
+        transfer = InFlightMessage(src, (dst,), message, nbytes, self._env.now, self._env.event())
         topology = self._delay.topology(src, (dst,), nbytes)
         return self._start(transfer, lambda: self._network.send(start, end, nbytes, topology), (dst,))
 
-    def take_over(self, dst: int, message: Message, nbytes: int, rest: Rest) -> simpy.Event:
+    def send_remainder(self, dst: int, message: Message, nbytes: int, rest: MessageRemainder) -> simpy.Event:
         """Like `send`, for the rest of a message that a collective has begun."""
-        delivery = self._network.take_over(self._nodes[message.src].host, self._nodes[dst].host, rest)
-        return self._follow(delivery, dst, message, nbytes)
+        delivery = self._network.send_remainder(self._nodes[message.src].host, self._nodes[dst].host, rest)
+        return self._track_delivery(delivery, dst, message, nbytes)
 
-    def _follow(self, delivery: Delivery, dst: int, message: Message, nbytes: int) -> simpy.Event:
+    def _track_delivery(self, delivery: DeliveryEvent, dst: int, message: Message, nbytes: int) -> simpy.Event:
         """Track a message that starts at once; the transfer reuses the network's event, to save an event."""
-        transfer = Transfer(message.src, (dst,), message, nbytes, self._env.now, delivery)
+        transfer = InFlightMessage(message.src, (dst,), message, nbytes, self._env.now, delivery)
         transfer.delivery = delivery
-        self._take(transfer)
+        self._register(transfer)
 
         def arrive(event: simpy.Event) -> None:
-            if event.ok:  # `_give_up` fails the event if the receiver is lost
+            if event.ok:  # `_cancel` fails the event if the receiver is lost
                 self._arrive(transfer)
 
         delivery.callbacks.append(arrive)
@@ -144,51 +144,51 @@ class Transport:
 
     def multicast(self, src: int, dsts: Sequence[int], message: Message, nbytes: int) -> simpy.Event:
         """Send a message to several ranks at once; the event fires when the sender is done with it."""
-        reached = [dst for dst in dsts if dst not in self.lost_by(src)]
-        transfer = Transfer(src, reached, message, nbytes, self._env.now, self._env.event(), is_group=True)
+        reached = [dst for dst in dsts if dst not in self.lost_peers(src)]
+        transfer = InFlightMessage(src, reached, message, nbytes, self._env.now, self._env.event(), is_group=True)
         if self._topology.multicast == "native":
-            return self._start(transfer, self._native(transfer), reached)
+            return self._start(transfer, self._multicast_starter(transfer), reached)
         # The sender is done once the relay has the message; `_finish` then sends the copies.
         transfer.dsts = []
         transfer.copies_to = reached
         route = self._routes(transfer, (RELAY,)).relay_route(self._nodes[src].host, True)
-        return self._start(transfer, lambda: self._network.carry(route, nbytes), (RELAY,))
+        return self._start(transfer, lambda: self._network.send_over_links(route, nbytes), (RELAY,))
 
-    def _native(self, transfer: Transfer) -> Callable[[], Delivery]:
+    def _multicast_starter(self, transfer: InFlightMessage) -> Callable[[], DeliveryEvent]:
         """Return a function that starts a native multicast to the receivers that remain when it is called."""
 
-        def begin() -> Delivery:
+        def begin() -> DeliveryEvent:
             hosts = [self._nodes[dst].host for dst in transfer.dsts]
             topology = self._routes(transfer, transfer.dsts)
             return self._network.multicast(self._nodes[transfer.src].host, hosts, transfer.nbytes, topology)
 
         return begin
 
-    def _routes(self, transfer: Transfer, ends: Sequence[int]) -> Topology:
+    def _routes(self, transfer: InFlightMessage, ends: Sequence[int]) -> Topology:
         """Return the topology whose routes a message takes."""
         if self._delay is None:
             return self._topology
         return self._delay.topology(transfer.src, ends, transfer.nbytes)
 
-    def _copy(self, original: Transfer, dst: int) -> None:
+    def _send_relay_copy(self, original: InFlightMessage, dst: int) -> None:
         """Send a copy from the relay to one receiver."""
         message = original.message
         nbytes = original.nbytes
-        copy = Transfer(RELAY, (dst,), message, nbytes, self._env.now, self._env.event(), is_group=True)
+        copy = InFlightMessage(RELAY, (dst,), message, nbytes, self._env.now, self._env.event(), is_group=True)
         route = self._routes(copy, (dst,)).relay_route(self._nodes[dst].host, False)
-        self._start(copy, lambda: self._network.carry(route, nbytes), (dst,))
+        self._start(copy, lambda: self._network.send_over_links(route, nbytes), (dst,))
 
-    def _start(self, transfer: Transfer, begin: Callable[[], Delivery], ends: Sequence[int]) -> simpy.Event:
+    def _start(self, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent], ends: Sequence[int]) -> simpy.Event:
         """Put a message on the network after its extra delay, if any."""
-        self._take(transfer)
+        self._register(transfer)
         delays = []
         if self._delay is not None:
             delays = [self._delay(transfer.src, end, transfer.nbytes) for end in ends]
-        self._after(max(delays, default=0.0), transfer, begin)
+        self._start_after(max(delays, default=0.0), transfer, begin)
         return transfer.event
 
-    def _after(self, delay: float, transfer: Transfer, begin: Callable[[], Delivery]) -> None:
-        def go() -> None:
+    def _start_after(self, delay: float, transfer: InFlightMessage, begin: Callable[[], DeliveryEvent]) -> None:
+        def start() -> None:
             if transfer.is_over:  # it was cancelled during the delay
                 return
             delivery = begin()
@@ -196,9 +196,9 @@ class Transport:
             delivery.callbacks.append(lambda _: self._finish(transfer, delivery))
 
         if delay > 0:
-            self._env.timeout(delay).callbacks.append(lambda _: go())
+            self._env.timeout(delay).callbacks.append(lambda _: start())
         else:
-            go()
+            start()
 
     def route(self, src: int, dst: int) -> tuple[int, ...]:
         """Return the links between two hosts, or a host and the relay."""
@@ -210,22 +210,22 @@ class Transport:
 
     # --- in flight --------------------------------------------------------------------------------------------
 
-    def _take(self, transfer: Transfer) -> None:
-        self._under_way[transfer] = None
+    def _register(self, transfer: InFlightMessage) -> None:
+        self._in_flight[transfer] = None
         for dst in transfer.dsts:
             self._nodes[dst].log.enter("transfer")
 
-    def _finish(self, transfer: Transfer, delivery: Delivery) -> None:
+    def _finish(self, transfer: InFlightMessage, delivery: DeliveryEvent) -> None:
         if transfer.delivery is not delivery or transfer.is_over:  # it was sent again, or cancelled
             return
         self._arrive(transfer)
         for dst in transfer.copies_to:
-            self._copy(transfer, dst)
+            self._send_relay_copy(transfer, dst)
         transfer.event.succeed()
 
-    def _arrive(self, transfer: Transfer) -> None:
+    def _arrive(self, transfer: InFlightMessage) -> None:
         transfer.is_over = True
-        del self._under_way[transfer]
+        del self._in_flight[transfer]
         message = transfer.message
         for dst in transfer.dsts:
             node = self._nodes[dst]
@@ -233,10 +233,10 @@ class Transport:
             node.log.add_event("receive", message.tag, transfer.start, peer=message.src, nbytes=transfer.nbytes)
             self._deliver(dst, message)
 
-    def _give_up(self, transfer: Transfer, error: PeerLost | None) -> None:
+    def _cancel(self, transfer: InFlightMessage, error: PeerLost | None) -> None:
         """Cancel a message; its sender gets `error`, or no error if that is None."""
         transfer.is_over = True
-        del self._under_way[transfer]
+        del self._in_flight[transfer]
         for dst in transfer.dsts:
             self._nodes[dst].log.leave("transfer")
         if transfer.delivery is not None:
@@ -249,27 +249,27 @@ class Transport:
 
     # --- failures and restarts --------------------------------------------------------------------------------
 
-    def lost_by(self, rank: int) -> dict[int, str]:
+    def lost_peers(self, rank: int) -> dict[int, str]:
         """Return the ranks that a rank has lost, and why."""
         return self.lost.get(rank, {})
 
     def crash(self, rank: int, cause: str) -> None:
         """Drop the messages in flight from or to a crashed rank, and notify all other ranks."""
-        for transfer in list(self._under_way):
+        for transfer in list(self._in_flight):
             if transfer.src == rank and not transfer.event.triggered:
-                self._give_up(transfer, None)
+                self._cancel(transfer, None)
             elif rank in transfer.copies_to:
                 transfer.copies_to.remove(rank)
             elif rank in transfer.dsts:
                 self._drop_receiver(transfer, rank, cause)
         for node in self._nodes:
             if node.rank != rank and node.is_up:
-                self._lose(node.rank, rank, cause)
+                self._record_loss(node.rank, rank, cause)
 
-    def part(self, causes: Mapping[tuple[int, int], str]) -> None:
+    def disconnect(self, causes: Mapping[tuple[int, int], str]) -> None:
         """Disconnect pairs of ranks and drop the messages between them; `causes` is keyed by (lower, higher) rank."""
-        between: dict[tuple[int, int], list[tuple[Transfer, int]]] = defaultdict(list)
-        for transfer in self._under_way:
+        between: dict[tuple[int, int], list[tuple[InFlightMessage, int]]] = defaultdict(list)
+        for transfer in self._in_flight:
             for dst in transfer.dsts:
                 src = transfer.message.src  # for a copy, `transfer.src` is the relay
                 between[min(src, dst), max(src, dst)].append((transfer, dst))
@@ -277,18 +277,18 @@ class Transport:
             for transfer, dst in between.get((rank, other), ()):
                 if not transfer.event.triggered:
                     self._drop_receiver(transfer, dst, cause, is_stuck=True)
-            self._lose(rank, other, cause)
-            self._lose(other, rank, cause)
+            self._record_loss(rank, other, cause)
+            self._record_loss(other, rank, cause)
 
-    def strand(self, rank: int, cause: str) -> None:
+    def cancel_relay_uploads(self, rank: int, cause: str) -> None:
         """Cancel a rank's uploads to a relay that it cannot reach."""
-        for transfer in list(self._under_way):
+        for transfer in list(self._in_flight):
             is_upload = transfer.src == rank and transfer.is_group and not transfer.dsts
             if is_upload and not transfer.event.triggered:
-                peer = next(iter(self.lost_by(rank)), rank)
-                self._give_up(transfer, PeerLost(rank, peer, cause))
+                peer = next(iter(self.lost_peers(rank)), rank)
+                self._cancel(transfer, PeerLost(rank, peer, cause))
 
-    def _drop_receiver(self, transfer: Transfer, rank: int, cause: str, *, is_stuck: bool = False) -> None:
+    def _drop_receiver(self, transfer: InFlightMessage, rank: int, cause: str, *, is_stuck: bool = False) -> None:
         """Remove a receiver from a message; cancel the message if none remain, or resend it if it was stuck."""
         has_other_receivers = transfer.is_group and len(transfer.dsts) > 1
         if transfer.event.triggered or has_other_receivers:
@@ -296,16 +296,16 @@ class Transport:
             self._nodes[rank].log.leave("transfer")
             if is_stuck and transfer.delivery is not None:
                 self._network.cancel(transfer.delivery)
-                self._after(0.0, transfer, self._native(transfer))
+                self._start_after(0.0, transfer, self._multicast_starter(transfer))
         elif transfer.is_group:
-            self._give_up(transfer, None)
+            self._cancel(transfer, None)
         else:
-            self._give_up(transfer, PeerLost(transfer.src, rank, cause))
+            self._cancel(transfer, PeerLost(transfer.src, rank, cause))
 
-    def _lose(self, rank: int, peer: int, cause: str) -> None:
-        known = self.lost.setdefault(rank, {})
-        if peer not in known:
-            known[peer] = cause
+    def _record_loss(self, rank: int, peer: int, cause: str) -> None:
+        causes = self.lost.setdefault(rank, {})
+        if peer not in causes:
+            causes[peer] = cause
             self._nodes[rank].lose(peer, cause)
 
     def restart(self, rank: int) -> None:
@@ -313,6 +313,6 @@ class Transport:
         self.lost[rank] = {}
         for node in self._nodes:
             if not node.is_up:
-                self._lose(rank, node.rank, node.fate)
+                self._record_loss(rank, node.rank, node.fate)
             elif node.rank != rank:
-                self.lost_by(node.rank).pop(rank, None)
+                self.lost_peers(node.rank).pop(rank, None)

@@ -11,13 +11,13 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from psgdsim.scenario.disturbances.changes import Loss
+from psgdsim.scenario.disturbances.changes import PacketLoss
 from psgdsim.scenario.disturbances.faults import Fault
 from psgdsim.scenario.disturbances.link_rows import links_matching
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.topologies.base import Link, Topology
 
-Ends = tuple[int, int]
+RouteEnds = tuple[int, int]
 """A route's ends, hosts by index; -1 is the relay."""
 
 RELAY = -1
@@ -28,35 +28,37 @@ class VirtualTopology:
     """A topology with virtual links.
 
     Args:
-        bare: the network without virtual links.
+        physical: the network without virtual links.
         topology: the network with virtual links on its routes; they come after its own links.
         unlimited: the same links, with routes that omit the virtual links for TCP rate limits.
-        of_fault: the virtual links that each fault takes down, by fault index.
+        links_by_fault: the virtual links that each fault takes down, by fault index.
     """
 
-    bare: Topology
+    physical: Topology
     topology: Topology
     unlimited: Topology
-    of_fault: dict[int, tuple[int, ...]]
+    links_by_fault: dict[int, tuple[int, ...]]
 
 
 def with_virtual_links(experiment: Experiment) -> VirtualTopology:
     """Build an experiment's network, with the virtual links that its changes and faults need."""
-    bare = experiment.topology.build(experiment.num_ranks)
-    builder = _Builder(bare)
-    of_fault = {i: builder.add_sides(fault) for i, fault in enumerate(experiment.faults) if fault.is_partition}
+    physical = experiment.topology.build(experiment.num_ranks)
+    builder = _VirtualLinkBuilder(physical)
+    links_by_fault = {
+        i: builder.add_partition(fault) for i, fault in enumerate(experiment.faults) if fault.is_partition
+    }
     for i, change in enumerate(experiment.changes):
-        if isinstance(change, Loss):
-            builder.add_limits(i, change)
+        if isinstance(change, PacketLoss):
+            builder.add_rate_limits(i, change)
     return VirtualTopology(
-        bare=bare,
-        topology=builder.topology(builder.sides + builder.limits),
-        unlimited=builder.topology(builder.sides),
-        of_fault=of_fault,
+        physical=physical,
+        topology=builder.topology(builder.partitions + builder.limits),
+        unlimited=builder.topology(builder.partitions),
+        links_by_fault=links_by_fault,
     )
 
 
-def ways(topology: Topology) -> Iterator[tuple[Ends, tuple[int, ...]]]:
+def all_routes(topology: Topology) -> Iterator[tuple[RouteEnds, tuple[int, ...]]]:
     """Yield the ends and the links of every route, including the routes to and from the relay."""
     hosts = range(len(topology.hosts))
     for src in hosts:
@@ -68,29 +70,29 @@ def ways(topology: Topology) -> Iterator[tuple[Ends, tuple[int, ...]]]:
             yield (RELAY, src), topology.relay_route(src, False)
 
 
-Rule = Callable[[int, int], tuple[int, ...]]
+VirtualLinkRule = Callable[[int, int], tuple[int, ...]]
 """`(src, dst)` hosts by index -> the virtual links between them."""
 
 
-class _Builder:
-    """The virtual links added so far, with the rules for partitions (`sides`) and for TCP's rates (`limits`)."""
+class _VirtualLinkBuilder:
+    """The virtual links added so far, with the rules for partitions (`partitions`) and for TCP's rates (`limits`)."""
 
-    def __init__(self, bare: Topology) -> None:
-        self._bare = bare
+    def __init__(self, physical: Topology) -> None:
+        self._physical = physical
         self._links: list[Link] = []
-        self.sides: list[Rule] = []
-        self.limits: list[Rule] = []
+        self.partitions: list[VirtualLinkRule] = []
+        self.limits: list[VirtualLinkRule] = []
 
     def _add(self, name: str, bandwidth: float = math.inf) -> int:
         # A virtual link has no endpoints, because it does not move a message between nodes.
         self._links.append(Link(name, bandwidth, 0.0))
-        return len(self._bare.links) + len(self._links) - 1
+        return len(self._physical.links) + len(self._links) - 1
 
-    def add_sides(self, fault: Fault) -> tuple[int, ...]:
+    def add_partition(self, fault: Fault) -> tuple[int, ...]:
         """Add an outgoing and an incoming link for each host on one side of a partition."""
-        inside = dict.fromkeys(self._bare.host_of(rank) for rank in fault.ranks or ())
-        out_of = {host: self._add(f"{self._bare.hosts[host]}.cut.out") for host in inside}
-        into = {host: self._add(f"{self._bare.hosts[host]}.cut.in") for host in inside}
+        inside = dict.fromkeys(self._physical.host_of(rank) for rank in fault.ranks or ())
+        out_of = {host: self._add(f"{self._physical.hosts[host]}.cut.out") for host in inside}
+        into = {host: self._add(f"{self._physical.hosts[host]}.cut.in") for host in inside}
 
         def rule(src: int, dst: int) -> tuple[int, ...]:
             if (src in inside) == (dst in inside):
@@ -99,28 +101,28 @@ class _Builder:
                 return (out_of[src],)
             return (into[dst],)
 
-        self.sides.append(rule)
+        self.partitions.append(rule)
         return (*out_of.values(), *into.values())
 
-    def add_limits(self, index: int, loss: Loss) -> None:
+    def add_rate_limits(self, index: int, loss: PacketLoss) -> None:
         """Add a link to each lossy route, with the highest rate that TCP reaches between its two hosts."""
-        bare = self._bare
-        lossy = frozenset(links_matching("links", loss.links, bare))
+        physical = self._physical
+        lossy = frozenset(links_matching("links", loss.links, physical))
         between = {}
-        for ends, route in ways(bare):
+        for ends, route in all_routes(physical):
             num_lossy = len(lossy.intersection(route))
             if not num_lossy:
                 continue
-            rate = loss.rate(num_lossy, 2 * bare.latency(route))
+            rate = loss.rate(num_lossy, 2 * physical.latency(route))
             if rate < math.inf:
                 between[ends] = (self._add(f"loss{index}.{ends[0]}.{ends[1]}", rate),)
         self.limits.append(lambda src, dst: between.get((src, dst), ()))
 
-    def topology(self, rules: Sequence[Rule]) -> Topology:
+    def topology(self, rules: Sequence[VirtualLinkRule]) -> Topology:
         """Return the topology with the virtual links of the given rules on its routes."""
-        bare = self._bare
+        physical = self._physical
         if not rules:
-            return bare
+            return physical
 
         def between(src: int, dst: int) -> tuple[int, ...]:
             if src == dst:
@@ -128,13 +130,15 @@ class _Builder:
             return tuple(link for rule in rules for link in rule(src, dst))
 
         def relay_route(host: int, is_upload: bool) -> tuple[int, ...]:  # noqa: FBT001 - the topology's signature
-            relay = RELAY if bare.relay_host is None else bare.relay_host  # one in the network is outside each cut
+            relay = (
+                RELAY if physical.relay_host is None else physical.relay_host
+            )  # one in the network is outside each cut
             ends = (host, relay) if is_upload else (relay, host)
-            return (*bare.relay_route(host, is_upload), *between(*ends))
+            return (*physical.relay_route(host, is_upload), *between(*ends))
 
         return replace(
-            bare,
-            links=(*bare.links, *self._links),
-            route=lambda src, dst: (*bare.route(src, dst), *between(src, dst)),
+            physical,
+            links=(*physical.links, *self._links),
+            route=lambda src, dst: (*physical.route(src, dst), *between(src, dst)),
             relay_route=relay_route,
         )

@@ -7,11 +7,13 @@ from typing import Any
 from psgdsim.core.node import Kernel
 from psgdsim.core.trace import RankLog
 from psgdsim.sim import ways
-from psgdsim.sim.node.services import Services
-from psgdsim.sim.values import Values
+from psgdsim.sim.node.services import NodeContext
+from psgdsim.sim.values import ValueBackend
 
 
-def call(run: Services, values: Values, kernel: Kernel, arguments: tuple[Any, ...], log: RankLog) -> Any:
+def call_kernel(
+    run: NodeContext, values: ValueBackend, kernel: Kernel, arguments: tuple[Any, ...], log: RankLog
+) -> Any:
     """Return the result of a kernel from a backend; `log` counts the updates that its `judge` replaces."""
     if kernel.forwards is not None:
         return tuple([arguments[place] for place in kernel.forwards])
@@ -19,5 +21,5 @@ def call(run: Services, values: Values, kernel: Kernel, arguments: tuple[Any, ..
         run.ways_used.add(ways.FUSED_STEPS)
     result = values.call(kernel, arguments)
     if kernel.judge is not None:
-        return run.late_checks.take(kernel, arguments, result, log)
+        return run.late_checks.defer(kernel, arguments, result, log)
     return result

@@ -7,20 +7,20 @@ from typing import Any
 
 import numpy as np
 
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.recovery.row_archive import RowArchive, is_known
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.recovery.row_archive import RowArchive, is_row_computed
 from psgdsim.sim.values import Value
-from psgdsim.sim.values.evaluations import Evaluations
+from psgdsim.sim.values.evaluations import SimEvaluations
 
 
-class Findings:
-    """The results of a simulation so far (see `trace.Findings`)."""
+class SimLiveResults:
+    """The results of a simulation so far (see `trace.PartialResults`)."""
 
     def __init__(
         self,
-        nodes: Sequence[Rank],
+        nodes: Sequence[BaseSimNode],
         archive: RowArchive,
-        evaluations: Evaluations,
+        evaluations: SimEvaluations,
         state: Callable[[], dict[str, Any]],
         *,
         is_untraced: bool,
@@ -30,7 +30,7 @@ class Findings:
         self._evaluations = evaluations
         self._is_untraced = is_untraced
         self._state = state
-        self._seen: dict[Rank, int] = {}  # the number of rows already reported, per node
+        self._num_reported: dict[BaseSimNode, int] = {}  # the number of rows already reported, per node
 
     def state(self) -> dict[str, Any]:
         """Return the run's progress."""
@@ -38,13 +38,16 @@ class Findings:
 
     def evals(self) -> Sequence[dict[str, Any]]:
         """Return the rows of all evaluations whose models have been computed."""
-        return self._evaluations.known()
+        return self._evaluations.ready_rows()
 
     def num_rows(self) -> int:
         """Return the number of step rows that have not been reported yet."""
-        return sum(max(0, node.log.num_rows - self._seen.get(node, 0)) * len(ranks) for node, ranks in self._kept())
+        return sum(
+            max(0, node.log.num_rows - self._num_reported.get(node, 0)) * len(ranks)
+            for node, ranks in self._traced_nodes()
+        )
 
-    def _kept(self) -> list[tuple[Rank, Sequence[int]]]:
+    def _traced_nodes(self) -> list[tuple[BaseSimNode, Sequence[int]]]:
         """Return the nodes that keep all step rows, each with the ranks that it keeps them for."""
         nodes = (node for node in dict.fromkeys(self._nodes) if node.log.keeps_rows)
         num = 1 if self._is_untraced else None
@@ -52,31 +55,31 @@ class Findings:
 
     def rows(self, every: int) -> Iterator[dict[str, Any]]:
         """Yield the step rows since the last call, as far as their values have been computed."""
-        for node, ranks in self._kept():
-            place = self._seen.get(node, 0)
-            yield from self._archive.thinned(node, place, every)
-            place = max(place, node.log.num_released)
-            for row in node.log.rows[place - node.log.num_released :]:
+        for node, ranks in self._traced_nodes():
+            index = self._num_reported.get(node, 0)
+            yield from self._archive.sampled_rows(node, index, every)
+            index = max(index, node.log.num_released)
+            for row in node.log.rows[index - node.log.num_released :]:
                 if row["step"] % every == 0:
-                    if not is_known(row):
+                    if not is_row_computed(row):
                         break
-                    yield from _of_each(row, ranks)
-                place += 1
-            self._seen[node] = place
+                    yield from _split_by_rank(row, ranks)
+                index += 1
+            self._num_reported[node] = index
 
 
-def _numbers(value: Any) -> Any:
+def _to_numpy(value: Any) -> Any:
     return value.numbers if isinstance(value, Value) else value
 
 
-def _of_first(value: Any) -> Any:
+def _first_rank_value(value: Any) -> Any:
     return np.ravel(value)[0].item() if hasattr(value, "dtype") else value
 
 
-def _of_each(row: Mapping[str, Any], ranks: Sequence[int]) -> Iterable[dict[str, Any]]:
+def _split_by_rank(row: Mapping[str, Any], ranks: Sequence[int]) -> Iterable[dict[str, Any]]:
     """Split a row into one per rank; for vectorized ranks, per-rank values are arrays."""
-    found = {name: _numbers(value) for name, value in row.items()}
+    arrays = {name: _to_numpy(value) for name, value in row.items()}
     if len(ranks) == 1:
-        return [{name: _of_first(value) for name, value in found.items()}]
-    columns = [np.broadcast_to(value, len(ranks)).tolist() for value in {**found, "rank": ranks}.values()]
-    return [dict(zip(found, values, strict=True)) for values in zip(*columns, strict=True)]
+        return [{name: _first_rank_value(value) for name, value in arrays.items()}]
+    columns = [np.broadcast_to(value, len(ranks)).tolist() for value in {**arrays, "rank": ranks}.values()]
+    return [dict(zip(arrays, values, strict=True)) for values in zip(*columns, strict=True)]

@@ -10,96 +10,102 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, Params
 from psgdsim.core.trace import Outcome, RankReport
 from psgdsim.sim import ways
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.ranks.services import Run
-from psgdsim.sim.recovery.restarts import Restarts
-from psgdsim.sim.recovery.resuming import Resuming
-from psgdsim.sim.values import Digests, Values, known, numbers
-from psgdsim.sim.values.ahead import Ahead, are_ready
-from psgdsim.sim.values.evaluations import Evaluations
-from psgdsim.sim.values.side_by_side import SideBySide
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.services import SimContext
+from psgdsim.sim.recovery.restarts import RestartManager
+from psgdsim.sim.recovery.resuming import ResumeManager
+from psgdsim.sim.values import DigestCache, ValueBackend, contents_if_ready, to_numpy
+from psgdsim.sim.values.ahead import AsyncTorchBackend, are_ready
+from psgdsim.sim.values.evaluations import SimEvaluations
+from psgdsim.sim.values.side_by_side import ParallelBackend
 
-RUN_OUT: Final = Diagnostic(
+OUT_OF_TIME_WARNING: Final = Diagnostic(
     "out-of-time", "max_time has passed while the run waited for workers, so its result is the last checkpoint"
 )
 
 
-class _Run(Run, Protocol):
-    values: Values
-    evaluations: Evaluations
-    restarts: Restarts
-    resuming: Resuming
+class _OutcomeContext(SimContext, Protocol):
+    values: ValueBackend
+    evaluations: SimEvaluations
+    restarts: RestartManager
+    resuming: ResumeManager
 
     @property
-    def distinct_nodes(self) -> Sequence[Rank]: ...
+    def distinct_nodes(self) -> Sequence[BaseSimNode]: ...
 
 
-def outcome_of(run: _Run, *, can_compute: bool) -> Outcome:
+def collect_outcome(run: _OutcomeContext, *, can_compute: bool) -> Outcome:
     """Return a run's outcome; without `can_compute`, it has only the values that are already computed."""
-    reports = _reports(run, can_compute=can_compute)
+    reports = _rank_reports(run, can_compute=can_compute)
     outcome = Outcome(
         time=run.experiment.end_time(reports),
         reports=reports,
         evals=run.evaluations.rows(has_failed=not can_compute),
         models=[],
         links=run.cluster.link_stats.reports(run.env.now),
-        network_events=run.cluster.notes.network,
+        network_events=run.cluster.event_log.network_events,
         membership=run.members.history,
         downtimes=list(run.cluster.downtimes),
-        ways=_ways_of(run),
+        ways=_fast_path_names(run),
     )
-    models = run.members.first.models
+    models = run.members.leader.models
     # The first counting rank has waited for its models, so they outlive the errors of ranks that ran ahead.
-    if can_compute or (isinstance(run.values, Ahead) and are_ready(models)):
-        outcome.models = numbers(list(models))
+    if can_compute or (isinstance(run.values, AsyncTorchBackend) and are_ready(models)):
+        outcome.models = to_numpy(list(models))
     if can_compute:
-        outcome.personal = numbers(run.personal.known)
-        outcome.drift = _drift(run, reports)
-    if isinstance(run.values, SideBySide):
+        outcome.personal = to_numpy(run.personal.committed)
+        outcome.drift = _replica_drift(run, reports)
+    if isinstance(run.values, ParallelBackend):
         outcome.devices = run.values.device_names
-    if run.experiment.may_restart or run.restarts.done:
-        outcome.restarts = run.restarts.done
-    if run.restarts.has_run_out:
-        outcome.warnings.append(RUN_OUT)
-    outcome.error = run.failure.located()
-    if outcome.error is not None or run.restarts.has_run_out:
+    if run.experiment.may_restart or run.restarts.records:
+        outcome.restarts = run.restarts.records
+    if run.restarts.is_out_of_time:
+        outcome.warnings.append(OUT_OF_TIME_WARNING)
+    outcome.error = run.failure.located_error()
+    if outcome.error is not None or run.restarts.is_out_of_time:
         outcome.time = float(run.env.now)
     return outcome
 
 
-def _drift(run: _Run, reports: Sequence[RankReport]) -> float:
+def _replica_drift(run: _OutcomeContext, reports: Sequence[RankReport]) -> float:
     """Return `Outcome.drift`; only replicas with different digests are read."""
     replicas = run.experiment.strategy.replicas(run.experiment.world_size)
-    distinct = {each.digest: each.rank for each in reports if each.rank in replicas and run.nodes[each.rank].is_up}
+    distinct = {
+        report.digest: report.rank for report in reports if report.rank in replicas and run.nodes[report.rank].is_up
+    }
     if len(distinct) < 2:
         return 0.0
     models: dict[int, Sequence[Params]] = {}
     for node in run.distinct_nodes:
         models |= zip(node.ranks, node.models_of_each(), strict=True)
-    vectors = (_vector(models[rank]) for rank in distinct.values())
+    vectors = (_flatten_models(models[rank]) for rank in distinct.values())
     first = next(vectors)
     with np.errstate(all="ignore"):  # a run may have diverged
-        gaps = [np.abs(each - first).max(initial=0.0) if each.shape == first.shape else np.inf for each in vectors]
+        gaps = [
+            np.abs(vector - first).max(initial=0.0) if vector.shape == first.shape else np.inf for vector in vectors
+        ]
         return float(np.max(gaps) / np.abs(first).max(initial=0.0))
 
 
-def _vector(models: Sequence[Params]) -> Array:
-    leaves = jax.tree.leaves(numbers(list(models)))
+def _flatten_models(models: Sequence[Params]) -> Array:
+    leaves = jax.tree.leaves(to_numpy(list(models)))
     return np.concatenate([np.zeros(0), *(np.asarray(leaf, np.float64).ravel() for leaf in leaves)])
 
 
-def _ways_of(run: _Run) -> list[str]:
+def _fast_path_names(run: _OutcomeContext) -> list[str]:
     used = set(run.ways_used)
     if not run.has_values:
         used.add(ways.NO_VALUES)
     if run.experiment.large is not None:
         used.add(ways.TIMED_AS)
-    if isinstance(run.values, Ahead) or (isinstance(run.values, SideBySide) and run.values.is_parallel):
+    if isinstance(run.values, AsyncTorchBackend) or (
+        isinstance(run.values, ParallelBackend) and run.values.is_parallel
+    ):
         used.add(ways.SIDE_BY_SIDE)
-    return ways.names_of(used)
+    return ways.ordered_names(used)
 
 
-def _reports(run: _Run, *, can_compute: bool) -> list[RankReport]:
-    read = numbers if can_compute else known
-    digests = Digests() if can_compute else None
+def _rank_reports(run: _OutcomeContext, *, can_compute: bool) -> list[RankReport]:
+    read = to_numpy if can_compute else contents_if_ready
+    digests = DigestCache() if can_compute else None
     return [report for node in run.distinct_nodes for report in run.resuming.archive.reports(node, read, digests)]

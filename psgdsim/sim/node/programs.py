@@ -6,25 +6,25 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 from psgdsim.base.errors import PeerLost, RankFailed
-from psgdsim.sim.collectives.meetings import Meetings
-from psgdsim.sim.ranks.coroutines import Running
-from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.ranks.services import Run
-from psgdsim.sim.recovery.restarts import Restarts
-from psgdsim.sim.recovery.saving import Saving
+from psgdsim.sim.collectives.meetings import CollectiveDispatcher
+from psgdsim.sim.ranks.coroutines import CoroutineRunner
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.services import SimContext
+from psgdsim.sim.recovery.restarts import RestartManager
+from psgdsim.sim.recovery.saving import SimCheckpointer
 
-Launch = Callable[[Any, int], Coroutine[Any, Any, None]]
+ProgramFactory = Callable[[Any, int], Coroutine[Any, Any, None]]
 """`(node, first step)` -> the coroutine of a node's program."""
 
 
-class _Run(Run, Protocol):
-    meetings: Meetings
-    saving: Saving
-    restarts: Restarts
+class _SupervisorContext(SimContext, Protocol):
+    meetings: CollectiveDispatcher
+    saving: SimCheckpointer
+    restarts: RestartManager
 
 
-class Programs:
+class ProgramSupervisor:
     """The supervisor that starts, stops and restarts the program of each node.
 
     Attributes:
@@ -34,9 +34,9 @@ class Programs:
         unnoticed: the first loss that the strategy cannot survive, but whose rank was back before any other missed it.
     """
 
-    def __init__(self, run: _Run, launch: Launch) -> None:
-        self.running: dict[Rank, Running] = {}
-        self.awaited: set[Rank] = set()
+    def __init__(self, run: _SupervisorContext, launch: ProgramFactory) -> None:
+        self.running: dict[BaseSimNode, CoroutineRunner] = {}
+        self.awaited: set[BaseSimNode] = set()
         self.must_look = False
         self.unnoticed: RankFailed | None = None
         self._run = run
@@ -48,10 +48,10 @@ class Programs:
         for node in dict.fromkeys(self._run.nodes):
             self._start(node, self._launch(node, 1))
 
-    def _start(self, node: Rank, coroutine: Coroutine[Any, Any, None]) -> None:
-        self.running[node] = Running(self._run.env, coroutine, lambda program: self._on_end(node, program))
+    def _start(self, node: BaseSimNode, coroutine: Coroutine[Any, Any, None]) -> None:
+        self.running[node] = CoroutineRunner(self._run.env, coroutine, lambda program: self._on_end(node, program))
 
-    def _on_end(self, node: Rank, program: Running) -> None:
+    def _on_end(self, node: BaseSimNode, program: CoroutineRunner) -> None:
         run = self._run
         if not node.is_returning:
             self.awaited.discard(node)
@@ -59,12 +59,12 @@ class Programs:
         if program.error is not None:
             self.fail(node.rank, program.error)
         elif not (program.is_cancelled or run.restarts.is_pending):
-            run.barrier.end(node.ranks)
-            if node.ranks[0] in run.experiment.counting_ranks and self._is_dismissed:
+            run.barrier.record_end(node.ranks)
+            if node.ranks[0] in run.experiment.counting_ranks and self._is_training_over:
                 self._forget_absent()
 
     @property
-    def _is_dismissed(self) -> bool:
+    def _is_training_over(self) -> bool:
         """Whether the coordinator, or the servers that drive the run, have ended the last step."""
         run = self._run
         return run.members.is_over or (run.experiment.is_server_driven and run.barrier.have_all_ended)
@@ -85,15 +85,15 @@ class Programs:
     def fail(self, rank: int, error: BaseException) -> None:
         """End the run because of an error in a program, unless it restarts from a checkpoint."""
         run = self._run
-        if self._is_late_cut(error):
+        if self._is_late_partition(error):
             self.awaited.clear()
-        elif run.barrier.is_over or not run.restarts.take(rank, error):
-            run.failure.blame(rank, error)
+        elif run.barrier.is_over or not run.restarts.try_restart(rank, error):
+            run.failure.fail_rank(rank, error)
 
-    def _is_late_cut(self, error: BaseException) -> bool:
+    def _is_late_partition(self, error: BaseException) -> bool:
         """Return whether an error comes from a partition after the servers already have the final model."""
         run = self._run
-        is_cut = isinstance(error, PeerLost) and run.cluster.partitions.has_parted
+        is_cut = isinstance(error, PeerLost) and run.cluster.partitions.has_disconnected
         return is_cut and run.experiment.is_server_driven and run.barrier.has_final_model
 
     # --- faults -----------------------------------------------------------------------------------------------
@@ -108,7 +108,7 @@ class Programs:
         """Stop a rank's program immediately, and report the cause to the others; it may be due back `at_step`."""
         run = self._run
         node = run.nodes[rank]
-        run.meetings.cut(rank)
+        run.meetings.fall_back_for_rank(rank)
         node.is_returning = returns
         if returns:
             self.awaited.add(node)
@@ -122,22 +122,22 @@ class Programs:
         if not run.restarts.is_pending:
             self._continue_without(node, at_step)
 
-    def _continue_without(self, node: Process, at_step: int | None) -> None:
+    def _continue_without(self, node: RankProcess, at_step: int | None) -> None:
         """Report a crash to each component that waits for the rank; any of them may fail the run."""
         run = self._run
-        if run.experiment.is_server_driven and not run.members.first.is_up:
+        if run.experiment.is_server_driven and not run.members.leader.is_up:
             self.fail(node.rank, RankFailed(f"rank {node.rank} (server)", f"step {node.log.step}", node.fate))
-        run.members.lose(node, at_step)
-        run.saving.look()
-        run.barrier.crash(node)
-        if not any(each.is_up or each.is_returning for each in run.nodes):
+        run.members.record_crash(node, at_step)
+        run.saving.commit_complete()
+        run.barrier.record_crash(node)
+        if not any(peer.is_up or peer.is_returning for peer in run.nodes):
             self.fail(node.rank, node.loss(", and no rank is left"))
 
     def freeze(self, rank: int, *, returns: bool) -> None:  # noqa: ARG002 - for an emulated run
         """Stop a rank's computations and messages, without notifying the other ranks."""
         run = self._run
         run.nodes[rank].thaw = run.env.event()
-        run.meetings.cut(rank)
+        run.meetings.fall_back_for_rank(rank)
 
     def thaw(self, rank: int) -> None:
         """Let a frozen rank continue."""
@@ -161,19 +161,19 @@ class Programs:
                 self.fail(rank, node.loss())
         node.restart()
         run.cluster.transport.restart(rank)
-        run.cluster.partitions.look_again()
+        run.cluster.partitions.restart_timeouts()
         if run.restarts.is_pending:
-            self._start(node, self._from_checkpoint(node))
+            self._start(node, self._run_from_checkpoint(node))
         else:
             self._start(node, self._launch(node, 1))
         if run.restarts.is_pending:  # the new program itself may have met a loss
-            run.restarts.look()
+            run.restarts.request_ready_check()
         else:
             run.faults.begin_step(rank, 1)
 
-    async def _from_checkpoint(self, node: Process) -> None:
+    async def _run_from_checkpoint(self, node: RankProcess) -> None:
         """Wait for the restart of all ranks, and continue after its checkpoint."""
-        step, state = await self._run.restarts.beginning(node)
+        step, state = await self._run.restarts.wait_for_start(node)
         node.begin_after(step, state)
         self._run.faults.begin_step(node.rank, step + 1)
         await self._launch(node, step + 1)
@@ -203,6 +203,6 @@ class Programs:
         """Whether all programs have ended, except those that restarted too late to be told of the run's end."""
         if not self.awaited:
             return True
-        if not self._is_dismissed:
+        if not self._is_training_over:
             return False
         return all(program.is_done or node.is_restarted for node, program in self.running.items())

@@ -4,30 +4,30 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from psgdsim.sim.collectives.meetings import Meetings
-from psgdsim.sim.node.programs import Programs
-from psgdsim.sim.node.steps import StepEnds
-from psgdsim.sim.ranks.frame_sizes import FrameSizes
-from psgdsim.sim.ranks.late_checks import LateChecks
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.ranks.services import Run
-from psgdsim.sim.recovery.resuming import Resuming
-from psgdsim.sim.recovery.saving import Saving
-from psgdsim.sim.skipping import Skipping
-from psgdsim.sim.values import Values
+from psgdsim.sim.collectives.meetings import CollectiveDispatcher
+from psgdsim.sim.node.programs import ProgramSupervisor
+from psgdsim.sim.node.steps import StepEndHandler
+from psgdsim.sim.ranks.frame_sizes import FrameSizeCache
+from psgdsim.sim.ranks.late_checks import DeferredChecks
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.services import SimContext
+from psgdsim.sim.recovery.resuming import ResumeManager
+from psgdsim.sim.recovery.saving import SimCheckpointer
+from psgdsim.sim.skipping import StepSkipper
+from psgdsim.sim.values import ValueBackend
 
 
-class Services(Run, Protocol):
+class NodeContext(SimContext, Protocol):
     """A simulation as its nodes see it; `Simulation` documents the parts."""
 
-    programs: Programs
-    steps: StepEnds
-    sizes: FrameSizes
-    late_checks: LateChecks
-    meetings: Meetings
-    resuming: Resuming
-    saving: Saving
-    skipping: Skipping | None
+    programs: ProgramSupervisor
+    steps: StepEndHandler
+    sizes: FrameSizeCache
+    late_checks: DeferredChecks
+    meetings: CollectiveDispatcher
+    resuming: ResumeManager
+    saving: SimCheckpointer
+    skipping: StepSkipper | None
 
-    def values_of(self, node: Rank) -> Values:
+    def values_of(self, node: BaseSimNode) -> ValueBackend:
         """Return the backend that computes a rank's values."""

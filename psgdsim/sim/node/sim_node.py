@@ -9,29 +9,29 @@ from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import wire
 from psgdsim.core.columns import Activity
-from psgdsim.core.fast_paths import Exchange
-from psgdsim.core.network_model import staggered
+from psgdsim.core.fast_paths import CollectiveSpec
+from psgdsim.core.network_model import staggered_receivers
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
-from psgdsim.core.trace import Moment
-from psgdsim.core.views.protocol import Request
+from psgdsim.core.trace import RankLogSnapshot
+from psgdsim.core.views.protocol import MembershipRequest
 from psgdsim.sim import ways
 from psgdsim.sim.network.send_buffers import SendBuffers
-from psgdsim.sim.node.calls import call
-from psgdsim.sim.node.services import Services
+from psgdsim.sim.node.calls import call_kernel
+from psgdsim.sim.node.services import NodeContext
 from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
-from psgdsim.sim.ranks.frame_sizes import Sizes
-from psgdsim.sim.ranks.process import Process
+from psgdsim.sim.ranks.frame_sizes import MessageSizes
+from psgdsim.sim.ranks.process import RankProcess
 from psgdsim.sim.values.ahead import wait_for
 
 
-class SimNode(Process):
+class SimNode(RankProcess):
     """One rank of the event-driven engine.
 
     Each operation that a frozen process could not begin first waits for `thaw`. The test is written out in each of
     them, because a call would slow down every message.
     """
 
-    def __init__(self, run: Services, rank: int) -> None:
+    def __init__(self, run: NodeContext, rank: int) -> None:
         super().__init__(run.experiment, run.env, run.cluster.topology, rank)
         self.fuses_steps = ways.FUSED_STEPS.applies(run.experiment)
         self._run = run
@@ -47,11 +47,11 @@ class SimNode(Process):
         if self.thaw is not None:
             await self.sleep_until(self.thaw)
         start = self.now
-        result = call(self._run, self._values, kernel, arguments, self.log)
+        result = call_kernel(self._run, self._values, kernel, arguments, self.log)
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         # Even a kernel that takes no time waits for its turn.
         if not kernel.is_concurrent and not (self.processor.is_idle and self.times.is_free(kernel)):
-            await self._work(activity, self.times.timer(kernel, arguments, result))
+            await self._occupy_cpu(activity, self.times.timer(kernel, arguments, result))
         self.log.count_samples(kernel, arguments)
         self.log.add_event(activity, kernel.name, start)
         return result
@@ -64,12 +64,12 @@ class SimNode(Process):
         timer = self.times.timer(kernel, arguments, None)
         for _ in range(num - 1):
             start = self.now
-            await self._work("compute", timer)
+            await self._occupy_cpu("compute", timer)
             self.log.count_samples(kernel, arguments)
             self.log.add_event("compute", kernel.name, start)
         return await self.compute(kernel, *arguments)
 
-    async def _work(self, activity: Activity, timer: Callable[[float], float]) -> None:
+    async def _occupy_cpu(self, activity: Activity, timer: Callable[[float], float]) -> None:
         self.log.enter(activity)
         try:
             await self.processor.run(timer)
@@ -82,21 +82,21 @@ class SimNode(Process):
 
     # --- messages ---------------------------------------------------------------------------------------------
 
-    async def send(self, dst: int, payload: Payload, *, tag: str, sizes: Sizes | None = None) -> None:
+    async def send(self, dst: int, payload: Payload, *, tag: str, sizes: MessageSizes | None = None) -> None:
         """Send one frame over the route to `dst`; with `sizes`, one message that stands for several frames."""
         if self.thaw is not None:
             await self.sleep_until(self.thaw)
         self._check_peer(dst)
         start = self.now
-        nbytes = self._count(payload, tag, sizes)
+        nbytes = self._count_sent(payload, tag, sizes)
         message = Message(self.rank, tag, snapshot(payload))
-        if self._buffers is not None and (earlier := self._buffers.occupant(dst)) is not None:
+        if self._buffers is not None and (earlier := self._buffers.pending_arrival(dst)) is not None:
             with self.log.during("transfer"):
                 await wait(earlier)
             start = self.now
         arrived = self._transport.send(self.rank, dst, message, nbytes)
         self._run.nodes[dst].mailbox.expect(message, "send")
-        if self._buffers is not None and self._buffers.take(dst, nbytes, arrived):
+        if self._buffers is not None and self._buffers.try_buffer(dst, nbytes, arrived):
             self.log.add_event("send", tag, start, peer=dst, nbytes=nbytes)
             return
         self.log.enter("transfer")
@@ -115,30 +115,30 @@ class SimNode(Process):
         if not dsts:
             return
         if self._run.cluster.topology.multicast == "unicast":
-            order = dsts if self._run.cluster.network.model.burst is None else staggered(self.rank, dsts)
+            order = dsts if self._run.cluster.network.model.burst is None else staggered_receivers(self.rank, dsts)
             await self.gather(*(self.send(dst, payload, tag=tag) for dst in order))
             return
         start = self.now
-        nbytes = self._count(payload, tag, copies=len(dsts))
+        nbytes = self._count_sent(payload, tag, copies=len(dsts))
         message = Message(self.rank, tag, snapshot(payload))
         taken = self._transport.multicast(self.rank, dsts, message, nbytes)
         for dst in dict.fromkeys(dsts):
-            if dst not in self._transport.lost_by(self.rank):
+            if dst not in self._transport.lost_peers(self.rank):
                 self._run.nodes[dst].mailbox.expect(message, "multicast", is_shared=True)
         with self.log.during("transfer"):
             await wait(taken)
         self.log.add_event("send", tag, start, nbytes=nbytes)
 
-    def _count(self, payload: Payload, tag: str, sizes: Sizes | None = None, *, copies: int = 0) -> int:
+    def _count_sent(self, payload: Payload, tag: str, sizes: MessageSizes | None = None, *, copies: int = 0) -> int:
         """Count a message as sent, and return the size of its frame [byte]."""
         wire.check_tag(tag)
         nbytes, tensor_nbytes = sizes or self.frame_sizes(payload)
         self.log.count_sent(nbytes, tensor_nbytes, copies=copies)
         return nbytes
 
-    def frame_sizes(self, payload: Payload) -> Sizes:
+    def frame_sizes(self, payload: Payload) -> MessageSizes:
         """Return the size of a payload's frame and of the tensors in it [byte]."""
-        return self._run.sizes.of(payload)
+        return self._run.sizes.measure(payload)
 
     def _check_peer(self, dst: int) -> None:
         last = self.world_size + self.num_servers - 1
@@ -158,7 +158,7 @@ class SimNode(Process):
             self._check_alive(src)
             self.log.enter("wait")
             try:
-                message = await self.mailbox.arrival(src, tag, timeout)
+                message = await self.mailbox.wait_for_message(src, tag, timeout)
             finally:
                 self.log.leave("wait")
         self.log.note_sender(message.src)
@@ -166,7 +166,7 @@ class SimNode(Process):
 
     def _check_alive(self, src: int | None) -> None:
         """Raise `PeerLost` if no message can come from `src` any more."""
-        lost = self._transport.lost_by(self.rank)
+        lost = self._transport.lost_peers(self.rank)
         if src is ANY and 0 < len(lost) == len(self._run.nodes) - 1:
             src = next(iter(lost))
         if src is not ANY and src in lost:
@@ -175,17 +175,17 @@ class SimNode(Process):
     def lose(self, peer: int, cause: str) -> None:
         """Fail every operation that waits for a lost peer."""
         self.mailbox.forget(peer)
-        self._run.meetings.lose(self.rank, peer, cause)
+        self._run.meetings.lose_peer(self.rank, peer, cause)
         self.mailbox.fail_receives(peer, cause)
 
     # --- collectives ------------------------------------------------------------------------------------------
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
         """Run a blocking collective, during which this rank does nothing else."""
-        with self._run.meetings.undivided(self.rank):
+        with self._run.meetings.blocking(self.rank):
             return await operation(self, vector, tag=tag)
 
-    def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
+    def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
         """Return a collective as one event of its group, if there is an exact model of it."""
         return self._run.meetings.shortcut(self, exchange, value, tag)
 
@@ -199,7 +199,7 @@ class SimNode(Process):
 
     # --- steps ------------------------------------------------------------------------------------------------
 
-    async def consult(self, request: Request) -> Any:
+    async def consult(self, request: MembershipRequest) -> Any:
         """Return the coordinator's answer."""
         if self.thaw is not None:
             await self.sleep_until(self.thaw)
@@ -215,7 +215,7 @@ class SimNode(Process):
 
     def keep_local(self, local: Mapping[str, Array]) -> None:
         """Declare this worker's local parameters."""
-        self._run.personal.keep(self.rank, local)
+        self._run.personal.update(self.rank, local)
 
     def saved_local(self) -> Mapping[str, Array]:
         """Return this worker's local parameters in the checkpoint of a restart."""
@@ -229,12 +229,12 @@ class SimNode(Process):
         start = self.now
         nbytes = await run.saving.write(self, step, state)
         has_paused = self.now > start
-        self._close(step)
+        self._close_step(step)
         self.models = models
         if nbytes is not None:
-            run.saving.add(self, state, nbytes)
+            run.saving.add_shard(self, state, nbytes)
         if not await run.steps.end(self):
-            run.resuming.hold()
+            run.resuming.pin_live_values()
             return False
         if run.skipping is not None:
             await run.skipping.after_step(self, has_paused=has_paused)
@@ -245,7 +245,7 @@ class SimNode(Process):
         """Return whether the time limit ends the run at a step."""
         return self._run.resuming.is_last(step, is_over=self._run.barrier.is_last(self.now, step))
 
-    def moment(self) -> Moment:
+    def moment(self) -> RankLogSnapshot:
         """Return the time and counters that the row of a step would have if the step ended now."""
         return self.log.moment()
 
@@ -257,12 +257,12 @@ class SimNode(Process):
         """Leave out the samples since the last step."""
         self.log.drop_samples()
 
-    def end_step(self, step: int, moment: Moment | None = None) -> None:
+    def end_step(self, step: int, moment: RankLogSnapshot | None = None) -> None:
         """Close the row of a step, and begin the next."""
-        self._close(step, moment)
+        self._close_step(step, moment)
         self._run.faults.begin_step(self.rank, step + 1)
 
-    def _close(self, step: int, moment: Moment | None = None) -> None:
+    def _close_step(self, step: int, moment: RankLogSnapshot | None = None) -> None:
         if self.is_restarted:
             self.log.record_incarnation(self.incarnation)
         self.log.close_step(step, moment)

@@ -9,12 +9,12 @@ strategies whose values do not depend on that order, and lets the two models dif
 
 from __future__ import annotations
 
-from psgdsim.sim.node.services import Services
-from psgdsim.sim.paired.lock_step import LockStep
-from psgdsim.sim.paired.pairs import Pairs
-from psgdsim.sim.paired.replayed import Replayed
+from psgdsim.sim.node.services import NodeContext
+from psgdsim.sim.paired.lock_step import LockStepCoupling
+from psgdsim.sim.paired.pairs import ModelCoupling
+from psgdsim.sim.paired.replayed import ReplayCoupling
 
 
-def pairs_for(run: Services) -> Pairs:
+def create_coupling(run: NodeContext) -> ModelCoupling:
     """Return the coupling of the two models that suits a simulation's strategy and faults."""
-    return Replayed(run) if run.experiment.needs_order else LockStep(run)
+    return ReplayCoupling(run) if run.experiment.needs_order else LockStepCoupling(run)

@@ -6,20 +6,20 @@ from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from psgdsim.base.types import Params, Payload, PyTree
-from psgdsim.core.fast_paths import Exchange
-from psgdsim.core.mailbox import Mailbox, Waiter
+from psgdsim.core.fast_paths import CollectiveSpec
+from psgdsim.core.mailbox import Mailbox, PendingReceive
 from psgdsim.core.node import ANY, Job, Message, snapshot
-from psgdsim.sim.collectives.results import OF_STACKED, results_of
-from psgdsim.sim.paired.pairs import Ended, Follower, Meeting, Pairs
+from psgdsim.sim.collectives.results import STACKED_KERNELS, collective_results
+from psgdsim.sim.paired.pairs import FollowerCollective, FollowerNode, FollowerStepResult, ModelCoupling
 from psgdsim.sim.ranks.coroutines import SimJob, gather, wait
-from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.values import Values
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.values import ValueBackend
 
 
-class Free(Follower):
+class FreeRunningFollower(FollowerNode):
     """A follower that waits only for messages from the other `ModelCoupling.free_followers`."""
 
-    def __init__(self, pairs: Pairs, node: Process, values: Values) -> None:
+    def __init__(self, pairs: ModelCoupling, node: RankProcess, values: ValueBackend) -> None:
         super().__init__(pairs, node, values)
         self.mailbox = Mailbox()
         self._jobs: dict[SimJob, None] = {}
@@ -38,7 +38,7 @@ class Free(Follower):
 
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Deliver a payload at once."""
-        self._pairs.free[dst].mailbox.put(Message(self.rank, tag, snapshot(payload)))
+        self._pairs.free_followers[dst].mailbox.put(Message(self.rank, tag, snapshot(payload)))
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:
         """Deliver a payload to several ranks at once."""
@@ -47,30 +47,32 @@ class Free(Follower):
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Any:  # noqa: ARG002
         """Wait for a message, without a timeout."""
-        if (kept := self.mailbox.take(src, tag)) is not None:
-            return kept
+        if (message := self.mailbox.take(src, tag)) is not None:
+            return message
         arrived = self._pairs.env.event()
-        waiter = Waiter(src, tag, arrived.succeed)
+        waiter = PendingReceive(src, tag, arrived.succeed)
         self.mailbox.wait(waiter)
         try:
             return await wait(arrived)
         finally:
             self.mailbox.cancel(waiter)
 
-    def shortcut(self, exchange: Exchange, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
+    def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Coroutine[Any, Any, Any] | None:
         """Return the result of a ring all-reduce or of `direct`, which is computed once, with the same bits."""
-        if len(exchange.ranks) < 3 or exchange.pattern not in OF_STACKED:
+        if len(exchange.ranks) < 3 or exchange.pattern not in STACKED_KERNELS:
             return None
-        return self._meet(exchange, value, tag)
+        return self._join_collective(exchange, value, tag)
 
-    async def _meet(self, exchange: Exchange, value: Payload, tag: str) -> Any:
+    async def _join_collective(self, exchange: CollectiveSpec, value: Payload, tag: str) -> Any:
         """Return this member's result, which the last member to arrive computes from all members' values."""
-        vectors, summed = self._pairs.meetings.setdefault((exchange, tag), Meeting({}, self._pairs.env.event()))
+        vectors, summed = self._pairs.collectives.setdefault(
+            (exchange, tag), FollowerCollective({}, self._pairs.env.event())
+        )
         vectors[self.rank] = value
         if len(vectors) == len(exchange.ranks):
-            del self._pairs.meetings[exchange, tag]
+            del self._pairs.collectives[exchange, tag]
             values = [vectors[rank] for rank in exchange.ranks]
-            summed.succeed(await results_of(exchange.pattern, values, self.compute))
+            summed.succeed(await collective_results(exchange.pattern, values, self.compute))
         try:
             return (await wait(summed))[exchange.ranks.index(self.rank)]
         finally:
@@ -94,10 +96,10 @@ class Free(Follower):
 
     def end_step(self, step: int, moment: Any = None) -> None:  # noqa: ARG002
         """End the run, because only strategies in lock step have such followers."""
-        self.diverge("checkpoint, as all ranks in lock step must", f"end_step({step})")
+        self.raise_divergence("checkpoint, as all ranks in lock step must", f"end_step({step})")
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:  # noqa: ARG002
         """End a step, and wait until the followers may begin the next."""
-        self.ended.append(Ended(self._take_recorded(), models, None))
+        self.step_results.append(FollowerStepResult(self._take_recorded(), models, None))
         await wait(self._pairs.next_step)
         return True

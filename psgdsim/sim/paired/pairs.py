@@ -11,22 +11,22 @@ import simpy
 
 from psgdsim.base.errors import PeerLost, ProgramError, RankFailed
 from psgdsim.base.types import Array, Params, PyTree
-from psgdsim.core.columns import as_columns
+from psgdsim.core.columns import recorded_columns
 from psgdsim.core.node import Kernel, Node, snapshot
 from psgdsim.core.wrapped_node import WrappedNode
-from psgdsim.sim.clock import Clock
-from psgdsim.sim.node.calls import call
-from psgdsim.sim.node.services import Services
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.node.calls import call_kernel
+from psgdsim.sim.node.services import NodeContext
 from psgdsim.sim.node.sim_node import SimNode
-from psgdsim.sim.ranks.coroutines import Running, wait
-from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.recovery.saving import Both
-from psgdsim.sim.values import Values
-from psgdsim.sim.values.shapes import Shapes
+from psgdsim.sim.ranks.coroutines import CoroutineRunner, wait
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.recovery.saving import TimedAsState
+from psgdsim.sim.values import ValueBackend
+from psgdsim.sim.values.shapes import ShapeBackend
 from psgdsim.strategies.base import Program
 
 
-class Ended(NamedTuple):
+class FollowerStepResult(NamedTuple):
     """A follower's results at the end of a step: its recorded tensors, its models and its state."""
 
     recorded: dict[str, Array]
@@ -34,35 +34,35 @@ class Ended(NamedTuple):
     state: PyTree
 
 
-class Meeting(NamedTuple):
+class FollowerCollective(NamedTuple):
     """A collective of followers: the contributions so far by rank, and the event of its result."""
 
     vectors: dict[int, Array]
     done: simpy.Event
 
 
-class Pairs(ABC):
+class ModelCoupling(ABC):
     """The timed nodes and followers of a simulation.
 
     Attributes:
         shapes: the backend of the timed nodes' values.
         env: schedules the followers' coroutines; its time stays 0.
-        free: by rank, the followers that exchange their own messages.
+        free_followers: by rank, the followers that exchange their own messages.
         next_step: fires when these followers may begin their next step.
-        meetings: their unfinished collectives, by operation and tag.
+        collectives: their unfinished collectives, by operation and tag.
     """
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: NodeContext) -> None:
         self.services = services
-        self.shapes = Shapes()
-        self.env = Clock()
-        self.free: list[Any] = []
+        self.shapes = ShapeBackend()
+        self.env = VirtualClock()
+        self.free_followers: list[Any] = []
         self.next_step = self.env.event()
-        self.meetings: dict[tuple[object, str], Meeting] = {}
+        self.collectives: dict[tuple[object, str], FollowerCollective] = {}
 
-    def settle(self) -> None:
+    def run_until_idle(self) -> None:
         """Run the followers' coroutines until all of them wait."""
-        while self.env.agenda:
+        while self.env.event_heap:
             self.env.step()
 
     @abstractmethod
@@ -78,45 +78,45 @@ class Pairs(ABC):
         """End the followers, after the timed nodes have ended."""
 
 
-class Follower(Node):
+class FollowerNode(Node):
     """The node of the small model.
 
     Attributes:
-        ended: the results of the steps that the timed node has not ended yet.
+        step_results: the results of the steps that the timed node has not ended yet.
     """
 
-    def __init__(self, pairs: Pairs, node: Process, values: Values) -> None:
+    def __init__(self, pairs: ModelCoupling, node: RankProcess, values: ValueBackend) -> None:
         self.rank = node.rank
         self.world_size = node.world_size
         self.num_servers = node.num_servers
         self.fuses_steps = node.fuses_steps
-        self.ended: deque[Ended] = deque()
+        self.step_results: deque[FollowerStepResult] = deque()
         self._pairs = pairs
         self._node = node
         self._run = pairs.services
         self._values = values
         self._recorded: dict[str, Any] = {}
-        self._running: dict[Running, None] = {}
+        self._runners: dict[CoroutineRunner, None] = {}
 
-    def start(self, coroutine: Coroutine[Any, Any, Any], *, is_program: bool = False) -> Running:
+    def start(self, coroutine: Coroutine[Any, Any, Any], *, is_program: bool = False) -> CoroutineRunner:
         """Start a coroutine; the error of a program ends the run, and its end cancels its jobs."""
 
-        def on_end(running: Running) -> None:
-            self._running.pop(running, None)
+        def on_end(runner: CoroutineRunner) -> None:
+            self._runners.pop(runner, None)
             if is_program:
                 self.stop()
-                if running.error is not None:
-                    self.fail(running.error)
+                if runner.error is not None:
+                    self.fail(runner.error)
 
-        running = Running(self._pairs.env, coroutine, on_end)
-        if not running.is_done:
-            self._running[running] = None
-        return running
+        runner = CoroutineRunner(self._pairs.env, coroutine, on_end)
+        if not runner.is_done:
+            self._runners[runner] = None
+        return runner
 
     def stop(self) -> None:
         """Cancel all its coroutines."""
-        for running in list(self._running):
-            running.cancel()
+        for runner in list(self._runners):
+            runner.cancel()
 
     def fail(self, error: BaseException) -> None:
         """End the run because of an error of the small model's program."""
@@ -127,7 +127,7 @@ class Follower(Node):
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         """Run a kernel; an error ends the run, because the timed node cannot have the same one."""
         try:
-            return call(self._run, self._values, kernel, arguments, self._node.log)
+            return call_kernel(self._run, self._values, kernel, arguments, self._node.log)
         except Exception as error:
             self.fail(error)
             raise
@@ -139,7 +139,7 @@ class Follower(Node):
     def record(self, **values: Any) -> None:
         """Keep the tensors for the row of the current step; the timed node records the plain numbers."""
         tensors = {name: value for name, value in values.items() if hasattr(value, "dtype")}
-        self._recorded |= as_columns(self.rank, tensors)
+        self._recorded |= recorded_columns(self.rank, tensors)
 
     def keep_local(self, local: Mapping[str, Any]) -> None:
         """Declare this worker's local parameters; those of the large model are not kept."""
@@ -154,7 +154,7 @@ class Follower(Node):
         self._recorded = {}
         return recorded
 
-    def diverge(self, large: str, small: str) -> NoReturn:
+    def raise_divergence(self, large: str, small: str) -> NoReturn:
         """End the run, because the programs of the two models do different things."""
         error = ProgramError(
             f"timed_as: expected the same operations with both models; rank {self.rank} got to {large} with the large "
@@ -169,7 +169,7 @@ class TimedNode(WrappedNode):
 
     _node: SimNode
 
-    def __init__(self, pairs: Pairs, node: SimNode, follower: Follower) -> None:
+    def __init__(self, pairs: ModelCoupling, node: SimNode, follower: FollowerNode) -> None:
         super().__init__(node)
         self._pairs = pairs
         self._follower = follower
@@ -184,19 +184,19 @@ class TimedNode(WrappedNode):
 
     async def restore(self, state: PyTree) -> Any:
         """Return the large model's state in the checkpoint of a restart, and otherwise the given one."""
-        restored: Both | None = self._node.restored
+        restored: TimedAsState | None = self._node.restored
         return state if restored is None else snapshot(restored.large)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: PyTree = None) -> bool:  # noqa: ARG002
         """End a step with the values of the small model."""
         run = self._pairs.services
-        if not self._follower.ended:
+        if not self._follower.step_results:
             self._pairs.advance()
         if run.failure.error is not None:  # the follower has failed, so this step never ends
             await wait(run.env.event())
-        if not self._follower.ended:
-            self._follower.diverge(f"the end of step {step}", "another place")
-        small = self._follower.ended.popleft()
+        if not self._follower.step_results:
+            self._follower.raise_divergence(f"the end of step {step}", "another place")
+        small = self._follower.step_results.popleft()
         self._node.record(**small.recorded)
-        both = None if state is None else Both(snapshot(state), small.state)
+        both = None if state is None else TimedAsState(snapshot(state), small.state)
         return await self._node.checkpoint(step, small.models, both)

@@ -9,16 +9,16 @@ import simpy
 
 from psgdsim.base.errors import StrategyError
 from psgdsim.core.node import check_together
-from psgdsim.core.stop_rules import EvaluationTimer, Score, ServerVerdict
+from psgdsim.core.stop_rules import EvaluationTimer, ServerVerdict, TargetScore
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.sim.ranks.coroutines import wait
-from psgdsim.sim.ranks.membership import Membership
-from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.ranks.standstill import PassingTime
+from psgdsim.sim.ranks.membership import SimMembership
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.ranks.standstill import StandstillDetector
 
 
-class Barrier:
+class StepBarrier:
     """The barrier that coordinates the counting ranks, which call `Node.checkpoint`, after each step.
 
     `evaluate(step, time)` returns the score of the models, and `fail(rank, error)` ends the run.
@@ -28,8 +28,8 @@ class Barrier:
         self,
         env: simpy.Environment,
         experiment: Experiment,
-        members: Membership,
-        evaluate: Callable[[int, float], Score],
+        members: SimMembership,
+        evaluate: Callable[[int, float], TargetScore],
         fail: Callable[[int, Exception], None],
     ) -> None:
         self._env = env
@@ -39,31 +39,31 @@ class Barrier:
         self._fail = fail
         self._schedule = experiment.task.schedule
         self._is_lock_step = experiment.strategy.is_lock_step
-        self._evaluated = 0
-        self._begin()
+        self._evaluated_step = 0
+        self._reset()
 
-    def _begin(self) -> None:
-        self._time = PassingTime(self._experiment)
+    def _reset(self) -> None:
+        self._standstill = StandstillDetector(self._experiment)
         self._timer = EvaluationTimer(self._schedule, self._env.now)
-        self._opened: simpy.Event = self._env.event()
-        self._arrived: list[Rank] = []
+        self._release_event: simpy.Event = self._env.event()
+        self._arrived: list[BaseSimNode] = []
         self._num_arrived = 0  # the number of ranks that these nodes stand for
-        self._ended: list[int] = []
+        self._ended_ranks: list[int] = []
         self._continues = True
-        self._is_reached = False
-        self._passed = 0  # the last step that is known not to end the run
-        self._last = math.inf  # the step that is known to end it
+        self._has_reached_target = False
+        self._passed_step = 0  # the last step that is known not to end the run
+        self._final_step = math.inf  # the step that is known to end it
         self._verdict = ServerVerdict()
 
     def rewind(self, step: int) -> None:
         """Forget all ranks and decisions, because the run goes back to the end of a step."""
-        self._evaluated = min(self._evaluated, step)
-        self._begin()
+        self._evaluated_step = min(self._evaluated_step, step)
+        self._reset()
 
     @property
     def have_all_ended(self) -> bool:
         """Whether the programs of all counting ranks have ended, except those that are permanently lost."""
-        return len(self._ended) >= self._members.num_expected
+        return len(self._ended_ranks) >= self._members.num_expected
 
     @property
     def has_final_model(self) -> bool:
@@ -73,21 +73,21 @@ class Barrier:
     @property
     def is_over(self) -> bool:
         """Whether it is too late for a restart: there is a final model, or a counting rank's program has ended."""
-        return self.has_final_model or bool(self._ended)
+        return self.has_final_model or bool(self._ended_ranks)
 
-    def is_waiting(self, node: Rank) -> bool:
+    def is_waiting(self, node: BaseSimNode) -> bool:
         """Whether a rank waits for others at the end of a step."""
         return node in self._arrived
 
-    def end(self, ranks: Sequence[int]) -> None:
+    def record_end(self, ranks: Sequence[int]) -> None:
         """Record that the program of these ranks has ended."""
         counting_ranks = self._experiment.counting_ranks
         counting = [rank for rank in ranks if rank in counting_ranks]
         if counting:
-            self._ended += counting
-            self._open_if_all_are_there()
+            self._ended_ranks += counting
+            self._open_if_complete()
 
-    def crash(self, node: Process) -> None:
+    def record_crash(self, node: RankProcess) -> None:
         """Record a crash; fail the run if the other ranks wait for a rank that will not restart."""
         if self._experiment.strategy.recovery.awaits_lost and self._continues and not node.is_returning:
             self._fail(node.rank, node.loss(", and does not come back; the others wait for it, as the strategy says"))
@@ -95,24 +95,24 @@ class Barrier:
             if node in self._arrived:
                 self._arrived.remove(node)
                 self._num_arrived -= len(node.ranks)
-            self._open_if_all_are_there()
+            self._open_if_complete()
 
     def is_last(self, now: float, step: int) -> bool:
         """Return whether the time limit ends the run at a step; in lock step, the first caller decides."""
         if not self._is_lock_step:
             return self._schedule.is_end(step, now, None)
-        if self._passed < step < self._last:
+        if self._passed_step < step < self._final_step:
             if self._schedule.is_end(step, now, None):
-                self._last = step
+                self._final_step = step
             else:
-                self._passed = step
-        return step >= self._last
+                self._passed_step = step
+        return step >= self._final_step
 
     def is_evaluation(self, now: float, step: int) -> bool:
         """Return whether the models are evaluated after a step; the first rank to ask decides for all."""
         return self._timer.is_due(step, now)
 
-    def awaits_verdict(self, now: float, step: int) -> bool:
+    def awaits_evaluation(self, now: float, step: int) -> bool:
         """Return whether all ranks in lock step must wait for the result of an evaluation after a step."""
         if step >= self._schedule.last_step:
             return True
@@ -120,9 +120,9 @@ class Barrier:
 
     def pass_until(self, step: int) -> None:
         """Record that a rank ends all steps up to `step` before the time limit."""
-        self._passed = max(self._passed, step)
+        self._passed_step = max(self._passed_step, step)
 
-    async def decide(self, node: Rank) -> bool:
+    async def decide(self, node: BaseSimNode) -> bool:
         """Return whether a node continues after its step; ranks wait only if an evaluation must be judged first.
 
         Otherwise, in lock step, the first rank to end a step decides for all. Models are evaluated as soon as the first
@@ -130,81 +130,81 @@ class Barrier:
         alone, and waits for no worker.
         """
         step = node.step
-        standstill = self._time.look(node.ranks[0], step, node.first_time)
+        standstill = self._standstill.check_step(node.ranks[0], step, node.first_time)
         if standstill is not None:
             raise standstill
         if not self._is_lock_step:
-            return await self._decide_alone(node)
+            return await self._decide_async(node)
         if node is self._members.leading_server:
-            return await self._lead(node)
+            return await self._decide_as_leader(node)
         if step <= self._verdict.step:
             return self._verdict.continues_after(step)
         is_evaluation = self.is_evaluation(node.earliest, step)
-        if self.awaits_verdict(node.earliest, step):
-            return await self._meet(node)
+        if self.awaits_evaluation(node.earliest, step):
+            return await self._wait_for_all(node)
         is_last = self.is_last(node.earliest, step)
         if is_last:
             self._continues = False
-        if node is self._members.first and (is_evaluation or is_last):
+        if node is self._members.leader and (is_evaluation or is_last):
             self._evaluate(step, node.first_time)
         return not is_last
 
-    async def _lead(self, server: Rank) -> bool:
+    async def _decide_as_leader(self, server: BaseSimNode) -> bool:
         """Decide whether a leading server's step ends the run, and release the workers that wait for it."""
         await server.catch_up()
-        continues = self._judge(server.step)
+        continues = self._evaluate_and_decide(server.step)
         self._verdict = ServerVerdict(server.step, continues)
         self._continues &= continues
         if any(node.step <= server.step for node in self._arrived):
             self._release(continues=continues)
         return continues
 
-    async def _decide_alone(self, node: Rank) -> bool:
+    async def _decide_async(self, node: BaseSimNode) -> bool:
         """Let an asynchronous rank decide by its own step and time; the end is a barrier for all counting ranks."""
         step = node.step
-        is_first = node is self._members.first  # the others count their own steps, which are not evaluated
+        is_first = node is self._members.leader  # the others count their own steps, which are not evaluated
         is_evaluation = is_first and self.is_evaluation(self._env.now, step)
         if is_evaluation:
             score = self._evaluate(step, self._env.now)
-            self._is_reached |= self._schedule.is_reached(score)
-        if not (self._is_reached or self._schedule.is_end(step, node.now, None)):
+            self._has_reached_target |= self._schedule.is_reached(score)
+        if not (self._has_reached_target or self._schedule.is_end(step, node.now, None)):
             return True
         if is_first and not is_evaluation:
             self._evaluate(step, self._env.now)
-        return await self._meet(node)
+        return await self._wait_for_all(node)
 
-    def _evaluate(self, step: int, time: float) -> Score:
+    def _evaluate(self, step: int, time: float) -> TargetScore:
         # A member that was ahead may have had this step evaluated, and then crashed or lost the lead to its server.
         may_repeat = self._members.is_elastic or self._members.leading_server is not None
-        if may_repeat and step <= self._evaluated:
+        if may_repeat and step <= self._evaluated_step:
             return None
-        self._evaluated = step
+        self._evaluated_step = step
         return self._score(step, time)
 
-    async def _meet(self, node: Rank) -> bool:
+    async def _wait_for_all(self, node: BaseSimNode) -> bool:
         """Wait for all counting ranks, and return whether the run continues."""
         await node.catch_up()
         self._arrived.append(node)
         self._num_arrived += len(node.ranks)
-        opened = self._opened  # opening replaces it
-        self._open_if_all_are_there()
+        opened = self._release_event  # opening replaces it
+        self._open_if_complete()
         with node.log.during("wait"):
             if not opened.triggered:
                 await wait(opened)
             node.set_time(self._env.now)
         return bool(opened.value)
 
-    def _open_if_all_are_there(self) -> None:
+    def _open_if_complete(self) -> None:
         """Open the barrier once all ranks but permanently lost ones have arrived; fail the run if some never will."""
         num = self._num_arrived
-        if not num or num + len(self._ended) < self._members.num_expected:
+        if not num or num + len(self._ended_ranks) < self._members.num_expected:
             return
         nodes = self._arrived
-        if not self._ended:
+        if not self._ended_ranks:
             # A restarted rank begins at step 1, and an asynchronous rank has its own step count.
             nodes = [node for node in nodes if self._is_lock_step and not node.is_restarted]
         try:
-            check_together({rank: node.step for node in nodes for rank in node.ranks}, self._ended)
+            check_together({rank: node.step for node in nodes for rank in node.ranks}, self._ended_ranks)
         except StrategyError as error:
             self._fail(self._arrived[0].rank, error)
         else:
@@ -212,7 +212,7 @@ class Barrier:
 
     def _open(self) -> None:
         if self._is_lock_step:
-            self._continues = self._judge(max(node.step for node in self._arrived))
+            self._continues = self._evaluate_and_decide(max(node.step for node in self._arrived))
         else:
             self._continues = False  # asynchronous ranks meet only at the end
         self._release(continues=self._continues)
@@ -220,11 +220,11 @@ class Barrier:
     def _release(self, *, continues: bool) -> None:
         self._arrived = []
         self._num_arrived = 0
-        opened = self._opened
-        self._opened = self._env.event()
+        opened = self._release_event
+        self._release_event = self._env.event()
         opened.succeed(continues)
 
-    def _judge(self, step: int) -> bool:
+    def _evaluate_and_decide(self, step: int) -> bool:
         """Evaluate the models if that is due, and return whether the run continues."""
         now = self._env.now
         is_evaluation = self.is_evaluation(now, step)

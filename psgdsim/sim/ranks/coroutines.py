@@ -15,7 +15,7 @@ import simpy
 
 from psgdsim.base.errors import ProgramError
 
-MAX_CLOSINGS: Final = 100
+MAX_CLOSE_ATTEMPTS: Final = 100
 """The number of awaits in `finally` blocks that are aborted before a coroutine counts as uncancellable."""
 
 
@@ -25,7 +25,7 @@ def wait(event: simpy.Event) -> Generator[simpy.Event, Any, Any]:
     return (yield event)
 
 
-class Running:
+class CoroutineRunner:
     """A running coroutine; the constructor runs it up to its first suspension.
 
     `on_end` is called once, with this object, when the coroutine has returned, failed or been cancelled. `result` and
@@ -33,30 +33,38 @@ class Running:
     """
 
     __slots__ = (
-        "_callback", "_coroutine", "_env", "_must_end", "_on_end", "_waits_for", "error", "is_cancelled", "is_done",
+        "_awaited_event",
+        "_callback",
+        "_coroutine",
+        "_env",
+        "_must_cancel",
+        "_on_end",
+        "error",
+        "is_cancelled",
+        "is_done",
         "result",
     )  # fmt: skip
 
     def __init__(
-        self, env: simpy.Environment, coroutine: Coroutine[Any, Any, Any], on_end: Callable[[Running], None]
+        self, env: simpy.Environment, coroutine: Coroutine[Any, Any, Any], on_end: Callable[[CoroutineRunner], None]
     ) -> None:
         self._env = env
         self._coroutine = coroutine
         self._on_end = on_end
         self._callback: Callable[[simpy.Event], None] = self._resume
-        self._waits_for: simpy.Event | None = None
+        self._awaited_event: simpy.Event | None = None
         self.result: Any = None
         self.error: BaseException | None = None
         self.is_done = False
         self.is_cancelled = False
-        self._must_end = False
+        self._must_cancel = False
         self._step(coroutine.send, None)
 
     def _resume(self, event: simpy.Event) -> None:
         if self.is_done:  # cancelled by another coroutine that the same event woke first
             event.defused = True
             return
-        self._waits_for = None
+        self._awaited_event = None
         if event.ok:
             self._step(self._coroutine.send, event.value)
         else:
@@ -68,26 +76,26 @@ class Running:
         try:
             event = advance(value)
             while not isinstance(event, simpy.Event):
-                event = self._coroutine.throw(self._foreign(event))
+                event = self._coroutine.throw(self._foreign_await_error(event))
         except StopIteration as stop:
             self._end(stop.value, None)
         except Exception as error:  # any exception from a program becomes its outcome
             self._end(None, error)
         else:
-            if self._must_end:
-                self._cut_short()
+            if self._must_cancel:
+                self._cancel_now()
             else:
                 self._wait_for(event)
 
     def _wait_for(self, event: simpy.Event) -> None:
         if event.callbacks is None:
             # It has fired already: resume now, after the events that are already due.
-            self._waits_for = self._env.timeout(0)
+            self._awaited_event = self._env.timeout(0)
             self._callback = lambda _: self._resume(event)
         else:
-            self._waits_for = event
+            self._awaited_event = event
             self._callback = self._resume
-        self._waits_for.callbacks.append(self._callback)
+        self._awaited_event.callbacks.append(self._callback)
 
     def _end(self, result: Any, error: BaseException | None) -> None:
         self.result = result
@@ -108,20 +116,20 @@ class Running:
             return
         coroutine: Any = self._coroutine
         if coroutine.cr_running:  # it is cancelling itself or its parent
-            self._must_end = True
+            self._must_cancel = True
             return
-        if self._waits_for is not None and self._waits_for.callbacks is not None:
-            self._waits_for.callbacks.remove(self._callback)
-        self._cut_short()
+        if self._awaited_event is not None and self._awaited_event.callbacks is not None:
+            self._awaited_event.callbacks.remove(self._callback)
+        self._cancel_now()
 
-    def _cut_short(self) -> None:
+    def _cancel_now(self) -> None:
         self.is_cancelled = True
         self._end(None, self._close())
 
     def _close(self) -> Exception | None:
         """Close the coroutine, however many `finally` blocks await something; return the error it ended with."""
         coroutine: Any = self._coroutine
-        for _ in range(MAX_CLOSINGS):
+        for _ in range(MAX_CLOSE_ATTEMPTS):
             try:
                 coroutine.close()
             except Exception as error:
@@ -135,7 +143,7 @@ class Running:
             f"awaiting; let GeneratorExit and CancelledError pass"
         )
 
-    def _foreign(self, awaited: object) -> ProgramError:
+    def _foreign_await_error(self, awaited: object) -> ProgramError:
         coroutine: Any = self._coroutine
         code = coroutine.cr_code
         frame = coroutine.cr_frame
@@ -151,10 +159,10 @@ async def gather(env: simpy.Environment, coroutines: Sequence[Coroutine[Any, Any
     if len(coroutines) == 1:
         return [await coroutines[0]]
     finished = env.event()
-    jobs: list[Running] = []
+    jobs: list[CoroutineRunner] = []
     left = len(coroutines)
 
-    def on_end(job: Running) -> None:
+    def on_end(job: CoroutineRunner) -> None:
         nonlocal left
         left -= 1
         if (left == 0 or job.error is not None) and not finished.triggered:
@@ -162,7 +170,7 @@ async def gather(env: simpy.Environment, coroutines: Sequence[Coroutine[Any, Any
 
     try:
         for coroutine in coroutines:
-            jobs.append(Running(env, coroutine, on_end))
+            jobs.append(CoroutineRunner(env, coroutine, on_end))
         if coroutines:
             await wait(finished)
     finally:
@@ -191,39 +199,39 @@ class SimJob:
         self._fail = fail
         self._ended = env.event()
         self._num_waiters = 0
-        self._unheard: BaseException | None = None
+        self._unhandled_error: BaseException | None = None
         siblings[self] = None
         try:
-            self._running = Running(env, coroutine, self._on_end)
+            self._runner = CoroutineRunner(env, coroutine, self._on_end)
         except BaseException:  # such as `Parted`, which leaves nothing to cancel
             siblings.pop(self, None)
             raise
 
-    def _on_end(self, running: Running) -> None:
+    def _on_end(self, runner: CoroutineRunner) -> None:
         self._siblings.pop(self, None)
-        self._unheard = running.error
+        self._unhandled_error = runner.error
         self._ended.succeed()
-        self._tell()
+        self._report_unhandled()
 
-    def _tell(self) -> None:
+    def _report_unhandled(self) -> None:
         """Report the job's error if no coroutine is waiting for it, so that it is never lost."""
-        if self._unheard is not None and not self._num_waiters:
-            self._fail(self._unheard)
+        if self._unhandled_error is not None and not self._num_waiters:
+            self._fail(self._unhandled_error)
 
     def cancel(self) -> None:
         """Cancel the job at its current `await`."""
-        self._running.cancel()
+        self._runner.cancel()
 
     async def wait(self) -> Any:
         """Wait for the job, and return its result or raise its error."""
         self._num_waiters += 1
         try:
-            if not self._running.is_done:
+            if not self._runner.is_done:
                 await wait(self._ended)
-            self._unheard = None
+            self._unhandled_error = None
         finally:
             self._num_waiters -= 1
-            self._tell()
-        if self._running.error is not None:
-            raise self._running.error
-        return self._running.result
+            self._report_unhandled()
+        if self._runner.error is not None:
+            raise self._runner.error
+        return self._runner.result

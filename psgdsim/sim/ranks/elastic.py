@@ -11,24 +11,24 @@ from typing import Any
 import simpy
 
 from psgdsim.base.errors import RankFailed
-from psgdsim.core.trace import VOTE
-from psgdsim.core.views.history import History
-from psgdsim.core.views.protocol import Request, View, is_older
+from psgdsim.core.trace import VOTE_EVENT
+from psgdsim.core.views.history import ViewHistory
+from psgdsim.core.views.protocol import MembershipRequest, View, is_from_older_view
 from psgdsim.core.views.quorum import Quorum
-from psgdsim.core.views.rules import Evict, QuorumState
+from psgdsim.core.views.rules import EvictMember, QuorumState
 from psgdsim.scenario.cluster.coordinator import vote_latencies
 from psgdsim.scenario.cluster.quorum import start_quorum
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.fields import RealMode
-from psgdsim.sim.disturbances.cluster import Cluster
-from psgdsim.sim.disturbances.faults import Faults
+from psgdsim.sim.disturbances.cluster import SimCluster
+from psgdsim.sim.disturbances.faults import SimFaultInjector
 from psgdsim.sim.ranks.coroutines import wait
-from psgdsim.sim.ranks.membership import Membership
-from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.ranks.membership import SimMembership
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.ranks.rank import BaseSimNode
 
 
-def first_quorum(experiment: Experiment) -> Quorum:
+def initial_quorum(experiment: Experiment) -> Quorum:
     """Return the quorum with which a simulation begins."""
     elasticity = experiment.strategy.recovery.elasticity
     assert elasticity is not None
@@ -40,7 +40,7 @@ def first_quorum(experiment: Experiment) -> Quorum:
     return quorum
 
 
-class ElasticMembers(Membership):
+class ElasticMembership(SimMembership):
     """Membership that connects the simulated workers to a `Quorum`; `fail(rank, error)` ends the run.
 
     Attributes:
@@ -50,21 +50,25 @@ class ElasticMembers(Membership):
     is_elastic = True
 
     def __init__(
-        self, cluster: Cluster, faults: Faults, nodes: Sequence[Process], fail: Callable[[int, Exception], None]
+        self,
+        cluster: SimCluster,
+        faults: SimFaultInjector,
+        nodes: Sequence[RankProcess],
+        fail: Callable[[int, Exception], None],
     ) -> None:
         self._env = cluster.env
         self._transport = cluster.transport
         self._faults = faults
         self._nodes = nodes
         self._fail = fail
-        self._quorum = first_quorum(cluster.experiment)
-        self._latencies = vote_latencies(cluster.experiment.scenario, cluster.bare)
+        self._quorum = initial_quorum(cluster.experiment)
+        self._latencies = vote_latencies(cluster.experiment.scenario, cluster.physical)
         self._join_timeout = cluster.experiment.scenario.real.join_timeout
         self._steps = cluster.experiment.strategy.steps
-        self.on_leave: Callable[[Process], None] = lambda _node: None
-        self._front = 0
+        self.on_leave: Callable[[RankProcess], None] = lambda _node: None
+        self._leader_rank = 0
         self._answers: dict[tuple[int, str, int], simpy.Event] = {}  # by rank, kind of request, and view
-        self._alarm: float | None = None
+        self._wake_time: float | None = None
 
     @property
     def _state(self) -> QuorumState:
@@ -76,7 +80,7 @@ class ElasticMembers(Membership):
         return self._state.members
 
     @property
-    def counting(self) -> set[int]:
+    def counting_ranks(self) -> set[int]:
         """All members, because an elastic strategy is in lock step and has no servers."""
         return self._state.members
 
@@ -86,14 +90,14 @@ class ElasticMembers(Membership):
         return len(self._state.members) + len(self._state.stranded)
 
     @property
-    def first(self) -> Process:
+    def leader(self) -> RankProcess:
         """The member that has ended the most steps, or the first of them to get there."""
-        return self._nodes[self._front]
+        return self._nodes[self._leader_rank]
 
     @property
-    def reporter(self) -> Process:
+    def reporter(self) -> RankProcess:
         """The leader, because any particular worker may be absent."""
-        return self.first
+        return self.leader
 
     @property
     def view(self) -> View:
@@ -101,7 +105,7 @@ class ElasticMembers(Membership):
         return self._state.view
 
     @property
-    def history(self) -> History:
+    def history(self) -> ViewHistory:
         """The views so far."""
         return self._quorum.history
 
@@ -122,27 +126,27 @@ class ElasticMembers(Membership):
 
     # --- requests ---------------------------------------------------------------------------------------------
 
-    async def consult(self, node: Process, request: Request) -> Any:
+    async def consult(self, node: RankProcess, request: MembershipRequest) -> Any:
         """Pass on a worker's request, and wait for the answer."""
         if request.kind != "commit":
-            return await self._ask(node, request)
+            return await self._submit_request(node, request)
         up, down = self._latencies[node.rank]
-        await node.pause(up, VOTE)
-        verdict = await self._ask(node, request)
-        await node.pause(down, VOTE)
+        await node.pause(up, VOTE_EVENT)
+        verdict = await self._submit_request(node, request)
+        await node.pause(down, VOTE_EVENT)
         return verdict
 
-    async def _ask(self, node: Process, request: Request) -> Any:
+    async def _submit_request(self, node: RankProcess, request: MembershipRequest) -> Any:
         answer = self._env.event()
         self._answers[node.rank, request.kind, request.view] = answer
         if request.kind == "regroup":
-            request = request._replace(lost=tuple(self._transport.lost_by(node.rank)))
+            request = request._replace(lost=tuple(self._transport.lost_peers(node.rank)))
         num_before = self.num_expected
         self._quorum.on_request(node.rank, request)
         if self.num_expected < num_before:
-            self._replace_first()
+            self._replace_leader()
             self.on_leave(node)
-        self._settle()
+        self._apply_decisions()
         if request.is_watch:
             return await wait(answer)
         with node.log.during("wait"):
@@ -152,10 +156,10 @@ class ElasticMembers(Membership):
             view = value.number
             node.log.step = value.step + 1
             self._faults.begin_step(node.rank, value.step + 1)  # a new member has not begun it before
-        node.mailbox.drop(partial(is_older, view))
+        node.mailbox.drop_stale(partial(is_from_older_view, view))
         return value
 
-    def waits_of(self, node: Process) -> list[str]:
+    def describe_waits(self, node: RankProcess) -> list[str]:
         """Describe what a worker waits for from the coordinator."""
         waits = []
         if node.rank in self._state.votes:
@@ -164,58 +168,58 @@ class ElasticMembers(Membership):
             waits.append("a new view")
         return waits
 
-    def lose(self, node: Process, at_step: int | None) -> None:
+    def record_crash(self, node: RankProcess, at_step: int | None) -> None:
         """Report a crash; `at_step` is the step at which the worker is expected back."""
-        self._quorum.lose(node.rank, node.fate, returns=node.is_returning, at_step=at_step)
-        self._replace_first()
-        self._settle()
+        self._quorum.record_loss(node.rank, node.fate, returns=node.is_returning, at_step=at_step)
+        self._replace_leader()
+        self._apply_decisions()
 
-    def _replace_first(self) -> None:
+    def _replace_leader(self) -> None:
         """Choose a new leader if the current leader is no longer a member."""
-        if self._front not in self._state.members:
+        if self._leader_rank not in self._state.members:
             members = [self._nodes[rank] for rank in sorted(self._state.members)]
-            self._front = max(members, key=lambda each: each.step, default=self.first).rank
+            self._leader_rank = max(members, key=lambda node: node.step, default=self.leader).rank
 
-    def end_step(self, node: Rank) -> None:
+    def end_step(self, node: BaseSimNode) -> None:
         """Record that a member has ended a step."""
-        if node.step > self.first.step:
-            self._front = node.rank
+        if node.step > self.leader.step:
+            self._leader_rank = node.rank
 
-    def end(self) -> None:
+    def dismiss_waiting(self) -> None:
         """Dismiss the workers that wait to be admitted."""
         self._quorum.end()
-        self._settle()
+        self._apply_decisions()
 
     def limit_pause(self) -> bool:
         """Limit an unlimited pause to `real.join_timeout`; return whether there was such a pause."""
         if self._quorum.paused_until != math.inf:
             return False
         self._quorum.set_timeout(self._join_timeout)
-        self._settle()
+        self._apply_decisions()
         return True
 
-    def _settle(self) -> None:
+    def _apply_decisions(self) -> None:
         """Apply every decision that the quorum can make now."""
         try:
-            effects = self._quorum.settle(float(self._env.now))
+            effects = self._quorum.resolve_requests(float(self._env.now))
         except RankFailed as error:
-            self._fail(self.first.rank, error)
+            self._fail(self.leader.rank, error)
             return
         for effect in effects:
-            if isinstance(effect, Evict):
+            if isinstance(effect, EvictMember):
                 # The evicted worker's own program may be running now.
-                self._env.soon(partial(self._faults.evict, effect.rank, effect.peer))
+                self._env.call_soon(partial(self._faults.evict, effect.rank, effect.peer))
             else:
                 answer = self._answers.pop((effect.rank, effect.request.kind, effect.request.view))
                 answer.succeed(effect.value)
         until = self._quorum.paused_until
-        if until is not None and until != self._alarm:
-            self._alarm = until
-            self._env.at_written(until, self._wake)
+        if until is not None and until != self._wake_time:
+            self._wake_time = until
+            self._env.call_first_at(until, self._wake)
 
     def _wake(self) -> None:
         if self.is_paused:
-            self._settle()
+            self._apply_decisions()
 
     # --- skipped steps ----------------------------------------------------------------------------------------
 
@@ -234,7 +238,7 @@ class ElasticMembers(Membership):
 
     def rewind(self, step: int) -> None:
         """Forget all members and requests, because the run goes back to the end of a step."""
-        self._quorum = self._quorum.rewound(step, float(self._env.now))
+        self._quorum = self._quorum.rewind_to(step, float(self._env.now))
         self._answers = {}
 
     @property
@@ -254,11 +258,11 @@ class ElasticMembers(Membership):
         """Make the workers that read a checkpoint the members."""
         down = [node.rank for node in self._nodes if not node.is_up]
         self._state.admit(ranks, down, gone=[rank for rank in down if not self._nodes[rank].is_returning])
-        self._front = min(ranks)
+        self._leader_rank = min(ranks)
 
-    def source(self, rank: int, saved: Collection[int]) -> int:
+    def checkpoint_source(self, rank: int, saved: Collection[int]) -> int:
         """Return the rank whose saved state a worker reads: itself, or its peer in the first complete group."""
         groups = self._state.groups
-        candidates = map(groups.of, itertools.chain([rank], range(0, self._state.size, groups.size)))
-        group = next(group for group in candidates if all(each in saved for each in group))
+        candidates = map(groups.group_of, itertools.chain([rank], range(0, self._state.size, groups.size)))
+        group = next(group for group in candidates if all(member in saved for member in group))
         return group[rank % groups.size]

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import signal
 
-from psgdsim.base.errors import Interrupted, of_program
-from psgdsim.base.per_rank import Parted, PerRank
-from psgdsim.sim.clock import Clock
+from psgdsim.base.errors import Interrupted, wrap_program_error
+from psgdsim.base.per_rank import EngineNotApplicable, PerRank
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.values import processes
-from psgdsim.sim.values.handles import explained
+from psgdsim.sim.values.handles import explain_handle_error
 
 
-class Failure:
+class FailureState:
     """The first error of a run; later errors are mostly its consequences.
 
     Attributes:
@@ -19,40 +19,40 @@ class Failure:
         signum: the signal that has asked the run to stop, or 0.
     """
 
-    def __init__(self, env: Clock) -> None:
+    def __init__(self, env: VirtualClock) -> None:
         self.error: BaseException | None = None
         self.signum = 0
         self._env = env
-        self._where = ""
+        self._location = ""
 
-    def keep(self, error: BaseException | None) -> None:
+    def fail_run(self, error: BaseException | None) -> None:
         """End the run with an error that belongs to no program."""
         if self.error is None:
             self.error = error
 
-    def blame(self, rank: int | PerRank, error: BaseException) -> None:
+    def fail_rank(self, rank: int | PerRank, error: BaseException) -> None:
         """End the run with an error in a rank's program."""
         if self.error is not None:
             return
         if type(rank) is PerRank:
-            raise Parted("an error must name its rank") from error
-        self._where = f"in the program of rank {rank} at {self._env.now:.9g} s of virtual time"
+            raise EngineNotApplicable("an error must name its rank") from error
+        self._location = f"in the program of rank {rank} at {self._env.now:.9g} s of virtual time"
         self.error = error
 
     def clear(self) -> None:
         """Forget an error from which the run recovers."""
         self.error = Interrupted(self.signum) if self.signum else None
-        self._where = ""
+        self._location = ""
 
     def interrupt(self, signum: int) -> None:
         """End the run and keep its results so far; a second signal ends the process."""
         self.signum = signum
-        if not processes.are_several():  # several processes must stop after the same step
-            self.keep(Interrupted(signum))
+        if not processes.is_distributed():  # several processes must stop after the same step
+            self.fail_run(Interrupted(signum))
         signal.signal(signum, signal.SIG_DFL)
 
-    def located(self) -> Exception | None:
+    def located_error(self) -> Exception | None:
         """Return the error with its rank and time, for the run's outcome."""
         if self.error is None:
             return None
-        return of_program(explained(self.error), self._where)
+        return wrap_program_error(explain_handle_error(self.error), self._location)

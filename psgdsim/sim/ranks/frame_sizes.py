@@ -8,20 +8,20 @@ from psgdsim.base.types import Payload
 from psgdsim.core import wire
 from psgdsim.sim.values import Value
 
-Sizes = tuple[int, int]
+MessageSizes = tuple[int, int]
 """The size of a frame, and that of the tensors in it [byte]."""
 
 
-class FrameSizes:
+class FrameSizeCache:
     """A cache of frame sizes."""
 
     def __init__(self) -> None:
         from jax.tree_util import tree_flatten
 
         self._flatten = tree_flatten
-        self._known: dict[Any, Sizes] = {}
+        self._cache: dict[Any, MessageSizes] = {}
 
-    def of(self, payload: Payload) -> Sizes:
+    def measure(self, payload: Payload) -> MessageSizes:
         """Return the size of a payload's frame and of the tensors in it [byte]; neither depends on the values.
 
         Raises:
@@ -34,10 +34,10 @@ class FrameSizes:
         else:
             leaves, tree = self._flatten(payload)
             key = (tree, *[leaf.code if isinstance(leaf, Value) else type(leaf) for leaf in leaves])
-        sizes = self._known.get(key)
+        sizes = self._cache.get(key)
         if sizes is None:
             sizes = wire.nbytes(payload), wire.tensor_nbytes(payload)
             # The key lacks the length of a string and the shape of a plain array.
             if all(isinstance(leaf, Value | bool | float) or type(leaf) is int for leaf in leaves):
-                self._known[key] = sizes
+                self._cache[key] = sizes
         return sizes

@@ -9,23 +9,23 @@ from dataclasses import dataclass
 import simpy
 
 from psgdsim.base.errors import PeerLost, RecvTimeout
-from psgdsim.core.mailbox import Loss, Mailbox, Waiter
+from psgdsim.core.mailbox import Mailbox, PeerLoss, PendingReceive
 from psgdsim.core.node import ANY, Message, snapshot
-from psgdsim.sim.clock import Signal
+from psgdsim.sim.clock import ImmediateEvent
 from psgdsim.sim.ranks.coroutines import wait
 
 
 @dataclass(eq=False, slots=True)
-class _Due:
+class _PendingMessage:
     """A message that was sent and has not been delivered."""
 
     message: Message
-    stream: deque[_Due]
+    stream: deque[_PendingMessage]
     is_shared: bool
     has_arrived: bool = False
 
 
-class Inbox(Mailbox):
+class OrderedInbox(Mailbox):
     """A mailbox that delivers each sender's messages in the order they were sent, like one TCP connection.
 
     The network lets a small message overtake a large one; the mailbox holds it back until the large one arrives.
@@ -35,20 +35,20 @@ class Inbox(Mailbox):
         super().__init__()
         self._env = env
         self._rank = rank
-        self._streams: dict[tuple[int, Hashable], deque[_Due]] = {}
-        self._dues: dict[int, _Due] = {}  # by the identity of their messages
-        self._signals: dict[Waiter, Signal] = {}
-        self._timed: set[Waiter] = set()
+        self._streams: dict[tuple[int, Hashable], deque[_PendingMessage]] = {}
+        self._pending: dict[int, _PendingMessage] = {}  # by the identity of their messages
+        self._signals: dict[PendingReceive, ImmediateEvent] = {}
+        self._timed_waiters: set[PendingReceive] = set()
 
     @property
     def in_flight(self) -> list[Message]:
         """The messages that were sent but not yet delivered."""
-        return [due.message for due in self._dues.values()]
+        return [pending.message for pending in self._pending.values()]
 
     @property
     def has_timeouts(self) -> bool:
         """Whether a waiting receive has a timeout, so that it ends even without a message."""
-        return bool(self._timed)
+        return bool(self._timed_waiters)
 
     def expect(self, message: Message, stream: Hashable, *, is_shared: bool = False) -> None:
         """Record that a message has been sent, after all earlier ones in the same stream of its sender.
@@ -59,35 +59,35 @@ class Inbox(Mailbox):
         if queue is None:
             queue = deque()
             self._streams[message.src, stream] = queue
-        due = _Due(message, queue, is_shared)
-        self._dues[id(message)] = due
-        queue.append(due)
+        pending = _PendingMessage(message, queue, is_shared)
+        self._pending[id(message)] = pending
+        queue.append(pending)
 
     def put(self, message: Message) -> None:
         """Deliver a message in new containers, and any that waited for it; or hold it until earlier ones arrive."""
-        due = self._dues.get(id(message))
-        if due is None:
+        pending = self._pending.get(id(message))
+        if pending is None:
             super().put(_copy(message))
             return
-        due.has_arrived = True
-        while due.stream and due.stream[0].has_arrived:
-            first = due.stream.popleft()
-            del self._dues[id(first.message)]
+        pending.has_arrived = True
+        while pending.stream and pending.stream[0].has_arrived:
+            first = pending.stream.popleft()
+            del self._pending[id(first.message)]
             super().put(_copy(first.message) if first.is_shared else first.message)
 
-    async def arrival(self, src: int | None, tag: str, timeout: float | None) -> Message:
+    async def wait_for_message(self, src: int | None, tag: str, timeout: float | None) -> Message:
         """Wait for a message that has not come yet.
 
         Raises:
             PeerLost: its sender is lost meanwhile.
             RecvTimeout: `timeout` [s] passes first.
         """
-        arrived = Signal(self._env)
-        waiter = Waiter(src, tag, arrived.fire)
+        arrived = ImmediateEvent(self._env)
+        waiter = PendingReceive(src, tag, arrived.fire)
         self.wait(waiter)
         self._signals[waiter] = arrived
         if timeout is not None:
-            self._timed.add(waiter)
+            self._timed_waiters.add(waiter)
             self._env.timeout(timeout).callbacks.append(lambda _: self._expire(waiter, arrived))
         try:
             message: Message | None = await wait(arrived)
@@ -95,18 +95,18 @@ class Inbox(Mailbox):
             # Each loss is reported to one receive from any rank. This receive was cancelled before it saw the loss.
             if arrived.triggered and src is ANY and isinstance(arrived.value, PeerLost):
                 lost = arrived.value
-                self._fail(self.tell(Loss(lost.peer, lost.cause)), lost)
+                self._fail(self.deliver_loss(PeerLoss(lost.peer, lost.cause)), lost)
             raise
         finally:
             self.cancel(waiter)
-            self._timed.discard(waiter)
+            self._timed_waiters.discard(waiter)
             del self._signals[waiter]
         if message is None:
             sender = "any rank" if src is ANY else src
             raise RecvTimeout(self._rank, sender, tag, timeout or 0.0)
         return message
 
-    def _expire(self, waiter: Waiter, arrived: Signal) -> None:
+    def _expire(self, waiter: PendingReceive, arrived: ImmediateEvent) -> None:
         """End a receive whose time is up, unless a message has come at this very instant."""
         if not arrived.triggered:
             self.cancel(waiter)
@@ -115,14 +115,14 @@ class Inbox(Mailbox):
     def forget(self, src: int) -> None:
         """Drop the pending messages of a lost rank, including those held back behind a lost message."""
         for key in [key for key in self._streams if key[0] == src]:
-            for due in self._streams.pop(key):
-                del self._dues[id(due.message)]
+            for pending in self._streams.pop(key):
+                del self._pending[id(pending.message)]
 
     def fail_receives(self, peer: int, cause: str) -> None:
         """Fail the receives that wait for a peer that is gone."""
-        self._fail(self.lose(Loss(peer, cause)), PeerLost(self._rank, peer, cause))
+        self._fail(self.record_loss(PeerLoss(peer, cause)), PeerLost(self._rank, peer, cause))
 
-    def _fail(self, waiters: Sequence[Waiter], error: PeerLost) -> None:
+    def _fail(self, waiters: Sequence[PendingReceive], error: PeerLost) -> None:
         for waiter in waiters:
             arrived = self._signals[waiter]
             arrived.fail(error)

@@ -10,7 +10,7 @@ from psgdsim.base import rng
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import PyTree
 from psgdsim.core.codec_times import codec_seconds
-from psgdsim.core.compute_times import Draw
+from psgdsim.core.compute_times import DurationSampler
 from psgdsim.core.compute_times.devices import Accelerator
 from psgdsim.core.node import Kernel
 from psgdsim.scenario.experiment import Experiment
@@ -31,7 +31,7 @@ class KernelTimes:
 
     def __init__(
         self,
-        draw: Draw,
+        draw: DurationSampler,
         *,
         rank_rows: float,
         speed: float,
@@ -46,11 +46,11 @@ class KernelTimes:
         self._update_rate = update_rate
         self._codec_device = codec_device
         self._amount = 0.0  # of the last gradient, as from `measure`
-        self._whole = 0.0  # its time [s], of which the kernels that continue it take their shares
-        self._ahead: list[float] = []  # a time that was drawn, but not used yet [s]
+        self._gradient_seconds = 0.0  # its time [s], of which the kernels that continue it take their shares
+        self._unused_draws: list[float] = []  # a time that was drawn, but not used yet [s]
 
     @staticmethod
-    def of(experiment: Experiment, topology: Topology, rank: int) -> KernelTimes:
+    def for_rank(experiment: Experiment, topology: Topology, rank: int) -> KernelTimes:
         """Return the times of a rank of an experiment."""
         return KernelTimes(
             experiment.compute.start(rank, rng.stream(experiment.scenario.seed, "compute", rank)),
@@ -72,7 +72,7 @@ class KernelTimes:
 
     def timer(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> Callable[[float], float]:
         """Return a function, to be called once, from a call's start time to its duration [s]."""
-        return lambda begin: self.seconds(kernel, *self.measure(kernel, arguments, result), begin)
+        return lambda begin: self.draw_duration(kernel, *self.measure(kernel, arguments, result), begin)
 
     def measure(self, kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> tuple[float, float | None]:
         """Return a call's amount of work, and its share of the time if it is one of several kernels.
@@ -94,7 +94,7 @@ class KernelTimes:
             return 0.0, share
         return kernel.rows(*arguments) / self._rank_rows, share
 
-    def seconds(self, kernel: Kernel, amount: float, share: float | None, begin: float) -> float:
+    def draw_duration(self, kernel: Kernel, amount: float, share: float | None, begin: float) -> float:
         """Draw the duration [s] of a call that starts at `begin` [s], once per call; `amount` is from `measure`."""
         if kernel.kind == "codec" and self._codec_device is not None:
             return amount / self._speed
@@ -104,18 +104,18 @@ class KernelTimes:
             return 0.0 if self._update_rate is None else amount / self._update_rate / self._speed
         if not kernel.continues:
             self._amount = amount
-            self._whole = self.again(begin)
-        return self._whole if share is None else self._whole * share
+            self._gradient_seconds = self.draw_gradient_time(begin)
+        return self._gradient_seconds if share is None else self._gradient_seconds * share
 
-    def again(self, begin: float) -> float:
+    def draw_gradient_time(self, begin: float) -> float:
         """Draw the duration [s] of a gradient like the last one that starts at `begin` [s]."""
-        if self._ahead:
-            return self._ahead.pop()
+        if self._unused_draws:
+            return self._unused_draws.pop()
         return self._draw(begin, self._amount) / self._speed
 
     def put_back(self, seconds: float) -> None:
-        """Keep the result of `again` for the next gradient, which starts at the same time."""
-        self._ahead.append(seconds)
+        """Keep the result of `draw_gradient_time` for the next gradient, which starts at the same time."""
+        self._unused_draws.append(seconds)
 
 
 def _coded_nbytes(kernel: Kernel, arguments: tuple[Any, ...], result: PyTree) -> int:

@@ -11,35 +11,35 @@ import numpy as np
 from psgdsim.core.node import Kernel
 from psgdsim.core.trace import RankLog
 from psgdsim.sim.values import Value
-from psgdsim.sim.values.rows import Rows
-from psgdsim.sim.values.shapes import Blank
+from psgdsim.sim.values.rows import StackedValue
+from psgdsim.sim.values.shapes import BlankValue
 
 
-class LateChecks:
+class DeferredChecks:
     """The pending checks of a run; they trigger no computation before the run ends."""
 
     def __init__(self) -> None:
-        self._open: deque[tuple[Value, Callable[[Any], bool], RankLog]] = deque()
+        self._pending: deque[tuple[Value, Callable[[Any], bool], RankLog]] = deque()
 
-    def take(self, kernel: Kernel, arguments: tuple[Any, ...], output: Any, log: RankLog) -> Any:
+    def defer(self, kernel: Kernel, arguments: tuple[Any, ...], output: Any, log: RankLog) -> Any:
         """Return the result of a kernel whose output is `(result, mark)`; an earlier mark may raise an error."""
         assert kernel.judge is not None
         result, mark = output
-        if isinstance(mark, Blank) or (type(mark) is Rows and mark.is_blank):
+        if isinstance(mark, BlankValue) or (type(mark) is StackedValue and mark.is_blank):
             return result
-        self._open.append((mark, kernel.judge(*arguments), log))
-        while self._open and self._open[0][0].is_ready:
+        self._pending.append((mark, kernel.judge(*arguments), log))
+        while self._pending and self._pending[0][0].is_ready:
             self._check_oldest()
         return result
 
     def finish(self) -> None:
         """Run all pending checks; any of them may raise an error."""
-        while self._open:
+        while self._pending:
             self._check_oldest()
 
     def _check_oldest(self) -> None:
-        mark, check, log = self._open.popleft()
-        if type(mark) is Rows:
+        mark, check, log = self._pending.popleft()
+        if type(mark) is StackedValue:
             marks = mark.numbers
             is_replaced = {number: check(number) for number in set(marks.tolist())}
             by_rank: Any = np.array([is_replaced[number] for number in marks.tolist()], int)

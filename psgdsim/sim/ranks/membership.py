@@ -8,14 +8,14 @@ from collections.abc import Collection, Sequence
 from typing import Any, ClassVar
 
 from psgdsim.core.node import Node
-from psgdsim.core.views.history import History
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.history import ViewHistory
+from psgdsim.core.views.protocol import MembershipRequest, View
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.ranks.rank import Rank
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.ranks.rank import BaseSimNode
 
 
-class Membership(ABC):
+class SimMembership(ABC):
     """The ranks that take part in a run. The default methods suit members that never change."""
 
     is_elastic: ClassVar[bool] = False
@@ -27,7 +27,7 @@ class Membership(ABC):
 
     @property
     @abstractmethod
-    def counting(self) -> Collection[int]:
+    def counting_ranks(self) -> Collection[int]:
         """The ranks that end steps with `Node.checkpoint`, and write the checkpoints."""
 
     @property
@@ -37,16 +37,16 @@ class Membership(ABC):
 
     @property
     @abstractmethod
-    def first(self) -> Rank:
+    def leader(self) -> BaseSimNode:
         """The node whose models are the run's result."""
 
     @property
     @abstractmethod
-    def reporter(self) -> Rank:
+    def reporter(self) -> BaseSimNode:
         """The node whose steps are reported as the run's progress."""
 
     @property
-    def leading_server(self) -> Rank | None:
+    def leading_server(self) -> BaseSimNode | None:
         """The server in lock step that has taken the lead, if any; see `Experiment.may_server_lead`."""
         return None
 
@@ -56,7 +56,7 @@ class Membership(ABC):
         return None
 
     @property
-    def history(self) -> History | None:
+    def history(self) -> ViewHistory | None:
         """The views so far; None without a coordinator."""
         return None
 
@@ -75,22 +75,22 @@ class Membership(ABC):
         """Whether a coordinator has ended the run."""
         return False
 
-    async def consult(self, node: Process, request: Request) -> Any:
+    async def consult(self, node: RankProcess, request: MembershipRequest) -> Any:
         """Return the coordinator's answer to a worker's request."""
         return await Node.consult(node, request)
 
-    def waits_of(self, _node: Process, /) -> list[str]:
+    def describe_waits(self, _node: RankProcess, /) -> list[str]:
         """Describe what a worker waits for from the coordinator."""
         return []
 
     @abstractmethod
-    def lose(self, node: Process, at_step: int | None) -> None:
+    def record_crash(self, node: RankProcess, at_step: int | None) -> None:
         """Record a crash; `at_step` is the step at which the rank is expected back."""
 
-    def end_step(self, node: Rank) -> None:  # noqa: B027 - only a coordinator follows the steps
+    def end_step(self, node: BaseSimNode) -> None:  # noqa: B027 - only a coordinator follows the steps
         """Record that a member has ended a step."""
 
-    def end(self) -> None:  # noqa: B027
+    def dismiss_waiting(self) -> None:  # noqa: B027
         """Dismiss the workers that wait to be admitted."""
 
     def limit_pause(self) -> bool:
@@ -129,15 +129,15 @@ class Membership(ABC):
         """Make the ranks that read a checkpoint the members."""
 
 
-class FixedMembers(Membership):
+class FixedMembership(SimMembership):
     """All ranks of a run. The programs may tolerate a lost rank, but no coordinator changes the world size."""
 
-    def __init__(self, experiment: Experiment, nodes: Sequence[Process]) -> None:
+    def __init__(self, experiment: Experiment, nodes: Sequence[RankProcess]) -> None:
         self._experiment = experiment
         self._nodes = nodes
         self._counting = experiment.counting_ranks
         self._may_server_lead = experiment.may_server_lead
-        self._gone: set[int] = set()  # the counting ranks that will not come back
+        self._lost_ranks: set[int] = set()  # the counting ranks that will not come back
 
     @property
     def workers(self) -> range:
@@ -145,23 +145,23 @@ class FixedMembers(Membership):
         return range(self._experiment.world_size)
 
     @property
-    def counting(self) -> range:
+    def counting_ranks(self) -> range:
         """The strategy's counting ranks."""
         return self._counting
 
     @property
     def num_expected(self) -> int:
         """The number of counting ranks that are up or will come back."""
-        return len(self._counting) - len(self._gone)
+        return len(self._counting) - len(self._lost_ranks)
 
     @property
-    def leading_server(self) -> Rank | None:
+    def leading_server(self) -> BaseSimNode | None:
         """The server, if it may lead and has ended a step without some workers."""
         server = self._nodes[-1]
         return server if self._may_server_lead and server.log.has_skipped_workers and server.is_up else None
 
     @property
-    def first(self) -> Rank:
+    def leader(self) -> BaseSimNode:
         """A leading server; otherwise the first counting rank that is up, or the first counting rank if none is."""
         if (server := self.leading_server) is not None:
             return server
@@ -171,14 +171,14 @@ class FixedMembers(Membership):
         return self.reporter
 
     @property
-    def reporter(self) -> Rank:
+    def reporter(self) -> BaseSimNode:
         """A leading server, or else the node of the first counting rank."""
         return self.leading_server or self._nodes[self._counting[0]]
 
-    def lose(self, node: Process, at_step: int | None) -> None:  # noqa: ARG002 - only a coordinator waits for a step
+    def record_crash(self, node: RankProcess, at_step: int | None) -> None:  # noqa: ARG002 - only a coordinator waits for a step
         """Stop expecting a counting rank that will not come back."""
         if node.rank in self._counting and not node.is_returning:
-            self._gone.add(node.rank)
+            self._lost_ranks.add(node.rank)
 
     def are_enough(self, ranks: set[int], num_left: int) -> bool:
         """Return whether all ranks are up or, if the strategy survives losses, more than when it stopped."""
@@ -194,7 +194,7 @@ class FixedMembers(Membership):
         """Continue with these ranks, and with the ranks that will still come back."""
         for node in self._nodes:
             if not node.is_up:
-                self.lose(node, None)
+                self.record_crash(node, None)
         if not self._experiment.is_server_driven:
             # They begin with the same step, so the barrier may compare their steps again.
             for rank in ranks:

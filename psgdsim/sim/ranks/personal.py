@@ -5,38 +5,38 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from psgdsim.base.types import Personal
-from psgdsim.sim.ranks.rank import Rank
+from psgdsim.base.types import PersonalParams
+from psgdsim.sim.ranks.rank import BaseSimNode
 
 
 class PersonalModels:
     """The local parameters that each worker has declared with `Node.keep_local`.
 
     Attributes:
-        known: the parameters at the end of the server's last step; late workers train beyond the end of the run.
+        committed: the parameters at the end of the server's last step; late workers train beyond the end of the run.
     """
 
     def __init__(self) -> None:
-        self._latest: Personal = {}
-        self._restored: Personal = {}
-        self.known: Personal = {}
+        self._latest: PersonalParams = {}
+        self._restored: PersonalParams = {}
+        self.committed: PersonalParams = {}
 
-    def keep(self, rank: int, local: Mapping[str, Any]) -> None:
+    def update(self, rank: int, local: Mapping[str, Any]) -> None:
         """Replace a worker's local parameters."""
         self._latest[rank] = dict(local)
 
-    def end_step(self, nodes: Sequence[Rank]) -> None:
+    def end_step(self, nodes: Sequence[BaseSimNode]) -> None:
         """Set aside the latest parameters of the workers that have not lost them in a crash."""
-        self.known = self.latest(nodes)
-        self._latest = dict(self.known)
+        self.committed = self.latest(nodes)
+        self._latest = dict(self.committed)
 
-    def latest(self, nodes: Sequence[Rank]) -> Personal:
+    def latest(self, nodes: Sequence[BaseSimNode]) -> PersonalParams:
         """Return the latest parameters of the workers that are up."""
         return {rank: local for rank, local in self._latest.items() if local and nodes[rank].is_up}
 
-    def restore(self, saved: Personal) -> None:
+    def restore(self, saved: PersonalParams) -> None:
         """Continue from the parameters in a checkpoint."""
-        self.known = saved
+        self.committed = saved
         self._latest = dict(saved)
         self._restored = dict(saved)
 

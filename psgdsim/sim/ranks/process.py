@@ -12,17 +12,17 @@ from psgdsim.base.errors import RankFailed
 from psgdsim.base.types import PyTree
 from psgdsim.core.trace import RankReport
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.clock import Clock
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.ranks.coroutines import SimJob, wait
-from psgdsim.sim.ranks.inbox import Inbox
+from psgdsim.sim.ranks.inbox import OrderedInbox
 from psgdsim.sim.ranks.kernel_times import KernelTimes
-from psgdsim.sim.ranks.processor import Processor
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.values import Digests
+from psgdsim.sim.ranks.processor import SimCpu
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.values import DigestCache
 from psgdsim.topologies.base import Topology
 
 
-class Process(Rank):
+class RankProcess(BaseSimNode):
     """The state of one rank that faults, restarts, shortcuts and skips act on; `SimNode` adds a program's operations.
 
     Attributes:
@@ -36,14 +36,14 @@ class Process(Rank):
         restored: the state that its program continues from after a restart; None for the initial one.
     """
 
-    def __init__(self, experiment: Experiment, env: Clock, topology: Topology, rank: int) -> None:
+    def __init__(self, experiment: Experiment, env: VirtualClock, topology: Topology, rank: int) -> None:
         # The log reads the clock at every event, and this is faster than a lambda.
         super().__init__(experiment, range(rank, rank + 1), partial(getattr, env, "now"))
         self.rank = rank
         self.host = topology.host_of(rank)
-        self.times = KernelTimes.of(experiment, topology, rank)
-        self.processor = Processor(env)
-        self.mailbox = Inbox(env, rank)
+        self.times = KernelTimes.for_rank(experiment, topology, rank)
+        self.processor = SimCpu(env)
+        self.mailbox = OrderedInbox(env, rank)
         self.jobs: dict[SimJob, None] = {}
         self.thaw: simpy.Event | None = None
         self.skips_until = 0.0
@@ -95,7 +95,7 @@ class Process(Rank):
         self.thaw = None
         self.end_jobs()
         self.processor.stop()
-        self.mailbox = Inbox(self._env, self.rank)
+        self.mailbox = OrderedInbox(self._env, self.rank)
 
     def restart(self) -> None:
         """Reset the rank to its initial state, except for the log."""
@@ -116,7 +116,7 @@ class Process(Rank):
         """Return the error of a run that cannot continue without this rank; `suffix` follows `down_reason`."""
         return RankFailed(f"rank {self.rank}", f"step {self.log.step}", self.fate + remark)
 
-    def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
+    def reports(self, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
         """Return the report of this rank."""
-        digest = "" if digests is None else digests.of(self.models)
+        digest = "" if digests is None else digests.digest(self.models)
         return [self.log.report(read, digest, len(self.mailbox.unread))]

@@ -8,11 +8,11 @@ from collections.abc import Callable
 
 import simpy
 
-from psgdsim.sim.clock import Signal
+from psgdsim.sim.clock import ImmediateEvent
 from psgdsim.sim.ranks.coroutines import wait
 
 
-class Processor:
+class SimCpu:
     """A CPU that runs computations in FIFO order.
 
     Attributes:
@@ -23,15 +23,15 @@ class Processor:
 
     def __init__(self, env: simpy.Environment) -> None:
         self._env = env
-        self._queue: deque[tuple[Callable[[float], float], Signal]] = deque()
-        self.factor = 1.0
-        self.begun: list[float] = []
-        self.last_step: list[float] = []
-        self._longest = 0.0
-        self._left = 0.0  # of the running computation, at full speed [s]
+        self._queue: deque[tuple[Callable[[float], float], ImmediateEvent]] = deque()
+        self.slowdown = 1.0
+        self.durations: list[float] = []
+        self.previous_durations: list[float] = []
+        self._longest_step = 0.0
+        self._seconds_left = 0.0  # of the running computation, at full speed [s]
         self._since = 0.0  # when that much was left [s]
         self._timer: simpy.Event | None = None
-        self._done: Signal | None = None
+        self._done: ImmediateEvent | None = None
 
     @property
     def is_idle(self) -> bool:
@@ -43,25 +43,25 @@ class Processor:
         """When the running computation ends at the present speed [s]; 0 if there is none."""
         if self._done is None:
             return 0.0
-        return self._since + self._left * self.factor
+        return self._since + self._seconds_left * self.slowdown
 
     @property
     def step_seconds(self) -> float:
         """The longest time that the computations of one step have taken at full speed [s]."""
-        return max(self._longest, sum(self.begun))
+        return max(self._longest_step, sum(self.durations))
 
     def end_step(self) -> None:
         """Attribute further computations to the next step."""
-        self._longest = self.step_seconds
-        self.last_step = self.begun
-        self.begun = []
+        self._longest_step = self.step_seconds
+        self.previous_durations = self.durations
+        self.durations = []
 
     async def run(self, seconds: Callable[[float], float]) -> None:
         """Run one computation; if the caller is cancelled, the computation is dropped and the next begins.
 
         `seconds` maps the computation's start time to its duration at full speed [s].
         """
-        done = Signal(self._env)
+        done = ImmediateEvent(self._env)
         if self._done is not None:
             self._queue.append((seconds, done))
         elif not self._begin(seconds, done):
@@ -69,32 +69,32 @@ class Processor:
         try:
             await wait(done)
         except GeneratorExit:
-            self._give_up(done)
+            self._cancel(done)
             raise
 
-    def _give_up(self, done: Signal) -> None:
+    def _cancel(self, done: ImmediateEvent) -> None:
         if self._done is done:
-            self._next()
+            self._start_next()
         else:
             self._queue = deque(entry for entry in self._queue if entry[1] is not done)
 
-    def _begin(self, seconds: Callable[[float], float], done: Signal) -> bool:
+    def _begin(self, seconds: Callable[[float], float], done: ImmediateEvent) -> bool:
         """Begin a computation; return False if it takes no time."""
         now = float(self._env.now)
-        self._left = seconds(now)
+        self._seconds_left = seconds(now)
         self._since = now
-        self.begun.append(self._left)
-        if self._left == 0:
+        self.durations.append(self._seconds_left)
+        if self._seconds_left == 0:
             return False
         self._done = done
         self._set_timer()
         return True
 
     def _set_timer(self) -> None:
-        if self.factor == math.inf:
+        if self.slowdown == math.inf:
             self._timer = None
             return
-        self._timer = self._env.timeout(self._left * self.factor)
+        self._timer = self._env.timeout(self._seconds_left * self.slowdown)
         self._timer.callbacks.append(self._end)
 
     def _end(self, timer: simpy.Event) -> None:
@@ -102,10 +102,10 @@ class Processor:
         # SimPy cannot cancel a timer, so one that was replaced or given up still fires.
         if timer is not self._timer or done is None:
             return
-        self._next()
+        self._start_next()
         done.fire()
 
-    def _next(self) -> None:
+    def _start_next(self) -> None:
         """Start the computation that has waited longest."""
         self._done = None
         self._timer = None
@@ -118,15 +118,15 @@ class Processor:
         """Make all computations, even the running one, take `factor` times as long; infinity halts them."""
         if self._done is not None:
             now = float(self._env.now)
-            self._left = max(0.0, self._left - (now - self._since) / self.factor)
+            self._seconds_left = max(0.0, self._seconds_left - (now - self._since) / self.slowdown)
             self._since = now
-        self.factor = factor
+        self.slowdown = factor
         if self._done is not None:
             self._set_timer()
 
     def stop(self) -> None:
         """Drop all computations; none of their events fires."""
         self._queue.clear()
-        self.begun = []
+        self.durations = []
         self._done = None
         self._timer = None

@@ -11,10 +11,10 @@ from psgdsim.base.types import Params
 from psgdsim.core.node import Node
 from psgdsim.core.trace import RankReport, plain_rows
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.values import Digests, known
+from psgdsim.sim.values import DigestCache, contents_if_ready
 
 
-class Rank(Node):
+class BaseSimNode(Node):
     """A node in virtual time, which stands for one rank or for all vectorized workers.
 
     Attributes:
@@ -66,7 +66,7 @@ class Rank(Node):
 
     def rows_of_each(self, rows: Sequence[Row]) -> Iterable[list[Row]]:
         """Convert older log rows, whose values are computed, to plain rows for each rank that keeps rows."""
-        return [plain_rows(rows, known)]
+        return [plain_rows(rows, contents_if_ready)]
 
     async def catch_up(self) -> None:
         """Wait until the clock reaches the latest time of any rank; a single rank is never ahead of the clock."""
@@ -78,7 +78,7 @@ class Rank(Node):
         """Cancel the jobs that the program has spawned, so that none outlives the program."""
 
     @abstractmethod
-    def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
+    def reports(self, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
         """Return the report of each of its ranks.
 
         Args:

@@ -6,31 +6,31 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.clock import Clock
-from psgdsim.sim.disturbances.cluster import Cluster
-from psgdsim.sim.disturbances.faults import Faults
-from psgdsim.sim.ranks.barrier import Barrier
-from psgdsim.sim.ranks.failure import Failure
-from psgdsim.sim.ranks.membership import Membership
+from psgdsim.sim.clock import VirtualClock
+from psgdsim.sim.disturbances.cluster import SimCluster
+from psgdsim.sim.disturbances.faults import SimFaultInjector
+from psgdsim.sim.ranks.barrier import StepBarrier
+from psgdsim.sim.ranks.failure import FailureState
+from psgdsim.sim.ranks.membership import SimMembership
 from psgdsim.sim.ranks.personal import PersonalModels
-from psgdsim.sim.ranks.process import Process
-from psgdsim.sim.ways import Way
+from psgdsim.sim.ranks.process import RankProcess
+from psgdsim.sim.ways import FastPath
 
 
-class Run(Protocol):
+class SimContext(Protocol):
     """A simulation as the lower layers see it; higher ones extend this, and `Simulation` documents the parts."""
 
     experiment: Experiment
-    env: Clock
-    cluster: Cluster
-    faults: Faults
-    failure: Failure
-    members: Membership
-    barrier: Barrier
+    env: VirtualClock
+    cluster: SimCluster
+    faults: SimFaultInjector
+    failure: FailureState
+    members: SimMembership
+    barrier: StepBarrier
     personal: PersonalModels
     has_values: bool
-    ways_used: set[Way]
+    ways_used: set[FastPath]
 
     @property
-    def nodes(self) -> Sequence[Process]:
+    def nodes(self) -> Sequence[RankProcess]:
         """The node of each rank."""

@@ -15,44 +15,44 @@ from typing import Any, Final
 
 from psgdsim.base.errors import ResumeMismatchError, ScenarioError
 from psgdsim.base.lazy import jax
-from psgdsim.compat.checkpoints import PRESENT_CALLS, PRESENT_COLLECTIVES
+from psgdsim.compat.checkpoints import CURRENT_CALLS_KEY, CURRENT_COLLECTIVES_KEY
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.trace import Journal
+from psgdsim.core.trace import RunJournal
 from psgdsim.scenario.experiment import Experiment
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.recovery.rank_values import RankValues, VectorizedRankValues
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.recovery.rank_values import ResumableBackend, VectorizedResumableBackend
 from psgdsim.sim.recovery.row_archive import RowArchive
-from psgdsim.sim.values import Values
-from psgdsim.sim.values.shapes import Shapes
-from psgdsim.sim.values.side_by_side import SideBySide
-from psgdsim.sim.values.vectorized import VectorizedValues
-from psgdsim.strategies.common.master_copies import FLOAT32
+from psgdsim.sim.values import ValueBackend
+from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.sim.values.side_by_side import ParallelBackend
+from psgdsim.sim.values.vectorized import VectorizedBackend
+from psgdsim.strategies.common.master_copies import FLOAT32_BYTES
 
-_TIMING: Final = "timing"
-"""The key of `_timing` in a checkpoint."""
+_TIMING_KEY: Final = "timing"
+"""The key of `_timing_signature` in a checkpoint."""
 
-_OBSTACLE: Final = "obstacle"
-"""The key of `RankValues.obstacle` in a checkpoint."""
+_NO_REPLAY_KEY: Final = "obstacle"
+"""The key of `ResumableBackend.no_replay_reason` in a checkpoint."""
 
 
-def obstacle_of(saved: RunState) -> str:
+def no_replay_reason(saved: RunState) -> str:
     """Return why a checkpoint holds no values; empty if it does."""
-    return str(saved.ranks[0].get(_OBSTACLE, ""))
+    return str(saved.ranks[0].get(_NO_REPLAY_KEY, ""))
 
 
-def is_timed_otherwise(saved: RunState, experiment: Experiment) -> bool:
+def has_different_timing(saved: RunState, experiment: Experiment) -> bool:
     """Return whether a checkpoint's run was timed differently, due to its settings or an earlier release."""
-    return bool(saved.ranks[0].get(_TIMING, "") != _timing(experiment))
+    return bool(saved.ranks[0].get(_TIMING_KEY, "") != _timing_signature(experiment))
 
 
-def _timing(experiment: Experiment) -> str:
+def _timing_signature(experiment: Experiment) -> str:
     """Describe the settings that a resume may change, and that the steps before a checkpoint depend on."""
-    keeping = experiment.scenario.checkpoint
+    settings = experiment.scenario.checkpoint
     real = experiment.scenario.real
     faults = experiment.faults
     parts: list[object] = []
-    if keeping is not None and experiment.times_checkpoints:
-        parts += [str(keeping.every), keeping.restart, keeping.write_rate, keeping.read_rate]
+    if settings is not None and experiment.times_checkpoints:
+        parts += [str(settings.every), settings.restart, settings.write_rate, settings.read_rate]
     if experiment.strategy.recovery.elasticity is not None:
         parts.append(real.coordinator_latency)
     if real.startup_time or sum(fault.may_lose_ranks for fault in faults) > 1:  # these may overlap
@@ -73,126 +73,128 @@ def _copies_masters(experiment: Experiment) -> bool:
     task = experiment.clock_task
     if experiment.strategy.recovery.elasticity is None or task.model.facts.has_values:
         return False
-    return any(leaf.dtype.itemsize < FLOAT32 for leaf in jax.tree.leaves(task.backward.shapes))
+    return any(leaf.dtype.itemsize < FLOAT32_BYTES for leaf in jax.tree.leaves(task.backward.shapes))
 
 
-def without_state(step: int) -> RunState:
+def empty_checkpoint(step: int) -> RunState:
     """Return a checkpoint from which a run is resumed by simulating it from the start."""
-    return RunState(step, {0: {PRESENT_CALLS: True, _TIMING: None, "ends": []}}, [])
+    return RunState(step, {0: {CURRENT_CALLS_KEY: True, _TIMING_KEY: None, "ends": []}}, [])
 
 
-def former_ends(saved: RunState) -> list[int]:
+def previous_end_steps(saved: RunState) -> list[int]:
     """Return the steps at which a run has ended, before it was extended."""
     return list(saved.ranks[0]["ends"])
 
 
-def is_of_vectorized(saved: RunState) -> bool:
+def is_vectorized_checkpoint(saved: RunState) -> bool:
     """Return whether a checkpoint was written by the vectorized engine."""
     return "deferred" in saved.ranks[0]
 
 
-class Resuming:
+class ResumeManager:
     """The manager that checkpoints a simulation on the scenario's schedule, and resumes it."""
 
-    def __init__(self, experiment: Experiment, values: Values, journal: Journal | None) -> None:
+    def __init__(self, experiment: Experiment, values: ValueBackend, journal: RunJournal | None) -> None:
         self._saved = experiment.resumed
         self._schedule = experiment.task.schedule
         self._journal = journal
         self._values = values
         # Without values, skipped steps copy earlier rows, and a retimed run fills its rows in afterwards.
-        self.archive = RowArchive(None if isinstance(values, Shapes) else journal, self._saved)
-        self._shapes = Shapes()
-        self._ranks: dict[int, RankValues] = {}
-        self._changed: set[RankValues] = set()
-        self._is_saved = journal is not None and self._schedule.is_saved
+        self.archive = RowArchive(None if isinstance(values, ShapeBackend) else journal, self._saved)
+        self._shapes = ShapeBackend()
+        self._backends: dict[int, ResumableBackend] = {}
+        self._changed: set[ResumableBackend] = set()
+        self._saves_checkpoints = journal is not None and self._schedule.is_saved
         # Without values a checkpoint holds nothing, so only the last one is of any use.
-        self._is_empty = isinstance(values, Shapes) and experiment.times_checkpoints
+        self._is_empty = isinstance(values, ShapeBackend) and experiment.times_checkpoints
         self._saved_at = monotonic()
-        self._timing = _timing(experiment)
+        self._timing = _timing_signature(experiment)
         self._has_file = self._saved is not None
         self._last_step = 0 if self._saved is None else self._saved.step
-        self._first_end = self._last_step  # the run must not end before this step
-        self._former_ends = [] if self._saved is None else former_ends(self._saved)
-        self._ends = set(self._former_ends)
+        self._min_end_step = self._last_step  # the run must not end before this step
+        self._previous_end_steps = [] if self._saved is None else previous_end_steps(self._saved)
+        self._end_steps = set(self._previous_end_steps)
         self._refusal: ScenarioError = ResumeMismatchError()
 
-    def hold(self) -> None:
+    def pin_live_values(self) -> None:
         """Keep all values that are in use now: the calling program may end before the last step is saved.
 
         A program also uses values that other ranks have computed. Only ranks with new calls need to pin their values
         again.
         """
-        while self._is_saved and self._changed:
-            self._changed.pop().hold()
+        while self._saves_checkpoints and self._changed:
+            self._changed.pop().pin_live_values()
 
     def is_last(self, step: int, *, is_over: bool) -> bool:
         """Return whether a step is the last, or was in an earlier run: a round cut short then must be cut again."""
         if is_over:
-            self._ends.add(step)
-        return is_over or step in self._former_ends
+            self._end_steps.add(step)
+        return is_over or step in self._previous_end_steps
 
     def rewind(self, step: int) -> None:
         """Allow the run to end before the checkpoint that it has resumed from, because it goes back to a step."""
         if self.has_caught_up:
-            self._first_end = min(self._first_end, step)
+            self._min_end_step = min(self._min_end_step, step)
 
     @property
     def has_caught_up(self) -> bool:
         """Whether all ranks have passed the point at which they were saved."""
-        return all(values.has_caught_up for values in self._ranks.values())
+        return all(values.has_caught_up for values in self._backends.values())
 
-    def refuse_if_astray(self) -> None:
+    def check_caught_up(self) -> None:
         """Raise unless all ranks have reached the checkpoint; the run's folder stays unchanged."""
         if not self.has_caught_up:
             raise self._refusal
 
     @property
-    def evals(self) -> tuple[int, Sequence[dict[str, Any]]]:
+    def saved_evals(self) -> tuple[int, Sequence[dict[str, Any]]]:
         """The step after which the run was saved, and the rows of all evaluations until then."""
         return (0, []) if self._saved is None else (self._saved.step, self._saved.evals)
 
-    def start(self, node: Rank) -> Values:
-        """Return the `Values` that computes a node's values; vectorized workers share it with servers."""
+    def backend_for(self, node: BaseSimNode) -> ValueBackend:
+        """Return the `ValueBackend` that computes a node's values; vectorized workers share it with servers."""
         rank = node.ranks[0]
         values = self._values
-        if isinstance(values, SideBySide):
-            values = values.of_rank(rank)
-        if self._is_empty or (self._saved is None and not self._is_saved):
+        if isinstance(values, ParallelBackend):
+            values = values.for_rank(rank)
+        if self._is_empty or (self._saved is None and not self._saves_checkpoints):
             return values
         saved = None if self._saved is None else self._saved.ranks[rank]
         if saved is not None:
             node.log.num_replaced = saved["num_replaced"]
         file = None if self._journal is None else self._journal.row_file
-        if not isinstance(self._values, VectorizedValues):
-            self._ranks[rank] = RankValues(values, self._shapes, saved, self._changed, file)
+        if not isinstance(self._values, VectorizedBackend):
+            self._backends[rank] = ResumableBackend(values, self._shapes, saved, self._changed, file)
         elif rank == 0:
-            self._ranks[rank] = VectorizedRankValues(self._values, self._shapes, saved, self._changed, file)
-        return self._ranks.get(rank) or self._ranks[0]
+            self._backends[rank] = VectorizedResumableBackend(self._values, self._shapes, saved, self._changed, file)
+        return self._backends.get(rank) or self._backends[0]
 
     def end_step(
-        self, step: int, nodes: Iterable[Rank], evals: Callable[[], Sequence[dict[str, Any]]], *, is_end: bool
+        self, step: int, nodes: Iterable[BaseSimNode], evals: Callable[[], Sequence[dict[str, Any]]], *, is_end: bool
     ) -> None:
         """Save a checkpoint if one is due, after the counting rank has ended a step, possibly the last."""
         if not self.is_due(step, is_end=is_end):
             return
-        self.refuse_if_astray()
-        if obstacle := next((values.obstacle for values in self._ranks.values() if values.obstacle), ""):
-            self.save(step, {0: {_OBSTACLE: obstacle}}, evals())
+        self.check_caught_up()
+        if reason := next(
+            (values.no_replay_reason for values in self._backends.values() if values.no_replay_reason), ""
+        ):
+            self.save(step, {0: {_NO_REPLAY_KEY: reason}}, evals())
             return
         ranks: dict[int, dict[str, Any]] = {node.ranks[0]: {"num_replaced": node.log.num_replaced} for node in nodes}
-        for rank, values in self._ranks.items():
+        for rank, values in self._backends.items():
             ranks[rank] |= values.state()
         ranks[0] |= self.archive.state()
         self.save(step, ranks, evals())
 
     def is_due(self, step: int, *, is_end: bool) -> bool:
         """Return whether to save after a step; raise if it ends a resumed run before its checkpoint."""
-        if is_end and step < self._first_end:
+        if is_end and step < self._min_end_step:
             self._refusal = ScenarioError(
-                f"the run would end after step {step}, before its checkpoint of step {self._first_end}"
+                f"the run would end after step {step}, before its checkpoint of step {self._min_end_step}"
             )
             raise self._refusal
-        if not self._is_saved or step <= self._last_step:
+        if not self._saves_checkpoints or step <= self._last_step:
             return False
         self._last_step = step  # a step that is made again is not saved
         if self._is_empty:
@@ -201,10 +203,10 @@ class Resuming:
         is_late = seconds is not None and monotonic() - self._saved_at >= seconds
         return is_end or is_late or self._schedule.is_checkpoint(step)
 
-    def save_unless_saved(self, step: int) -> None:
+    def ensure_checkpoint(self, step: int) -> None:
         """Write an empty checkpoint if a rolled-back run has none, so that it can be extended from the start."""
         if self._journal is not None and not self._has_file:
-            self._journal.save(without_state(step))
+            self._journal.save(empty_checkpoint(step))
 
     def save(self, step: int, ranks: dict[int, dict[str, Any]], evals: Sequence[dict[str, Any]]) -> None:
         """Write the checkpoint of a step."""
@@ -212,9 +214,9 @@ class Resuming:
         self._last_step = step
         self._saved_at = monotonic()
         self._has_file = True
-        ends = set(self._ends)
+        ends = set(self._end_steps)
         if step >= self._schedule.last_step:
             ends.add(step)
         ranks[0]["ends"] = sorted(ends)
-        ranks[0] |= {PRESENT_CALLS: True, PRESENT_COLLECTIVES: True, _TIMING: self._timing}
+        ranks[0] |= {CURRENT_CALLS_KEY: True, CURRENT_COLLECTIVES_KEY: True, _TIMING_KEY: self._timing}
         self._journal.save(RunState(step, ranks, evals))

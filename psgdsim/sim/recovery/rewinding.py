@@ -5,44 +5,44 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol
 
-from psgdsim.core.trace import Mark
-from psgdsim.sim.ranks.inbox import Inbox
-from psgdsim.sim.ranks.services import Run
-from psgdsim.sim.recovery.resuming import Resuming
-from psgdsim.sim.recovery.saving import Checkpoint
-from psgdsim.sim.values.evaluations import Evaluations
+from psgdsim.core.trace import RewindPoint
+from psgdsim.sim.ranks.inbox import OrderedInbox
+from psgdsim.sim.ranks.services import SimContext
+from psgdsim.sim.recovery.resuming import ResumeManager
+from psgdsim.sim.recovery.saving import SimCheckpoint
+from psgdsim.sim.values.evaluations import SimEvaluations
 
 
-class _Programs(Protocol):
+class _StoppablePrograms(Protocol):
     def stop_all(self) -> None: ...
 
 
-class _Meetings(Protocol):
+class _ResettableCollectives(Protocol):
     def forget(self) -> None: ...
 
 
-class Rewound(Run, Protocol):
+class RewindContext(SimContext, Protocol):
     """The parts of a simulation that hold per-step state, which a restart must roll back."""
 
-    resuming: Resuming
-    evaluations: Evaluations
+    resuming: ResumeManager
+    evaluations: SimEvaluations
 
     @property
-    def programs(self) -> _Programs:
+    def programs(self) -> _StoppablePrograms:
         """The running programs."""
 
     @property
-    def meetings(self) -> _Meetings:
+    def meetings(self) -> _ResettableCollectives:
         """The collectives, which are identified by per-step tags."""
 
 
-def rewind(run: Rewound, checkpoint: Checkpoint) -> None:
+def rewind(run: RewindContext, checkpoint: SimCheckpoint) -> None:
     """Drop the results after a checkpoint; all programs have been stopped."""
     step = checkpoint.step
     # The workers of an asynchronous server count their own steps, and those have happened.
     for node in run.nodes:
-        if run.experiment.strategy.is_lock_step or node.rank in run.members.counting:
-            node.log.rewind(step, checkpoint.marks.get(node.rank, Mark()))
+        if run.experiment.strategy.is_lock_step or node.rank in run.members.counting_ranks:
+            node.log.rewind(step, checkpoint.marks.get(node.rank, RewindPoint()))
     run.evaluations.rewind(step, has_caught_up=run.resuming.has_caught_up)
     run.resuming.rewind(step)
     run.meetings.forget()
@@ -51,24 +51,24 @@ def rewind(run: Rewound, checkpoint: Checkpoint) -> None:
     run.barrier.rewind(step)
 
 
-def reconnect(run: Rewound, ranks: Collection[int]) -> None:
+def reconnect(run: RewindContext, ranks: Collection[int]) -> None:
     """Reconnect the new processes of these ranks, and clear their notifications of earlier losses."""
     for node in run.nodes:
         if node.is_up:
-            node.mailbox = Inbox(run.env, node.rank)
+            node.mailbox = OrderedInbox(run.env, node.rank)
             run.cluster.transport.restart(node.rank)
     run.members.admit(ranks)
 
 
-def end_with(run: Rewound, checkpoint: Checkpoint) -> None:
+def end_at_checkpoint(run: RewindContext, checkpoint: SimCheckpoint) -> None:
     """End the run with the models of a checkpoint."""
     for node in run.nodes:
         node.is_returning = False
-        node.models = checkpoint.first.models
+        node.models = checkpoint.first_shard.models
     run.programs.stop_all()
     if not run.has_values:
         return
     replicas = {}
     if run.experiment.task.measures.needs_replicas:
-        replicas = {rank: written.models for rank, written in checkpoint.ranks.items()}
-    run.evaluations.end_with(float(run.env.now), checkpoint.step, checkpoint.first.models, replicas)
+        replicas = {rank: shard.models for rank, shard in checkpoint.ranks.items()}
+    run.evaluations.evaluate_final(float(run.env.now), checkpoint.step, checkpoint.first_shard.models, replicas)

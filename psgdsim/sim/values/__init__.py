@@ -11,12 +11,21 @@ from typing import Protocol
 
 from psgdsim.base.types import PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Arguments, Computed, Digests, Value, known, numbers, unwrap, wrap
+from psgdsim.sim.values.handles import (
+    Arguments,
+    Computed,
+    DigestCache,
+    Value,
+    contents_if_ready,
+    to_numpy,
+    unwrap,
+    wrap,
+)
 
-__all__ = ["Computed", "Digests", "Value", "Values", "known", "numbers", "unwrap", "wrap"]
+__all__ = ["Computed", "DigestCache", "Value", "ValueBackend", "contents_if_ready", "to_numpy", "unwrap", "wrap"]
 
 
-class Values(Protocol):
+class ValueBackend(Protocol):
     """A backend that computes the values of a run."""
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:

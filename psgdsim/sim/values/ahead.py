@@ -16,87 +16,87 @@ from typing import Any, Final
 
 import numpy as np
 
-from psgdsim.base.errors import PsgdsimError, told
+from psgdsim.base.errors import PsgdsimError, format_error
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.forks import has_own_settings
-from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, code_of, leaf_array
-from psgdsim.sim.values.one_by_one import Known, OneByOne, make_read_only
-from psgdsim.sim.values.shapes import Shapes
-from psgdsim.sim.values.tracing import Traced
+from psgdsim.sim.values.forks import has_thread_local_config
+from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, type_code
+from psgdsim.sim.values.one_by_one import EagerBackend, KernelCallCache, make_read_only
+from psgdsim.sim.values.shapes import ShapeBackend
+from psgdsim.sim.values.tracing import TracedKernel
 
 GRADIENTS_AHEAD: Final = 4
 CALLS_AHEAD: Final = 64
 """The most unfinished gradients, and calls of any kind, per core; each keeps its arguments in memory."""
 
 
-class Awaited(Value):
+class FutureValue(Value):
     """A result of a call that another thread makes."""
 
-    __slots__ = ("__weakref__", "code", "dtype", "ended", "found", "shape")
+    __slots__ = ("__weakref__", "code", "dtype", "future", "result", "shape")
 
-    def __init__(self, like: jax.ShapeDtypeStruct, ended: Future[None]) -> None:
+    def __init__(self, like: jax.ShapeDtypeStruct, future: Future[None]) -> None:
         self.shape = tuple(like.shape)
         self.dtype = like.dtype
-        self.code = code_of(self.shape, self.dtype)
-        self.ended = ended
-        self.found: Array = None
+        self.code = type_code(self.shape, self.dtype)
+        self.future = future
+        self.result: Array = None
 
     @property
     def is_ready(self) -> bool:
         """Whether the call has returned."""
-        return self.found is not None
+        return self.result is not None
 
     @property
     def array(self) -> Array:
         """The tensor; raises the call's error."""
-        if self.found is None:
-            self.ended.result()
-        return self.found
+        if self.result is None:
+            self.future.result()
+        return self.result
 
 
-class Ahead(OneByOne):
+class AsyncTorchBackend(EagerBackend):
     """The event-driven engine's backend for a PyTorch model; it computes `num_threads` gradients at a time."""
 
-    def __init__(self, num: int) -> None:
+    def __init__(self, num_threads: int) -> None:
         super().__init__()
-        self._num = num
-        self._threads = ThreadPoolExecutor(num, "gradient")
-        self._shapes = Shapes()
-        self._is_deferrable: dict[Traced, bool] = {}
+        self._num_threads = num_threads
+        self._threads = ThreadPoolExecutor(num_threads, "gradient")
+        self._shapes = ShapeBackend()
+        self._is_deferrable: dict[TracedKernel, bool] = {}
         self._gradients: deque[Future[None]] = deque()
         self._calls: deque[Future[None]] = deque()
-        self._has_own_settings = has_own_settings()
+        self._has_own_settings = has_thread_local_config()
 
-    def _new_known(self, kernel: Kernel) -> Known:
-        return _KnownAhead(kernel, weakref.proxy(self))
+    def _new_cache(self, kernel: Kernel) -> KernelCallCache:
+        return _AsyncCallCache(kernel, weakref.proxy(self))
 
     def defer(self, kernel: Kernel, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef] | None:
         """Start a call, and return its handles and their structure; None if it is better made at once."""
-        awaited = {leaf.ended for leaf in leaves if type(leaf) is Awaited and leaf.found is None}
+        awaited = {leaf.future for leaf in leaves if type(leaf) is FutureValue and leaf.result is None}
         is_gradient = kernel.kind == "gradient"
         if not (is_gradient or awaited) or self._has_own_settings:
             return None
         if kernel.is_concurrent and self._are_all_busy:
             return None  # a collective's many small calls are cheaper in this thread
-        traced = self._shapes.of(kernel, tree.unflatten(leaves))
+        traced = self._shapes.cached_trace(kernel, tree.unflatten(leaves))
         if traced is None or not self._returns_arrays(traced, leaves, tree):
             return None
-        call = _Deferred(kernel, leaves, tree, traced)
+        call = _AsyncCall(kernel, leaves, tree, traced)
         handles = call.handles()
         call.start(awaited, self._threads.submit)
-        _hold_back(self._calls, call.ended, CALLS_AHEAD * self._num)
+        _limit_unfinished(self._calls, call.future, CALLS_AHEAD * self._num_threads)
         if is_gradient:
-            _hold_back(self._gradients, call.ended, GRADIENTS_AHEAD * self._num)
+            _limit_unfinished(self._gradients, call.future, GRADIENTS_AHEAD * self._num_threads)
         return handles, traced.out_tree
 
     @property
     def _are_all_busy(self) -> bool:
-        unfinished = [each for each in self._gradients if not each.done()]
-        return len(unfinished) >= self._num
+        unfinished = [future for future in self._gradients if not future.done()]
+        return len(unfinished) >= self._num_threads
 
-    def _returns_arrays(self, traced: Traced, leaves: list[Leaf], tree: TreeDef) -> bool:
+    def _returns_arrays(self, traced: TracedKernel, leaves: list[Leaf], tree: TreeDef) -> bool:
         """Whether a call returns no plain numbers, which programs may use at once."""
         if traced in self._is_deferrable:
             return self._is_deferrable[traced]
@@ -122,8 +122,8 @@ class Ahead(OneByOne):
 def wait_for(tree: PyTree) -> None:
     """Return when the values in a pytree have been computed, or raise their error."""
     for leaf in jax.tree.leaves(tree):
-        if type(leaf) is Awaited:
-            leaf.ended.result()
+        if type(leaf) is FutureValue:
+            leaf.future.result()
 
 
 def are_ready(tree: PyTree) -> bool:
@@ -131,10 +131,10 @@ def are_ready(tree: PyTree) -> bool:
     return all(leaf.is_ready for leaf in jax.tree.leaves(tree) if isinstance(leaf, Value))
 
 
-def _hold_back(unfinished: deque[Future[None]], new: Future[None], most: int) -> None:
-    """Record a new call, and wait for the oldest ones until at most `most` remain."""
+def _limit_unfinished(unfinished: deque[Future[None]], new: Future[None], limit: int) -> None:
+    """Record a new call, and wait for the oldest ones until at most `limit` remain."""
     unfinished.append(new)
-    while len(unfinished) > most:
+    while len(unfinished) > limit:
         unfinished.popleft().result()
 
 
@@ -149,8 +149,8 @@ def _snapshot(leaf: Leaf) -> Leaf:
     return leaf
 
 
-class _KnownAhead(Known):
-    def __init__(self, kernel: Kernel, owner: Ahead) -> None:
+class _AsyncCallCache(KernelCallCache):
+    def __init__(self, kernel: Kernel, owner: AsyncTorchBackend) -> None:
         super().__init__(kernel)
         self._owner = owner
 
@@ -161,20 +161,20 @@ class _KnownAhead(Known):
         return super()._run(leaves, tree)
 
 
-class _Deferred:
+class _AsyncCall:
     """A call that runs after the calls that it depends on; unreferenced results are dropped."""
 
-    def __init__(self, kernel: Kernel, leaves: list[Leaf], tree: TreeDef, traced: Traced) -> None:
+    def __init__(self, kernel: Kernel, leaves: list[Leaf], tree: TreeDef, traced: TracedKernel) -> None:
         self._kernel = kernel
         self._tree = tree
-        self._likes = traced.out_avals
+        self._out_avals = traced.out_avals
         self._leaves = list(map(_snapshot, leaves))
-        self._results: list[weakref.ref[Awaited]] = []
-        self.ended: Future[None] = Future()
+        self._results: list[weakref.ref[FutureValue]] = []
+        self.future: Future[None] = Future()
 
-    def handles(self) -> list[Awaited]:
+    def handles(self) -> list[FutureValue]:
         """Return the handles of the results."""
-        handles = [Awaited(like, self.ended) for like in self._likes]
+        handles = [FutureValue(like, self.future) for like in self._out_avals]
         self._results = list(map(weakref.ref, handles))
         return handles
 
@@ -193,12 +193,12 @@ class _Deferred:
                 if num_left:
                     return
             try:
-                submit(waiting.pop()._make)
+                submit(waiting.pop()._run)
             except RuntimeError:  # the run has ended
                 return
 
-        for each in awaited:
-            each.add_done_callback(count)
+        for future in awaited:
+            future.add_done_callback(count)
         count()
 
     def _compute(self, arguments: Arguments) -> list[Array]:
@@ -214,7 +214,7 @@ class _Deferred:
         make_read_only(results)
         return results
 
-    def _make(self) -> None:
+    def _run(self) -> None:
         leaves = self._leaves
         self._leaves = []  # so that the arguments are freed with this frame
         try:
@@ -222,12 +222,12 @@ class _Deferred:
             results = self._compute(arguments)
         except BaseException as error:  # it is raised where the result is needed, which may be in another rank
             if isinstance(error, PsgdsimError):
-                self.ended.set_exception(error)
+                self.future.set_exception(error)
             else:
-                self.ended.set_exception(PsgdsimError(told(error)))
+                self.future.set_exception(PsgdsimError(format_error(error)))
             return
         for reference, array in zip(self._results, results, strict=True):
             handle = reference()
             if handle is not None:
-                handle.found = array
-        self.ended.set_result(None)
+                handle.result = array
+        self.future.set_result(None)

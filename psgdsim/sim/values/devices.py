@@ -13,7 +13,7 @@ from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla.jit import device_name
 from psgdsim.sim.values import processes
 
-AXIS: Final = "rows"
+MESH_AXIS: Final = "rows"
 """The only axis of the mesh."""
 
 MEMORY_PARTS: Final = 16
@@ -23,19 +23,19 @@ ASSUMED_NBYTES: Final = 4 << 30
 """The memory of an accelerator that does not report it [byte]."""
 
 
-class Devices:
+class DeviceMesh:
     """The devices that `num_rows` rows are sharded over: the largest number of devices that divides it."""
 
     def __init__(self, num_rows: int) -> None:
-        devices = jax.devices() if processes.are_several() else jax.local_devices()
-        self.num = next(num for num in range(len(devices), 0, -1) if num_rows % num == 0)
-        self._devices = devices[: self.num]
+        devices = jax.devices() if processes.is_distributed() else jax.local_devices()
+        self.num_devices = next(num for num in range(len(devices), 0, -1) if num_rows % num == 0)
+        self._devices = devices[: self.num_devices]
 
     @property
     def names(self) -> list[str]:
         """The names of the devices; those of other processes are only known by their model."""
         local = jax.local_devices()
-        return [device_name(each, is_local=each in local) for each in self._devices]
+        return [device_name(device, is_local=device in local) for device in self._devices]
 
     @cached_property
     def chunk_nbytes(self) -> int | None:
@@ -51,14 +51,14 @@ class Devices:
 
     @cached_property
     def _mesh(self) -> jax.sharding.Mesh:
-        return jax.sharding.Mesh(self._devices, (AXIS,))
+        return jax.sharding.Mesh(self._devices, (MESH_AXIS,))
 
     def put(self, array: Array, *, is_row: bool) -> Array:
         """Shard or replicate an array; return it unchanged if it is already placed correctly."""
-        if self.num == 1:
+        if self.num_devices == 1:
             return array
 
-        sharding = jax.sharding.NamedSharding(self._mesh, _spec(is_row=is_row))
+        sharding = jax.sharding.NamedSharding(self._mesh, _partition_spec(is_row=is_row))
         if isinstance(array, jax.Array) and array.sharding.is_equivalent_to(sharding, array.ndim):
             return array
         if sharding.is_fully_addressable:
@@ -71,60 +71,60 @@ class Devices:
             parts = [jax.device_put(array, device) for device in places]
         return jax.make_array_from_single_device_arrays(shape, sharding, parts)
 
-    def settled(self, rows: Array) -> Array:
+    def synchronize(self, rows: Array) -> Array:
         """Return the results of all rows; with several processes, wait for them and replicate per-row scalars."""
-        if not processes.are_several():
+        if not processes.is_distributed():
             return rows
         if rows.ndim == 1:
-            rows = part(rows.block_until_ready(), np.arange(len(rows)))
+            rows = take_rows(rows.block_until_ready(), np.arange(len(rows)))
         return rows.block_until_ready()
 
-    def spread(self, function: Callable[..., PyTree], are_rows: Sequence[bool]) -> Callable[..., PyTree]:
+    def shard_function(self, function: Callable[..., PyTree], are_rows: Sequence[bool]) -> Callable[..., PyTree]:
         """Return a function that is run on all devices, on each with its part of the rows; totals are added up.
 
         Its signature is `(consts, inputs, weights) -> (leaves of all rows, totals)`; `are_rows` marks the per-row
         inputs.
         """
-        if self.num == 1:
+        if self.num_devices == 1:
             return function
 
-        def on_each(consts: PyTree, inputs: PyTree, weights: Array) -> tuple[PyTree, PyTree]:
+        def per_device(consts: PyTree, inputs: PyTree, weights: Array) -> tuple[PyTree, PyTree]:
             rows, totals = function(consts, inputs, weights)
             add_up: Any = jax.lax.psum
-            return rows, add_up(totals, AXIS)
+            return rows, add_up(totals, MESH_AXIS)
 
-        sharded = _spec(is_row=True)
-        replicated = _spec(is_row=False)
-        in_specs = replicated, [_spec(is_row=is_row) for is_row in are_rows], sharded
+        sharded = _partition_spec(is_row=True)
+        replicated = _partition_spec(is_row=False)
+        in_specs = replicated, [_partition_spec(is_row=is_row) for is_row in are_rows], sharded
         out_specs = sharded, replicated
         # Unchecked: else gradients at shared parameters would be added up over the devices at every chunk.
-        spread: Callable[..., PyTree] = jax.shard_map(
-            on_each, mesh=self._mesh, in_specs=in_specs, out_specs=out_specs, check_vma=False
+        mapped: Callable[..., PyTree] = jax.shard_map(
+            per_device, mesh=self._mesh, in_specs=in_specs, out_specs=out_specs, check_vma=False
         )
-        return spread
+        return mapped
 
 
-def _spec(*, is_row: bool) -> Any:
+def _partition_spec(*, is_row: bool) -> Any:
     spec: Any = jax.sharding.PartitionSpec
-    return spec(AXIS) if is_row else spec()
+    return spec(MESH_AXIS) if is_row else spec()
 
 
-def part(rows: Array, place: int | Array) -> Array:
+def take_rows(rows: Array, index: int | Array) -> Array:
     """Return the indexed rows on one device; every process that holds a shard must make this call."""
     if rows.is_fully_addressable:
-        return on_one(rows[place])
-    take = _taker(rows.sharding.mesh)
-    return on_one(take(rows, place))
+        return to_single_device(rows[index])
+    take = _gather_function(rows.sharding.mesh)
+    return to_single_device(take(rows, index))
 
 
 @cache
-def _taker(mesh: jax.sharding.Mesh) -> Callable[..., Array]:
+def _gather_function(mesh: jax.sharding.Mesh) -> Callable[..., Array]:
     """Return a function that indexes sharded rows, and gives every device a copy of the result."""
-    replicated = jax.sharding.NamedSharding(mesh, _spec(is_row=False))
+    replicated = jax.sharding.NamedSharding(mesh, _partition_spec(is_row=False))
     return jax.jit(lambda rows, place: rows[place], out_shardings=replicated)
 
 
-def on_one(array: Array) -> Array:
+def to_single_device(array: Array) -> Array:
     """Return an array on one device, where single values are computed."""
     if len(array.devices()) == 1:
         return array

@@ -7,24 +7,24 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
-from psgdsim.base.io.row_series import chained
+from psgdsim.base.io.row_series import chain_rows
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Params
 from psgdsim.core.evaluation_log import EvaluationLog
-from psgdsim.core.metrics.base import Best
-from psgdsim.core.stop_rules import Score
-from psgdsim.core.trace import Journal
+from psgdsim.core.metrics.base import BestEvaluation
+from psgdsim.core.stop_rules import TargetScore
+from psgdsim.core.trace import RunJournal
 from psgdsim.sim.values import Value, processes, unwrap
 
 if TYPE_CHECKING:
     from psgdsim.scenario.experiment import Experiment
 
-MAX_KEPT: Final = 32
+MAX_DEFERRED: Final = 32
 """The maximum number of deferred evaluations; each keeps its models in memory."""
 
 
 @dataclass(eq=False)
-class Snapshot:
+class ModelSnapshot:
     """The models at the end of a step, and their evaluation rows once these are computed.
 
     If the evaluation needs the models of all workers, `replicas` has them by rank, and `num_awaited` is their number.
@@ -54,9 +54,9 @@ class _RowsByStep:
 
     def __init__(self, rows: Sequence[dict[str, Any]]) -> None:
         self._rows = rows
-        self._start()
+        self._rewind()
 
-    def _start(self) -> None:
+    def _rewind(self) -> None:
         self._step = -1
         self._unread = iter(self._rows)
         self._next = next(self._unread, None)
@@ -64,53 +64,53 @@ class _RowsByStep:
     def at(self, step: int) -> list[dict[str, Any]]:
         """Return the rows of a step."""
         if step <= self._step:
-            self._start()
+            self._rewind()
         self._step = step
-        found = []
+        rows = []
         while self._next is not None and self._next["step"] <= step:
             if self._next["step"] == step:
-                found.append(self._next)
+                rows.append(self._next)
             self._next = next(self._unread, None)
-        return found
+        return rows
 
 
-class Evaluations:
+class SimEvaluations:
     """Evaluate models immediately if the result may end the run, otherwise later, when more can be batched.
 
     For a resumed run, `saved` holds the step of the checkpoint and the evaluation rows up to it.
     """
 
     def __init__(
-        self, experiment: Experiment, journal: Journal | None, saved: tuple[int, Sequence[dict[str, Any]]] = (0, ())
+        self, experiment: Experiment, journal: RunJournal | None, saved: tuple[int, Sequence[dict[str, Any]]] = (0, ())
     ) -> None:
         self._experiment = experiment
         self._task = experiment.task
         self._journal = journal
-        self._last, saved_rows = saved
+        self._last_saved_step, saved_rows = saved
         self._saved = _RowsByStep(saved_rows)
         if self._task.measures.needs_replicas:  # the checkpoint lacks evaluations that were still awaiting workers
-            self._last = saved_rows[-1]["step"] if saved_rows else 0
+            self._last_saved_step = saved_rows[-1]["step"] if saved_rows else 0
         self._replicas: dict[int, dict[int, Sequence[Params]]] = {}
-        self._kept: list[Snapshot] = []
+        self._deferred: list[ModelSnapshot] = []
         self._log = EvaluationLog(self._task.schedule, None if journal is None else journal.row_file)
 
-    def begin(self) -> None:
+    def evaluate_initial(self) -> None:
         """Evaluate the initial models, if the scenario asks for it."""
         self._log.add(self._saved.at(0))
         if self._task.schedule.evaluates_start and not self._log.rows:
-            self._kept.append(Snapshot(0.0, 0, self._experiment.initial_models(), {}))
+            self._deferred.append(ModelSnapshot(0.0, 0, self._experiment.initial_models(), {}))
 
     def add_replicas(self, step: int, replicas: Mapping[int, Sequence[Params]]) -> None:
         """Keep workers' models, by rank, for the evaluation of a step; they may arrive before or after `add`."""
-        if step > self._last:
+        if step > self._last_saved_step:
             self._replicas.setdefault(step, {}).update(replicas)
-            self._settle(len(self._kept))
+            self._run_deferred(len(self._deferred))
 
-    def add(self, time: float, step: int, models: Sequence[Params], num_awaited: int = 0) -> Score:
+    def add(self, time: float, step: int, models: Sequence[Params], num_awaited: int = 0) -> TargetScore:
         """Evaluate models after a step, once `num_awaited` replicas have arrived; return `Schedule.score`."""
         schedule = self._task.schedule
         needs_replicas = self._task.measures.needs_replicas
-        if step <= self._last:
+        if step <= self._last_saved_step:
             # A run's last step is evaluated when all ranks have ended it, and other steps when the first rank has.
             saved = [row | {"time": time} for row in self._saved.at(step)]
             self._log.add(saved)
@@ -118,41 +118,41 @@ class Evaluations:
         replicas: dict[int, Sequence[Params]] = {}
         if needs_replicas:  # the snapshot shares this dict with `add_replicas`, which may fill it later
             replicas = self._replicas.setdefault(step, {})
-        self._kept.append(Snapshot(time, step, models, replicas, num_awaited))
+        self._deferred.append(ModelSnapshot(time, step, models, replicas, num_awaited))
         if schedule.has_target or needs_replicas:
-            settled = self._settle(len(self._kept))
+            settled = self._run_deferred(len(self._deferred))
             return schedule.score([row for row in settled if row["step"] == step], self._log.since_best)
-        if len(self._kept) > MAX_KEPT or processes.are_several():
-            self._settle(MAX_KEPT // 2)
+        if len(self._deferred) > MAX_DEFERRED or processes.is_distributed():
+            self._run_deferred(MAX_DEFERRED // 2)
         return None
 
     def rewind(self, step: int, *, has_caught_up: bool) -> None:
         """Drop the evaluations after a step, including a checkpoint's once the resumed run has caught up."""
         self._log.rewind(step)
-        self._kept = [snapshot for snapshot in self._kept if snapshot.step <= step]
+        self._deferred = [snapshot for snapshot in self._deferred if snapshot.step <= step]
         self._replicas = {at: models for at, models in self._replicas.items() if at <= step}
         if has_caught_up:
-            self._last = min(self._last, step)
+            self._last_saved_step = min(self._last_saved_step, step)
 
-    def end_with(
+    def evaluate_final(
         self, time: float, step: int, models: Sequence[Params], replicas: Mapping[int, Sequence[Params]]
     ) -> None:
         """Evaluate the models of the step at which a rolled-back run ends, unless that has been done."""
-        is_evaluated = any(row["step"] == step for row in self._log.until(step)[-1:])
-        is_deferred = any(snapshot.step == step for snapshot in self._kept)
+        is_evaluated = any(row["step"] == step for row in self._log.rows_until(step)[-1:])
+        is_deferred = any(snapshot.step == step for snapshot in self._deferred)
         if not (is_evaluated or is_deferred):
-            self._kept.append(Snapshot(time, step, models, replicas))
+            self._deferred.append(ModelSnapshot(time, step, models, replicas))
 
-    def _settle(self, num: int, *, is_end: bool = False) -> list[dict[str, Any]]:
+    def _run_deferred(self, num: int, *, is_end: bool = False) -> list[dict[str, Any]]:
         """Run the `num` oldest deferred evaluations, as far as they await no workers, and release their models."""
-        todo = list(takewhile(lambda snapshot: is_end or snapshot.is_complete, self._kept[:num]))
-        self._kept = self._kept[len(todo) :]
+        todo = list(takewhile(lambda snapshot: is_end or snapshot.is_complete, self._deferred[:num]))
+        self._deferred = self._deferred[len(todo) :]
         for snapshot in todo:
             self._replicas.pop(snapshot.step, None)
             self._log.add(self._evaluate(snapshot))
         return [row for snapshot in todo for row in snapshot.rows or ()]
 
-    def _evaluate(self, snapshot: Snapshot) -> list[dict[str, Any]]:
+    def _evaluate(self, snapshot: ModelSnapshot) -> list[dict[str, Any]]:
         if snapshot.rows is not None:
             return snapshot.rows
         replicas = snapshot.replicas if snapshot.is_complete else None
@@ -164,23 +164,23 @@ class Evaluations:
 
         criterion = self._task.schedule.keep_best
         if criterion is not None:
-            best = Best.of(criterion, snapshot.step, rows)
+            best = BestEvaluation.from_rows(criterion, snapshot.step, rows)
             if best is not None and self._journal is not None:
                 self._journal.keep_best(best, models[best.model])
         return snapshot.rows
 
-    def known(self) -> Sequence[dict[str, Any]]:
+    def ready_rows(self) -> Sequence[dict[str, Any]]:
         """Return, in order, the rows of all evaluations whose models are ready, without computing other values.
 
         This call does not release the models early: batching, and therefore rounding, must not depend on when it is
         made.
         """
-        ready = takewhile(lambda snapshot: snapshot.is_ready, self._kept)
+        ready = takewhile(lambda snapshot: snapshot.is_ready, self._deferred)
         return self._log.rows.copy(row for snapshot in ready for row in self._evaluate(snapshot))
 
     def rows(self, *, has_failed: bool = False) -> Sequence[dict[str, Any]]:
         """Return one row per evaluation and model, in order; a failed run drops its deferred evaluations."""
         if has_failed:
-            return chained([self._log.rows, *(snapshot.rows or [] for snapshot in self._kept)])
-        self._settle(len(self._kept), is_end=True)
-        return chained([self._log.rows])
+            return chain_rows([self._log.rows, *(snapshot.rows or [] for snapshot in self._deferred)])
+        self._run_deferred(len(self._deferred), is_end=True)
+        return chain_rows([self._log.rows])

@@ -20,25 +20,25 @@ import msgspec
 import numpy as np
 
 from psgdsim.base import global_rng
-from psgdsim.base.errors import PsgdsimError, told
+from psgdsim.base.errors import PsgdsimError, format_error
 from psgdsim.base.system import memory, signals
 from psgdsim.base.system.files import reopen_after_fork
 from psgdsim.base.system.processes import cpu_seconds
 from psgdsim.base.types import Array
-from psgdsim.models.host import PROCESSES_VARIABLE, Call, StartProcess
+from psgdsim.models.host import PROCESSES_VARIABLE, HostCall, StartProcess
 from psgdsim.sim.values.handles import DType
 
 ALIGNMENT: Final = 64
 
-LOOK_SECONDS: Final = 0.5
+POLL_SECONDS: Final = 0.5
 """The interval at which a fork that has not answered is checked for progress [s]."""
 
 
-class Failed(PsgdsimError):
+class ForkCallError(PsgdsimError):
     """A call has raised an error in a fork, or hangs there; it may still work in this process."""
 
 
-class _Slot(NamedTuple):
+class _ArraySpec(NamedTuple):
     """One array of a call, without its contents."""
 
     name: str
@@ -46,15 +46,17 @@ class _Slot(NamedTuple):
     dtype: DType
 
 
-class Fork:
+class ForkWorker:
     """One fork, or else a process from `start`, with the memory that it shares with this process."""
 
-    def __init__(self, compute: Callable[[Call], None], others: Sequence[Fork], start: StartProcess | None) -> None:
-        self._shared, self._sized = (_Shared(memory.shared_file()) for _ in range(2))
-        self._pipe, theirs = Pipe()
-        self._death = ""
-        with theirs:
-            files = [theirs.fileno(), self._shared.file, self._sized.file]
+    def __init__(
+        self, compute: Callable[[HostCall], None], others: Sequence[ForkWorker], start: StartProcess | None
+    ) -> None:
+        self._shared, self._dynamic_outputs = (_SharedCallMemory(memory.shared_file()) for _ in range(2))
+        self._pipe, child_pipe = Pipe()
+        self._exit_message = ""
+        with child_pipe:
+            files = [child_pipe.fileno(), self._shared.file, self._dynamic_outputs.file]
             try:
                 self._process = None if start is None else start(len(others), files)
                 self._pid = self._fork(compute, others, files) if self._process is None else self._process.pid
@@ -62,13 +64,13 @@ class Fork:
                 self._close_files()
                 raise
 
-    def _fork(self, compute: Callable[[Call], None], others: Sequence[Fork], files: list[int]) -> int:
-        _flush()  # otherwise the fork would inherit the buffered output, and print it again
-        with global_rng.LOCK, warnings.catch_warnings(action="ignore"):  # jax warns, but the fork does not use it
+    def _fork(self, compute: Callable[[HostCall], None], others: Sequence[ForkWorker], files: list[int]) -> int:
+        _flush_stdio()  # otherwise the fork would inherit the buffered output, and print it again
+        with global_rng.RNG_LOCK, warnings.catch_warnings(action="ignore"):  # jax warns, but the fork does not use it
             pid = os.fork()
         if not pid:
-            for each in (self, *others):  # so that each fork sees the end of its pipe if this process is killed
-                each._pipe.close()  # noqa: SLF001 (the same class)
+            for fork in (self, *others):  # so that each fork sees the end of its pipe if this process is killed
+                fork._pipe.close()  # noqa: SLF001 (the same class)
             serve(compute, files)
         return pid
 
@@ -77,15 +79,15 @@ class Fork:
             return int(self._process.wait())
         return os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
 
-    def make(self, call: Call, timeout: float) -> int:
+    def run_call(self, call: HostCall, timeout: float) -> int:
         """Make a call, and return the most memory that the fork has added so far [byte].
 
         Raises:
-            Failed: the call has raised an error, or the fork has not used its CPU for `timeout` seconds.
+            ForkCallError: the call has raised an error, or the fork has not used its CPU for `timeout` seconds.
         """
         fixed = {name: array for name, array in call.outputs.items() if array is not None}
-        request = _request(call.function, _slots(call.inputs), _slots(fixed))
-        shared = self._shared.call(request)
+        request = _encode_request(call.function, _array_specs(call.inputs), _array_specs(fixed))
+        shared = self._shared.map_call(request)
         for name, array in call.inputs.items():
             np.copyto(shared.inputs[name], array)
         try:
@@ -93,39 +95,45 @@ class Fork:
             self._wait(timeout)
             error, sized, nbytes = msgspec.msgpack.decode(self._pipe.recv_bytes())
         except (EOFError, OSError):
-            raise PsgdsimError(self._how_it_died()) from None
+            raise PsgdsimError(self._describe_death()) from None
         if error is not None:
-            raise Failed(error)
+            raise ForkCallError(error)
         for name, array in fixed.items():
             np.copyto(array, shared.outputs[name])
         if sized is not None:
-            call.outputs.update({name: array.copy() for name, array in self._sized.call(sized).outputs.items()})
+            call.outputs.update(
+                {name: array.copy() for name, array in self._dynamic_outputs.map_call(sized).outputs.items()}
+            )
         return int(nbytes)
 
     def _wait(self, timeout: float) -> None:
         used, idle_seconds = None, 0.0
-        while not self._pipe.poll(LOOK_SECONDS):
+        while not self._pipe.poll(POLL_SECONDS):
             before, used = used, cpu_seconds(self._pid)
-            idle_seconds = idle_seconds + LOOK_SECONDS if used == before else 0.0
+            idle_seconds = idle_seconds + POLL_SECONDS if used == before else 0.0
             if idle_seconds >= timeout:
                 self.kill()
-                raise Failed(f"it has waited for {idle_seconds:g} s, perhaps for threads that a fork does not have")
+                raise ForkCallError(
+                    f"it has waited for {idle_seconds:g} s, perhaps for threads that a fork does not have"
+                )
 
-    def _how_it_died(self) -> str:
-        if not self._death:
+    def _describe_death(self) -> str:
+        if not self._exit_message:
             how = _describe_exit(self._exit_code())
-            self._death = f"model: a process that computed it ended with {how}; {PROCESSES_VARIABLE}=1 starts none"
-        return self._death
+            self._exit_message = (
+                f"model: a process that computed it ended with {how}; {PROCESSES_VARIABLE}=1 starts none"
+            )
+        return self._exit_message
 
     def kill(self) -> None:
         """Stop the fork; the call that it makes fails."""
-        if not self._death:
+        if not self._exit_message:
             with contextlib.suppress(OSError):
                 signals.send(self._pid, signals.KILL)
 
     def close(self) -> None:
         """Release the fork that has been killed."""
-        if not self._death:
+        if not self._exit_message:
             with contextlib.suppress(OSError):
                 self._exit_code()
         self._close_files()
@@ -133,7 +141,7 @@ class Fork:
     def _close_files(self) -> None:
         self._pipe.close()
         os.close(self._shared.file)
-        os.close(self._sized.file)
+        os.close(self._dynamic_outputs.file)
 
 
 def _describe_exit(code: int) -> str:
@@ -142,37 +150,37 @@ def _describe_exit(code: int) -> str:
         return f"exit code {code}"
     if code == -signals.KILL:
         return "SIGKILL, perhaps for lack of memory"
-    return signals.name_of(-code)
+    return signals.signal_name(-code)
 
 
-def _slots(arrays: dict[str, Array]) -> tuple[_Slot, ...]:
-    return tuple(_Slot(name, array.shape, array.dtype) for name, array in arrays.items())
+def _array_specs(arrays: dict[str, Array]) -> tuple[_ArraySpec, ...]:
+    return tuple(_ArraySpec(name, array.shape, array.dtype) for name, array in arrays.items())
 
 
 @functools.lru_cache(maxsize=64)
-def _request(function: str, inputs: tuple[_Slot, ...], outputs: tuple[_Slot, ...]) -> bytes:
+def _encode_request(function: str, inputs: tuple[_ArraySpec, ...], outputs: tuple[_ArraySpec, ...]) -> bytes:
     """Encode a call without its contents, which pass through shared memory."""
-    both = [[(slot.name, slot.shape, slot.dtype.name) for slot in slots] for slots in (inputs, outputs)]
-    return msgspec.msgpack.encode([function, both])
+    specs = [[(slot.name, slot.shape, slot.dtype.name) for slot in slots] for slots in (inputs, outputs)]
+    return msgspec.msgpack.encode([function, specs])
 
 
-class _Shared:
+class _SharedCallMemory:
     """Memory for the arrays of one call; it grows as calls need."""
 
     def __init__(self, file: int) -> None:
         self.file = file
         self._memory: mmap.mmap | bytes = b""
-        self._calls: dict[bytes, Call] = {}
+        self._calls: dict[bytes, HostCall] = {}
 
-    def call(self, request: bytes) -> Call:
+    def map_call(self, request: bytes) -> HostCall:
         """Return a call whose arrays are in this memory, at the same places in both processes."""
         if request in self._calls:
             return self._calls[request]
         function, (inputs, outputs) = msgspec.msgpack.decode(request)
-        sizes = [_aligned(math.prod(shape) * np.dtype(dtype).itemsize) for _, shape, dtype in inputs + outputs]
+        sizes = [_aligned_size(math.prod(shape) * np.dtype(dtype).itemsize) for _, shape, dtype in inputs + outputs]
         self._reserve(sum(sizes) + ALIGNMENT)  # an empty array needs a place too
         starts = iter(np.cumsum([0, *sizes]).tolist())
-        call = Call(function, {}, {})
+        call = HostCall(function, {}, {})
         for arrays, slots in ((call.inputs, inputs), (call.outputs, outputs)):
             for name, shape, dtype in slots:
                 arrays[name] = np.ndarray(shape, dtype, buffer=self._memory, offset=next(starts))
@@ -187,15 +195,15 @@ class _Shared:
             self._calls = {}  # their arrays are views of the old mapping
 
 
-def _aligned(nbytes: int) -> int:
+def _aligned_size(nbytes: int) -> int:
     padding = -nbytes % ALIGNMENT
     return nbytes + padding
 
 
-def serve(compute: Callable[[Call], None], files: Sequence[int]) -> NoReturn:
+def serve(compute: Callable[[HostCall], None], files: Sequence[int]) -> NoReturn:
     """Make calls until the pipe is closed; the files are the pipe and the two shared memories."""
     pipe = Connection(files[0])
-    shared, sized = map(_Shared, files[1:])
+    shared, sized = map(_SharedCallMemory, files[1:])
     code = 1
     try:
         gc.freeze()  # jax's objects must not be freed here
@@ -204,15 +212,15 @@ def serve(compute: Callable[[Call], None], files: Sequence[int]) -> NoReturn:
         start = memory.resident_nbytes()
         while True:
             request, unsized = msgspec.msgpack.decode(pipe.recv_bytes())
-            call = shared.call(request)
+            call = shared.map_call(request)
             call = call._replace(outputs=call.outputs | dict.fromkeys(unsized))
             error = answer = None
             try:
                 compute(call)
-                answer = _share({name: call.outputs[name] for name in unsized}, sized) if unsized else None
+                answer = _share_outputs({name: call.outputs[name] for name in unsized}, sized) if unsized else None
             except Exception as failure:
-                error = told(failure)
-            _flush()
+                error = format_error(failure)
+            _flush_stdio()
             pipe.send_bytes(msgspec.msgpack.encode([error, answer, memory.peak_nbytes() - start]))
     except SystemExit as end:
         if isinstance(end.code, int):
@@ -221,15 +229,15 @@ def serve(compute: Callable[[Call], None], files: Sequence[int]) -> NoReturn:
         os._exit(code)  # a fork must not return into its parent's stack, nor run its exit handlers
 
 
-def _share(outputs: dict[str, Array], shared: _Shared) -> bytes:
+def _share_outputs(outputs: dict[str, Array], shared: _SharedCallMemory) -> bytes:
     """Put the outputs whose sizes a call has chosen into shared memory, and return their description."""
-    answer = _request("", (), _slots(outputs))
-    for name, array in shared.call(answer).outputs.items():
+    answer = _encode_request("", (), _array_specs(outputs))
+    for name, array in shared.map_call(answer).outputs.items():
         np.copyto(array, outputs[name])
     return answer
 
 
-def _flush() -> None:
+def _flush_stdio() -> None:
     for stream in (sys.__stdout__, sys.__stderr__):
         with contextlib.suppress(AttributeError, OSError, ValueError):
             stream.flush()  # type: ignore[union-attr]

@@ -20,14 +20,14 @@ Leaf: TypeAlias = Any
 DType: TypeAlias = "np.dtype[Any]"
 TreeDef: TypeAlias = "jax.tree_util.PyTreeDef"
 
-ADVICE: Final = "pass it to node.compute(kernel, ...), or read it with await node.read(value)"
+HANDLE_ADVICE: Final = "pass it to node.compute(kernel, ...), or read it with await node.read(value)"
 
-_codes: dict[tuple[tuple[int, ...], DType], int] = {}
+_type_codes: dict[tuple[tuple[int, ...], DType], int] = {}
 
 
-def code_of(shape: tuple[int, ...], dtype: DType) -> int:
+def type_code(shape: tuple[int, ...], dtype: DType) -> int:
     """Return an integer that identifies a shape and a dtype within this process."""
-    return _codes.setdefault((shape, dtype), len(_codes))
+    return _type_codes.setdefault((shape, dtype), len(_type_codes))
 
 
 class Value:
@@ -60,10 +60,10 @@ class Value:
         return f"Value({kind}, {' '.join(contents.split())})"
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"a value has no {name!r}; {ADVICE}")
+        raise AttributeError(f"a value has no {name!r}; {HANDLE_ADVICE}")
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise ProgramError(f"a program did arithmetic on a value, or asked for its number; {ADVICE}")
+        raise ProgramError(f"a program did arithmetic on a value, or asked for its number; {HANDLE_ADVICE}")
 
     def __eq__(self, other: object) -> bool:
         if self is other:
@@ -86,12 +86,12 @@ class Value:
     __lt__ = __le__ = __gt__ = __ge__ = __iter__ = __array__ = __getitem__ = __len__ = _refuse
 
 
-def explained(error: BaseException) -> BaseException:
+def explain_handle_error(error: BaseException) -> BaseException:
     """Return a program's error, or advice if a library such as PyTorch has refused a value by its class."""
     names = "|".join(kind.__name__ for kind in Value.__subclasses__())
     if not (isinstance(error, TypeError) and re.search(rf"\b({names})\b", str(error))):
         return error
-    return ProgramError(f"a program used a value as an array; {ADVICE}").with_traceback(error.__traceback__)
+    return ProgramError(f"a program used a value as an array; {HANDLE_ADVICE}").with_traceback(error.__traceback__)
 
 
 class Computed(Value):
@@ -103,7 +103,7 @@ class Computed(Value):
         self.array = array
         self.shape = tuple(array.shape)
         self.dtype = array.dtype
-        self.code = code_of(self.shape, self.dtype)
+        self.code = type_code(self.shape, self.dtype)
 
 
 def leaf_handle(leaf: Leaf) -> Leaf:
@@ -126,35 +126,35 @@ def unwrap(tree: PyTree) -> PyTree:
     return jax.tree.map(leaf_array, tree)
 
 
-def numbers(tree: PyTree) -> PyTree:
+def to_numpy(tree: PyTree) -> PyTree:
     """Return a pytree with every handle or array replaced by a numpy array."""
 
-    def number(leaf: Leaf) -> Leaf:
+    def convert(leaf: Leaf) -> Leaf:
         if isinstance(leaf, Value):
             return leaf.numbers
         if hasattr(leaf, "dtype"):
             return np.asarray(leaf)
         return leaf
 
-    return jax.tree.map(number, tree)
+    return jax.tree.map(convert, tree)
 
 
-def known(leaf: Leaf) -> Leaf:
+def contents_if_ready(leaf: Leaf) -> Leaf:
     """Return a leaf's contents if they are ready, otherwise None; this never triggers a computation."""
     if not isinstance(leaf, Value):
         return leaf
     return leaf.numbers if leaf.is_ready else None
 
 
-class Digests:
+class DigestCache:
     """A cache of model digests, so that a model shared by several ranks is hashed once."""
 
     def __init__(self) -> None:
-        self._known: dict[tuple[int, ...], str] = {}
+        self._digests: dict[tuple[int, ...], str] = {}
 
-    def of(self, models: Sequence[Params]) -> str:
+    def digest(self, models: Sequence[Params]) -> str:
         """Return the sha256 of models (see `trees.digest`); they must stay alive as long as this cache."""
         key = tuple(map(id, jax.tree.leaves(list(models))))
-        if key not in self._known:
-            self._known[key] = trees.digest(numbers(list(models)))
-        return self._known[key]
+        if key not in self._digests:
+            self._digests[key] = trees.digest(to_numpy(list(models)))
+        return self._digests[key]

@@ -13,34 +13,34 @@ from psgdsim.sim.values.handles import Arguments, Computed, Leaf, leaf_array
 
 def call_impure(kernel: Kernel, arguments: Arguments) -> PyTree:
     """Return a kernel's result with handles for jax's arrays; numpy's arrays and tensors belong to the program."""
-    given: dict[int, tuple[Leaf, Leaf]] = {}  # by the id of an array: the array, and what the program holds
+    originals: dict[int, tuple[Leaf, Leaf]] = {}  # by the id of an array: the array, and what the program holds
 
-    def opened(leaf: Leaf) -> Leaf:
+    def to_array(leaf: Leaf) -> Leaf:
         array = leaf_array(leaf)
-        given.setdefault(id(array), (array, leaf))
+        originals.setdefault(id(array), (array, leaf))
         return array
 
-    def closed(leaf: Leaf) -> Leaf:
-        if id(leaf) in given:
-            return given[id(leaf)][1]
+    def to_handle(leaf: Leaf) -> Leaf:
+        if id(leaf) in originals:
+            return originals[id(leaf)][1]
         return Computed(leaf) if isinstance(leaf, jax.Array) else leaf
 
-    arguments = _replace(opened, arguments)
+    arguments = _map_in_place(to_array, arguments)
     try:
         # The program may change an array as soon as the call returns, so jax must have finished reading it.
         result = jax.block_until_ready(kernel.function(*arguments))  # type: ignore[no-untyped-call]
     finally:
-        _replace(closed, arguments)
-    return map_leaves(closed, result)
+        _map_in_place(to_handle, arguments)
+    return map_leaves(to_handle, result)
 
 
-def _replace(function: Callable[[Leaf], Leaf], tree: PyTree) -> PyTree:
+def _map_in_place(function: Callable[[Leaf], Leaf], tree: PyTree) -> PyTree:
     """Map the arrays of a tree within its own dicts and lists, so that the program sees what the kernel puts there."""
     if isinstance(tree, dict | list):
         for key in list(tree) if isinstance(tree, dict) else range(len(tree)):
-            tree[key] = _replace(function, tree[key])
+            tree[key] = _map_in_place(function, tree[key])
         return tree
     if isinstance(tree, tuple):
-        children = [_replace(function, child) for child in tree]
+        children = [_map_in_place(function, child) for child in tree]
         return tree._make(children) if hasattr(tree, "_make") else tuple(children)
     return map_leaves(function, tree)

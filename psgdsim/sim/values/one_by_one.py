@@ -14,28 +14,28 @@ import numpy as np
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, leaf_handle, numbers
+from psgdsim.sim.values.handles import Arguments, Leaf, TreeDef, Value, leaf_array, leaf_handle, to_numpy
 from psgdsim.sim.values.impure import call_impure
-from psgdsim.sim.values.tracing import trace
+from psgdsim.sim.values.tracing import trace_kernel
 
 MAX_MISSES: Final = 256
 """A kernel's cache is disabled if this many calls pass without any hit."""
 
-NUM_KEPT: Final = 2
+NUM_RETAINED: Final = 2
 """The number of a kernel's latest results that are kept alive, in case another rank is about to repeat the call."""
 
-MOST_KEPT: Final = MAX_MISSES
-KEPT_NBYTES: Final = 2 << 20
+MAX_RETAINED: Final = MAX_MISSES
+RETAINED_NBYTES: Final = 2 << 20
 """The maximum number and total size [byte] of kept results of a decoder, which each rank calls once per sender."""
 
 UNCOMPILED_NBYTES: Final = 256 << 20
 """The same size limit for a decoder on the host, whose calls take longer."""
 
-MOST_KNOWN: Final = 1024
+PURGE_THRESHOLD: Final = 1024
 """At this many cached calls, or twice as many as after the last purge, those that cannot recur are purged."""
 
 
-class OneByOne:
+class EagerBackend:
     """The event-driven engine's backend that computes each call immediately.
 
     Ranks often repeat a computation, such as decoding one message or applying one sum to one model. Such a call runs
@@ -43,30 +43,30 @@ class OneByOne:
     """
 
     def __init__(self) -> None:
-        self._known: dict[int, Known] = {}
+        self._caches: dict[int, KernelCallCache] = {}
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of handles."""
         if kernel.is_pure is False:
             return call_impure(kernel, arguments)
-        return piecewise(self._call, kernel, arguments)
+        return call_per_element(self._call, kernel, arguments)
 
     def read(self, value: PyTree) -> PyTree:
         """Return the contents of a value, or of a pytree of values."""
-        return numbers(value)
+        return to_numpy(value)
 
     def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
-        known = self._known.get(id(kernel))
-        if known is None:
-            known = self._new_known(kernel)
-            self._known[id(kernel)] = known
-        return known.result(arguments)
+        cache = self._caches.get(id(kernel))
+        if cache is None:
+            cache = self._new_cache(kernel)
+            self._caches[id(kernel)] = cache
+        return cache.result(arguments)
 
-    def _new_known(self, kernel: Kernel) -> Known:
-        return Known(kernel)
+    def _new_cache(self, kernel: Kernel) -> KernelCallCache:
+        return KernelCallCache(kernel)
 
 
-def piecewise(call: Callable[[Kernel, Arguments], PyTree], kernel: Kernel, arguments: Arguments) -> PyTree:
+def call_per_element(call: Callable[[Kernel, Arguments], PyTree], kernel: Kernel, arguments: Arguments) -> PyTree:
     """Return the result of a kernel; a mapped kernel is called once per list element."""
     if not kernel.is_mapped or len(arguments[0]) == 1:
         return call(kernel, arguments)
@@ -78,17 +78,17 @@ def piecewise(call: Callable[[Kernel, Arguments], PyTree], kernel: Kernel, argum
     return tuple([element for [element] in lists] for lists in zip(*results, strict=True))
 
 
-class Known:
+class KernelCallCache:
     """The call cache of one kernel; it references arguments and results weakly, except the last few results."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
-        self._calls: dict[Hashable, _Call] = {}
+        self._calls: dict[Hashable, _CachedCall] = {}
         self._num_missed = 0
         self._has_hit = False
-        self._most = MOST_KNOWN
-        num_kept = 0 if kernel.kind == "gradient" else NUM_KEPT
-        self._kept: deque[list[Leaf]] = deque(maxlen=num_kept)
+        self._purge_threshold = PURGE_THRESHOLD
+        num_kept = 0 if kernel.kind == "gradient" else NUM_RETAINED
+        self._retained: deque[list[Leaf]] = deque(maxlen=num_kept)
         self._num_unused: dict[TreeDef, int] = {}
         self._on_host = None
         if kernel.is_concurrent and jax.default_backend() == "cpu":
@@ -103,17 +103,17 @@ class Known:
         if self._has_hit or self._num_missed < MAX_MISSES:
             key, objects = self._key(leaves, tree)
         else:
-            self._kept.clear()
+            self._retained.clear()
         call = self._calls.get(key)
         if call is not None:
-            known = call.result_of(objects)
-            if known is not None:
+            cached = call.result_of(objects)
+            if cached is not None:
                 self._has_hit = True
-                return known
+                return cached
         results, result_tree = self._run(leaves, tree)
         if key is not None:
-            self._remember(key, _Call(objects, results, result_tree))
-            self._kept.append(results)
+            self._store(key, _CachedCall(objects, results, result_tree))
+            self._retained.append(results)
         return result_tree.unflatten(results)
 
     def _key(self, leaves: list[Leaf], tree: TreeDef) -> tuple[Hashable, list[Leaf]]:
@@ -128,7 +128,7 @@ class Known:
                 key.append((leaf.code,))  # only its shape and dtype matter; the tuple cannot equal an id
             elif type(leaf) is np.ndarray and leaf.flags.writeable:
                 return None, []
-            elif _is_object(leaf):
+            elif _has_identity(leaf):
                 key.append(id(leaf))
                 objects.append(leaf)
             else:
@@ -144,7 +144,7 @@ class Known:
         if num_fitting is None:
             num = 0
         elif self._kernel.kind == "codec":
-            self._kept = deque(maxlen=min(MOST_KEPT, max(NUM_KEPT, num_fitting)))
+            self._retained = deque(maxlen=min(MAX_RETAINED, max(NUM_RETAINED, num_fitting)))
         self._num_unused[tree] = num
         return num
 
@@ -153,10 +153,10 @@ class Known:
         if self._kernel.has_template == "unread":
             nbytes: int = sum(math.prod(leaf.shape) * leaf.dtype.itemsize for leaf in leaves[first:])
             return UNCOMPILED_NBYTES // max(1, nbytes)
-        traced = trace(self._kernel, tree, leaves)
+        traced = trace_kernel(self._kernel, tree, leaves)
         if traced is None or any(place >= first for place in traced.dynamic):
             return None
-        return KEPT_NBYTES // max(1, traced.nbytes)
+        return RETAINED_NBYTES // max(1, traced.nbytes)
 
     def _run(self, leaves: list[Leaf], tree: TreeDef) -> tuple[list[Leaf], TreeDef]:
         """Run the kernel; return the leaves of its result, with handles for arrays, and its structure."""
@@ -171,15 +171,15 @@ class Known:
             make_read_only(results)
         return list(map(leaf_handle, results)), result_tree
 
-    def _remember(self, key: Hashable, call: _Call) -> None:
+    def _store(self, key: Hashable, call: _CachedCall) -> None:
         self._num_missed += 1
-        if len(self._calls) >= self._most:
-            self._calls = {key: call for key, call in self._calls.items() if call.may_come_again}
-            self._most = max(MOST_KNOWN, 2 * len(self._calls))
+        if len(self._calls) >= self._purge_threshold:
+            self._calls = {key: call for key, call in self._calls.items() if call.is_alive}
+            self._purge_threshold = max(PURGE_THRESHOLD, 2 * len(self._calls))
         self._calls[key] = call
 
 
-class _Call:
+class _CachedCall:
     """Weak references to the array arguments and the result of one call."""
 
     def __init__(self, objects: list[Leaf], leaves: list[Leaf], tree: TreeDef) -> None:
@@ -188,7 +188,7 @@ class _Call:
         self._leaves = [_reference(leaf) for leaf in leaves]
 
     @property
-    def may_come_again(self) -> bool:
+    def is_alive(self) -> bool:
         """Whether all arguments and the result are still alive."""
         return all(ref() is not None for ref in (*self._objects, *self._leaves))
 
@@ -219,6 +219,6 @@ def make_read_only(results: list[Array]) -> None:
             array.flags.writeable = False
 
 
-def _is_object(leaf: Leaf) -> bool:
+def _has_identity(leaf: Leaf) -> bool:
     """Whether a leaf is an array or a value, which is compared by identity; all other leaves are numbers."""
     return isinstance(leaf, Value) or (hasattr(leaf, "dtype") and not isinstance(leaf, np.generic))

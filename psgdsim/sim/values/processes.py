@@ -16,15 +16,15 @@ import numpy as np
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.lazy import jax
 
-TIMEOUT: Final = 120
+JOIN_TIMEOUT: Final = 120
 """The timeout for the other processes to join, and to leave [s]."""
 
-STEPS_OF_GARBAGE: Final = 256
+GC_INTERVAL_STEPS: Final = 256
 """The number of steps between garbage collections, which all processes make at the same point."""
 
 
 @contextlib.contextmanager
-def joined(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterator[None]:
+def process_group(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterator[None]:
     """Join a group of processes whose first listens at `address`; jax must not have computed anything yet."""
     config: Any = jax.config
     config.update("jax_enable_preemption_service", False)  # it would take SIGTERM for itself
@@ -40,8 +40,8 @@ def joined(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterat
             rank,
             gpus,
             cluster_detection_method="deactivate",
-            initialization_timeout=TIMEOUT,
-            shutdown_timeout_seconds=TIMEOUT,
+            initialization_timeout=JOIN_TIMEOUT,
+            shutdown_timeout_seconds=JOIN_TIMEOUT,
             coordinator_bind_address=bind_address,
         )
     except RuntimeError as error:
@@ -51,36 +51,36 @@ def joined(address: str, rank: int, size: int, gpus: list[int] | None) -> Iterat
     try:
         yield
     finally:
-        leave()
+        leave_group()
 
 
 _is_joined: list[bool] = []
-"""Not empty within `joined`; processes that a user's own code has connected each simulate by themselves."""
+"""Not empty within `process_group`; processes that a user's own code has connected each simulate by themselves."""
 
 
-def are_several() -> bool:
+def is_distributed() -> bool:
     """Whether this process simulates together with others."""
     return bool(_is_joined)
 
 
-def leave() -> None:
+def leave_group() -> None:
     """Leave the group and continue as a single process."""
-    if are_several():
+    if is_distributed():
         _is_joined.clear()
         gc.enable()
         distributed: Any = jax.distributed
         distributed.shutdown()
 
 
-def gather(number: int) -> list[int]:
+def all_gather(number: int) -> list[int]:
     """All-gather one number, from 0 to 2**32 - 1, from each process."""
     from jax.experimental.multihost_utils import process_allgather
 
-    return [int(each) for each in process_allgather(np.uint32(number))]
+    return [int(value) for value in process_allgather(np.uint32(number))]
 
 
 def end_step(step: int, signum: int) -> int:
     """Given this process's signal, return the signal that any process has received; 0 for none."""
-    if step % STEPS_OF_GARBAGE == 0:
+    if step % GC_INTERVAL_STEPS == 0:
         gc.collect()
-    return max(gather(signum))
+    return max(all_gather(signum))

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.devices import part
-from psgdsim.sim.values.handles import Leaf, Value, code_of
-from psgdsim.sim.values.tracing import Traced
+from psgdsim.sim.values.devices import take_rows
+from psgdsim.sim.values.handles import Leaf, Value, type_code
+from psgdsim.sim.values.tracing import TracedKernel
 
 
 @dataclass(frozen=True)
-class OfAllRanks(Kernel):
+class CollectiveKernel(Kernel):
     """The result of a collective, as a function of all ranks' values, which are stacked along a first axis.
 
     Args:
@@ -25,7 +25,7 @@ class OfAllRanks(Kernel):
     is_shared: bool = True
 
 
-class Rows(Value):
+class StackedValue(Value):
     """One tensor per rank for many ranks; `shape` is the shape of a single one.
 
     The tensors are a leaf of the result of `call`, which becomes None once they are computed.
@@ -34,18 +34,22 @@ class Rows(Value):
     __slots__ = ("__weakref__", "_numbers", "_run", "_stack", "call", "code", "dtype", "leaf", "shape")
 
     def __init__(
-        self, run: Callable[[list[Call]], object], aval: jax.ShapeDtypeStruct | Value, call: Call | None, leaf: int
+        self,
+        run: Callable[[list[VectorizedCall]], object],
+        aval: jax.ShapeDtypeStruct | Value,
+        call: VectorizedCall | None,
+        leaf: int,
     ) -> None:
         self.shape = tuple(aval.shape)
         self.dtype = aval.dtype
-        self.code = code_of(self.shape, self.dtype)
+        self.code = type_code(self.shape, self.dtype)
         self.call = call
         self.leaf = leaf
         self._run = run
         self._stack: Array = None
         self._numbers: Array = None
 
-    def settle(self, array: Array) -> None:
+    def set_array(self, array: Array) -> None:
         """Store the computed tensors, stacked along the first axis."""
         self._stack = array
         self.call = None
@@ -75,14 +79,14 @@ class Rows(Value):
         return self._numbers
 
 
-class Row(Value):
-    """One rank's tensor within a `Rows`."""
+class RowValue(Value):
+    """One rank's tensor within a `StackedValue`."""
 
-    __slots__ = ("__weakref__", "_place", "_rows", "code", "dtype", "shape")
+    __slots__ = ("__weakref__", "_index", "_rows", "code", "dtype", "shape")
 
-    def __init__(self, rows: Rows, place: int) -> None:
+    def __init__(self, rows: StackedValue, index: int) -> None:
         self._rows = rows
-        self._place = place
+        self._index = index
         self.shape = rows.shape
         self.dtype = rows.dtype
         self.code = rows.code
@@ -95,31 +99,31 @@ class Row(Value):
     @property
     def array(self) -> Array:
         """The tensor."""
-        return part(self._rows.array, self._place)
+        return take_rows(self._rows.array, self._index)
 
     @property
     def numbers(self) -> Array:
         """The contents as a numpy array."""
         if self.shape == ():  # the scalars of all ranks, such as their losses, are fetched once
-            return self._rows.numbers[self._place]
+            return self._rows.numbers[self._index]
         return np.asarray(self.array)
 
 
-class Call:
+class VectorizedCall:
     """A deferred call of a kernel by all ranks.
 
-    Per-rank inputs are `Rows` or `PerRank`. `results` holds a weak reference to the handle of each leaf of the result,
-    or None for a leaf that is a forwarded argument.
+    Per-rank inputs are `StackedValue` or `PerRank`. `results` holds a weak reference to the handle of each leaf of the
+    result, or None for a leaf that is a forwarded argument.
     """
 
     __slots__ = ("__weakref__", "inputs", "results", "traced")
 
-    def __init__(self, traced: Traced, inputs: list[Leaf]) -> None:
+    def __init__(self, traced: TracedKernel, inputs: list[Leaf]) -> None:
         self.traced = traced
         self.inputs = inputs
-        self.results: list[weakref.ref[Rows] | None] = [None] * len(traced.out_avals)
+        self.results: list[weakref.ref[StackedValue] | None] = [None] * len(traced.out_avals)
 
-    def wanted(self, leaf: int) -> Rows | None:
+    def pending_result(self, leaf: int) -> StackedValue | None:
         """Return the handle of a result leaf if it is still referenced and not yet computed."""
         result = self.results[leaf]
         if result is None:
@@ -130,6 +134,6 @@ class Call:
         return rows
 
 
-def row_of(leaf: Leaf, place: int) -> Leaf:
-    """Return one rank's `Row` if the leaf is a `Rows`, otherwise the leaf itself."""
-    return Row(leaf, place) if type(leaf) is Rows else leaf
+def row_of(leaf: Leaf, index: int) -> Leaf:
+    """Return one rank's `RowValue` if the leaf is a `StackedValue`, otherwise the leaf itself."""
+    return RowValue(leaf, index) if type(leaf) is StackedValue else leaf

@@ -6,20 +6,20 @@ from psgdsim.base.errors import ProgramError
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values.handles import Arguments, DType, Leaf, Value, code_of
-from psgdsim.sim.values.one_by_one import piecewise
-from psgdsim.sim.values.tracing import TraceCache, Traced
+from psgdsim.sim.values.handles import Arguments, DType, Leaf, Value, type_code
+from psgdsim.sim.values.one_by_one import call_per_element
+from psgdsim.sim.values.tracing import TraceCache, TracedKernel
 
 
-class Blank(Value):
-    """A tensor that has no contents until `give` supplies them."""
+class BlankValue(Value):
+    """A tensor that has no contents until `set_array` supplies them."""
 
     __slots__ = ("__weakref__", "_array", "code", "dtype", "shape")
 
     def __init__(self, shape: tuple[int, ...], dtype: DType) -> None:
         self.shape = shape
         self.dtype = dtype
-        self.code = code_of(shape, dtype)
+        self.code = type_code(shape, dtype)
         self._array: Array = None
 
     @property
@@ -34,38 +34,38 @@ class Blank(Value):
             raise ProgramError(f"a tensor of {self.dtype}{list(self.shape)} has a shape, but no numbers")
         return self._array
 
-    def give(self, array: Array) -> None:
+    def set_array(self, array: Array) -> None:
         """Supply the contents; None if there are none."""
         self._array = array
 
 
-class Shapes:
+class ShapeBackend:
     """A backend that infers only the shapes and dtypes of results."""
 
     def __init__(self) -> None:
-        self._traces = TraceCache(_kind)
+        self._traces = TraceCache(_cache_key)
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of blank values; fail if its shapes depend on numbers."""
-        return piecewise(self._call, kernel, arguments)
+        return call_per_element(self._call, kernel, arguments)
 
     def read(self, value: PyTree) -> PyTree:  # noqa: ARG002 - no value can be read
         """Raise, because there are no contents to read."""
         raise ProgramError("the strategy reads values, but a model such as 'sized' has none: use one with values")
 
     def _call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
-        traced = self.of(kernel, arguments)
+        traced = self.cached_trace(kernel, arguments)
         if traced is None:
             raise ProgramError(f"the result of {kernel.name!r} depends on numbers, but this is a run without values")
-        return traced.out_tree.unflatten([Blank(tuple(aval.shape), aval.dtype) for aval in traced.out_avals])
+        return traced.out_tree.unflatten([BlankValue(tuple(aval.shape), aval.dtype) for aval in traced.out_avals])
 
-    def of(self, kernel: Kernel, arguments: Arguments) -> Traced | None:
+    def cached_trace(self, kernel: Kernel, arguments: Arguments) -> TracedKernel | None:
         """Return the cached trace of a call; None if the kernel needs concrete values."""
         leaves, tree = jax.tree.flatten(arguments)
         return self._traces.get(kernel, tree, leaves)
 
 
-def _kind(leaf: Leaf) -> object:
+def _cache_key(leaf: Leaf) -> object:
     """Return a leaf's key in the trace cache; different keys may give results of different shapes."""
     if isinstance(leaf, Value):
         return leaf.code

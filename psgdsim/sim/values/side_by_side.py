@@ -16,29 +16,29 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.system.budget import own_cores, own_memory
+from psgdsim.base.system.budget import core_budget, memory_budget
 from psgdsim.base.types import Array, PyTree
 from psgdsim.base.xla import jaxprs
 from psgdsim.base.xla.jit import device_name
 from psgdsim.core.node import Kernel
-from psgdsim.sim.values import Values, unwrap
-from psgdsim.sim.values.chains import Chains
+from psgdsim.sim.values import ValueBackend, unwrap
+from psgdsim.sim.values.chains import ChainScheduler
 from psgdsim.sim.values.handles import Arguments, Leaf
-from psgdsim.sim.values.one_by_one import OneByOne
+from psgdsim.sim.values.one_by_one import EagerBackend
 from psgdsim.sim.values.tracing import results_nbytes
 
 if TYPE_CHECKING:
     from jax import Device
     from jax.extend.core import JaxprEqn
 
-LEAST_VALUES: Final = 50_000
+MIN_PARALLEL_VALUES: Final = 50_000
 """With fewer values in its arguments, a gradient takes less time than the simulation's own work for it."""
 
 MEMORY_SHARE: Final = 0.5
 """The share of the machine's memory for the gradients in progress, by an estimate that is several times too high."""
 
 
-class SideBySide(OneByOne):
+class ParallelBackend(EagerBackend):
     """The event-driven engine's backend that computes the ranks' gradients in parallel.
 
     Attributes:
@@ -49,60 +49,60 @@ class SideBySide(OneByOne):
 
     def __init__(self) -> None:
         super().__init__()
-        self._spread: dict[int, Kernel | Chains] = {}
+        self._dispatchers: dict[int, Kernel | ChainScheduler] = {}
         self._originals: list[Kernel] = []  # kept alive so that their ids are not reused
         self._num_ranks = 0
         self.devices: list[Device] = []
         self.is_parallel = False
 
-    def of_rank(self, rank: int) -> Values:
+    def for_rank(self, rank: int) -> ValueBackend:
         """Return the backend that one rank uses."""
         self._num_ranks = max(self._num_ranks, rank + 1)
-        if len(_like_devices()) > 1:
-            return _OnDevice(self, rank)
+        if len(_same_kind_devices()) > 1:
+            return _DeviceBackend(self, rank)
         return self
 
     @property
     def device_names(self) -> list[str]:
         """The names of the devices that ranks have been spread over."""
-        return [device_name(each) for each in self.devices[: self._num_ranks]]
+        return [device_name(device) for device in self.devices[: self._num_ranks]]
 
     def call(self, kernel: Kernel, arguments: Arguments) -> PyTree:
         """Return the result of a kernel, a pytree of handles."""
         if kernel.kind != "gradient" or kernel.is_pure is False:
             return super().call(kernel, arguments)
-        if id(kernel) not in self._spread:
+        if id(kernel) not in self._dispatchers:
             self._originals.append(kernel)
-            self._spread[id(kernel)] = self._prepare(kernel, arguments)
-        spread = self._spread[id(kernel)]
-        if isinstance(spread, Chains):
-            return spread.call(*arguments)
-        return super().call(spread, arguments)
+            self._dispatchers[id(kernel)] = self._choose_dispatcher(kernel, arguments)
+        dispatcher = self._dispatchers[id(kernel)]
+        if isinstance(dispatcher, ChainScheduler):
+            return dispatcher.call(*arguments)
+        return super().call(dispatcher, arguments)
 
-    def _prepare(self, kernel: Kernel, arguments: Arguments) -> Kernel | Chains:
+    def _choose_dispatcher(self, kernel: Kernel, arguments: Arguments) -> Kernel | ChainScheduler:
         """Decide how a gradient's calls are started, by the arguments of the first."""
-        is_large = sum(_size(leaf) for leaf in jax.tree.leaves(arguments)) >= LEAST_VALUES
+        is_large = sum(_size(leaf) for leaf in jax.tree.leaves(arguments)) >= MIN_PARALLEL_VALUES
         if is_large and not self.devices:
-            devices = _like_devices()
+            devices = _same_kind_devices()
             if len(devices) > 1 and _pure_equations(kernel.function, unwrap(arguments)) is not None:
                 self.devices = devices
 
         uses_threads = is_large and not self.devices and jax.default_backend() == "cpu"
-        if self.devices or (uses_threads and own_cores() > 1):
+        if self.devices or (uses_threads and core_budget() > 1):
             self.is_parallel = True
         if kernel.chained is None:
             if uses_threads:
-                return replace(kernel, function=Threads(kernel.function))
+                return replace(kernel, function=ThreadDispatcher(kernel.function))
             return kernel
         if uses_threads:
-            return Chains(replace(kernel, chained=Threads(kernel.chained)), own_cores())
-        return Chains(kernel, max(1, len(self.devices)))
+            return ChainScheduler(replace(kernel, chained=ThreadDispatcher(kernel.chained)), core_budget())
+        return ChainScheduler(kernel, max(1, len(self.devices)))
 
 
-class _OnDevice:
+class _DeviceBackend:
     """The backend of a rank that computes on its own device; jax moves the arguments to that device."""
 
-    def __init__(self, values: SideBySide, rank: int) -> None:
+    def __init__(self, values: ParallelBackend, rank: int) -> None:
         self._values = values
         self._rank = rank
         self.read = values.read
@@ -115,15 +115,15 @@ class _OnDevice:
             return self._values.call(kernel, arguments)
 
 
-def _like_devices() -> list[Device]:
+def _same_kind_devices() -> list[Device]:
     """Return the devices of the default one's kind, which give the same bits; none if the user has chosen one."""
     if jax.config.jax_default_device is not None:  # type: ignore[attr-defined]
         return []
     devices = jax.local_devices()
-    return [each for each in devices if each.device_kind == devices[0].device_kind]
+    return [device for device in devices if device.device_kind == devices[0].device_kind]
 
 
-class Threads:
+class ThreadDispatcher:
     """A function that is called from several threads in turn while its previous result is still being computed."""
 
     def __init__(self, function: Callable[..., PyTree]) -> None:
@@ -132,16 +132,16 @@ class Threads:
         self._latest: Array = None
 
     @property
-    def is_behind(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether the previous result is still being computed."""
         return self._latest is not None and not self._latest.is_ready()
 
     def __call__(self, *arguments: PyTree) -> PyTree:
         """Start the function, and return its result without waiting for the numbers."""
-        is_behind = self.is_behind
-        if is_behind and self._threads is None:
-            self._threads = _start_threads(num_at_once(self._function, arguments))
-        if is_behind and self._threads:
+        is_busy = self.is_busy
+        if is_busy and self._threads is None:
+            self._threads = _start_threads(max_concurrent_calls(self._function, arguments))
+        if is_busy and self._threads:
             self._threads.rotate()
             # This waits only for the dispatch; jax computes in the background.
             result = self._threads[0].submit(self._function, *arguments).result()
@@ -164,13 +164,13 @@ def _start_threads(num: int) -> deque[ThreadPoolExecutor]:
     return threads
 
 
-def num_at_once(function: Callable[..., PyTree], arguments: Arguments) -> int:
+def max_concurrent_calls(function: Callable[..., PyTree], arguments: Arguments) -> int:
     """Return how many calls the cores and the memory allow at once."""
     equations = _pure_equations(function, arguments)
     if equations is None:
         return 1
     nbytes = sum(map(results_nbytes, equations))
-    return max(1, int(min(own_cores(), MEMORY_SHARE * own_memory() / max(1, nbytes))))
+    return max(1, int(min(core_budget(), MEMORY_SHARE * memory_budget() / max(1, nbytes))))
 
 
 def _pure_equations(function: Callable[..., PyTree], arguments: Arguments) -> list[JaxprEqn] | None:
@@ -183,7 +183,7 @@ def _pure_equations(function: Callable[..., PyTree], arguments: Arguments) -> li
     except Exception:  # a real call reports any other error than one of tracing
         return None
     equations = list(jaxprs.equations(traced.jaxpr))
-    if any("callback" in each.primitive.name or each.effects for each in equations):
+    if any("callback" in equation.primitive.name or equation.effects for equation in equations):
         return None
     return equations
 

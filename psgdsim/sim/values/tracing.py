@@ -23,7 +23,7 @@ Leaves = Sequence[Leaf]
 
 
 @dataclass(frozen=True, eq=False)
-class Traced:
+class TracedKernel:
     """A kernel with the structure, shapes and dtypes of its arguments.
 
     Args:
@@ -31,7 +31,7 @@ class Traced:
         out_tree: the structure of the result.
         out_avals: shape and dtype of each leaf of the result.
         dynamic: the indices of the argument leaves that are data on which the result depends.
-        plain: the indices of the plain numbers that must be static during tracing.
+        static: the indices of the plain numbers that must be static during tracing.
         forwards: for each leaf of the result, the index of the data that it forwards, or None if it is computed.
         program: `(consts, data) -> leaves of the result`, traceable.
         consts: arrays that the kernel closes over.
@@ -45,13 +45,13 @@ class Traced:
     out_tree: TreeDef
     out_avals: tuple[jax.ShapeDtypeStruct, ...]
     dynamic: tuple[int, ...]
-    plain: tuple[int, ...]
+    static: tuple[int, ...]
     forwards: tuple[int | None, ...]
     program: Callable[[Leaves, Leaves], list[Array]]
     consts: tuple[Array, ...]
     dtypes: tuple[DType, ...]
     work_nbytes: int
-    objective: Traced | None = None
+    objective: TracedKernel | None = None
 
     @cached_property
     def nbytes(self) -> int:
@@ -65,24 +65,24 @@ class TraceCache:
     def __init__(self, leaf_key: Callable[[Leaf], object]) -> None:
         self._leaf_key = leaf_key
         self._kernels: list[Kernel] = []  # kept alive so that their ids are not reused
-        self._traced: dict[Hashable, Traced | None] = {}
+        self._traced: dict[Hashable, TracedKernel | None] = {}
 
-    def get(self, kernel: Kernel, tree: TreeDef, leaves: list[Leaf]) -> Traced | None:
+    def get(self, kernel: Kernel, tree: TreeDef, leaves: list[Leaf]) -> TracedKernel | None:
         """Return the trace of a call; None if the kernel needs concrete values."""
         key = id(kernel), tree, *map(self._leaf_key, leaves)
         if key not in self._traced:
             self._kernels.append(kernel)
-            self._traced[key] = trace(kernel, tree, leaves)
+            self._traced[key] = trace_kernel(kernel, tree, leaves)
         traced = self._traced[key]
-        if traced is not None and traced.plain:  # the trace holds only for these values of its static numbers
-            key = *key, *[leaves[i] for i in traced.plain]
+        if traced is not None and traced.static:  # the trace holds only for these values of its static numbers
+            key = *key, *[leaves[i] for i in traced.static]
             if key not in self._traced:
-                self._traced[key] = trace(kernel, tree, leaves)
+                self._traced[key] = trace_kernel(kernel, tree, leaves)
             traced = self._traced[key]
         return traced
 
 
-def trace(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> Traced | None:
+def trace_kernel(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> TracedKernel | None:
     """Trace a kernel from its arguments' structure and leaves; only shapes and dtypes of arrays and values matter.
 
     Returns None if jax cannot trace the function, for example because it reads concrete values.
@@ -91,12 +91,12 @@ def trace(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> Traced | None:
     arrays = [i for i in numbers if _is_data(leaves[i])]
     objective = None
     if kernel.objective is not None:
-        objective = trace(Kernel(kernel.name, kernel.objective), tree, leaves)
+        objective = trace_kernel(Kernel(kernel.name, kernel.objective), tree, leaves)
     # One trace serves all values of the plain numbers if they can be traced too; otherwise they must be static.
     for dynamic in (numbers, arrays):
         try:
             traced = _trace(kernel, tree, leaves, tuple(dynamic))
-        except _Untraceable:
+        except _UntraceableError:
             continue
         if objective is not None and _is_simple_gradient(traced, objective):
             return dataclasses.replace(traced, objective=objective)
@@ -104,24 +104,24 @@ def trace(kernel: Kernel, tree: TreeDef, leaves: Leaves) -> Traced | None:
     return None
 
 
-def _is_simple_gradient(traced: Traced, objective: Traced) -> bool:
+def _is_simple_gradient(traced: TracedKernel, objective: TracedKernel) -> bool:
     """Return whether a kernel computes one value of its objective, and the gradients of its first data."""
     [*values, _] = traced.out_avals[: len(objective.out_avals) + 1]
     gradients = traced.out_avals[len(values) :]
     return (
         len(values) == 1
         and objective.dynamic == traced.dynamic
-        and list(traced.dtypes[: len(gradients)]) == [each.dtype for each in gradients]
+        and list(traced.dtypes[: len(gradients)]) == [aval.dtype for aval in gradients]
         and objective.forwards == (None,)
         and set(traced.forwards) == {None}
     )
 
 
-class _Untraceable(Exception):
+class _UntraceableError(Exception):
     """A kernel needs the contents of an argument that is traced."""
 
 
-def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ...]) -> Traced:
+def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ...]) -> TracedKernel:
     from jax.extend.core import ClosedJaxpr, jaxpr_as_fun
 
     def function(*data: Array) -> PyTree:
@@ -131,14 +131,14 @@ def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ..
         return kernel.function(*tree.unflatten(filled))
 
     try:
-        examples = [_example(leaves[i]) for i in dynamic]
+        examples = [_abstract_leaf(leaves[i]) for i in dynamic]
         closed, shapes = jax.make_jaxpr(function, return_shape=True)(*examples)
     except Exception as error:  # a user's kernel may raise anything for a tracer; a real call reports any other error
-        raise _Untraceable from error
+        raise _UntraceableError from error
     if not kernel.is_weighted_sum:
         _check_numbers(closed.jaxpr, [place for place, i in enumerate(dynamic) if not _is_data(leaves[i])])
     avals, out_tree = jax.tree.flatten(shapes)
-    used = [place for place, is_used in enumerate(_used(closed.jaxpr)) if is_used]
+    used = [place for place, is_used in enumerate(_used_arguments(closed.jaxpr)) if is_used]
 
     def program(consts: Leaves, data: Leaves) -> list[Array]:
         # The result does not depend on the unused arguments, so zeros stand in for them.
@@ -148,17 +148,17 @@ def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ..
         return jaxpr_as_fun(ClosedJaxpr(closed.jaxpr, consts))(*filled)  # type: ignore[no-any-return]
 
     forwarded: list[int | None] = []
-    for place in forwards(closed.jaxpr):
+    for place in forwarded_arguments(closed.jaxpr):
         if place is not None and isinstance(leaves[dynamic[place]], Value):
             forwarded.append(used.index(place))
         else:
             forwarded.append(None)
-    return Traced(
+    return TracedKernel(
         kernel=kernel,
         out_tree=out_tree,
         out_avals=tuple(avals),
         dynamic=tuple(dynamic[place] for place in used),
-        plain=tuple(i for i, leaf in enumerate(leaves) if isinstance(leaf, int | float) and i not in dynamic),
+        static=tuple(i for i, leaf in enumerate(leaves) if isinstance(leaf, int | float) and i not in dynamic),
         forwards=tuple(forwarded),
         program=program,
         consts=tuple(closed.consts),
@@ -167,7 +167,7 @@ def _trace(kernel: Kernel, tree: TreeDef, leaves: Leaves, dynamic: tuple[int, ..
     )
 
 
-def _inner(equation: JaxprEqn) -> Jaxpr | None:
+def _inner_jaxpr(equation: JaxprEqn) -> Jaxpr | None:
     """Return the jitted function that an equation calls; None for any other operation."""
     if equation.primitive.name not in _JIT_NAMES:
         return None
@@ -179,8 +179,8 @@ def _check_numbers(jaxpr: Jaxpr, places: Sequence[int]) -> None:
     """Raise unless plain numbers go directly to jitted functions, because Python's arithmetic differs from jax's."""
     numbers = {jaxpr.invars[place] for place in places}
     for equation in jaxpr.eqns:
-        if _inner(equation) is None and not numbers.isdisjoint(_variables(equation.invars)):
-            raise _Untraceable
+        if _inner_jaxpr(equation) is None and not numbers.isdisjoint(_variables(equation.invars)):
+            raise _UntraceableError
 
 
 def _variables(atoms: Sequence[Var | Literal]) -> list[Var]:
@@ -194,7 +194,7 @@ def _work_nbytes(jaxpr: Jaxpr) -> int:
     """Return the total size of all intermediate results, including those of nested jitted functions [byte]."""
     total = 0
     for equation in jaxpr.eqns:
-        inner = _inner(equation)
+        inner = _inner_jaxpr(equation)
         if inner is None:
             total += results_nbytes(equation)
         else:
@@ -208,36 +208,36 @@ def results_nbytes(equation: JaxprEqn) -> int:
     return int(sum(aval.size * aval.dtype.itemsize for aval in avals))
 
 
-def _used(jaxpr: Jaxpr) -> list[bool]:
+def _used_arguments(jaxpr: Jaxpr) -> list[bool]:
     """Return for each argument whether the result depends on it, following nested jitted functions."""
     live = set(_variables(jaxpr.outvars))
     for equation in reversed(jaxpr.eqns):
         if live.isdisjoint(equation.outvars) and not equation.effects:
             continue
         inputs = equation.invars
-        inner = _inner(equation)
+        inner = _inner_jaxpr(equation)
         if inner is not None:
-            inputs = [var for var, is_used in zip(inputs, _used(inner), strict=True) if is_used]
+            inputs = [var for var, is_used in zip(inputs, _used_arguments(inner), strict=True) if is_used]
         live.update(_variables(inputs))
     return [var in live for var in jaxpr.invars]
 
 
-def forwards(jaxpr: Jaxpr) -> list[int | None]:
+def forwarded_arguments(jaxpr: Jaxpr) -> list[int | None]:
     """Return for each result the argument that it forwards, also through nested jits; None if it is computed."""
     from jax.extend.core import Literal
 
-    known: dict[Var, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}
+    origins: dict[Var, int | None] = {var: i for i, var in enumerate(jaxpr.invars)}
 
     def find(atom: Var | Literal) -> int | None:
-        return None if isinstance(atom, Literal) else known.get(atom)
+        return None if isinstance(atom, Literal) else origins.get(atom)
 
     for equation in jaxpr.eqns:
-        inner = _inner(equation)
+        inner = _inner_jaxpr(equation)
         if inner is None:
             continue
-        for var, place in zip(equation.outvars, forwards(inner), strict=True):
+        for var, place in zip(equation.outvars, forwarded_arguments(inner), strict=True):
             if place is not None:
-                known[var] = find(equation.invars[place])
+                origins[var] = find(equation.invars[place])
     return [find(var) for var in jaxpr.outvars]
 
 
@@ -246,7 +246,7 @@ def _is_data(leaf: Leaf) -> bool:
     return hasattr(leaf, "dtype")
 
 
-def _example(leaf: Leaf) -> Leaf:
+def _abstract_leaf(leaf: Leaf) -> Leaf:
     """Return the shape and dtype of an array or a value, or a plain number unchanged."""
     if _is_data(leaf):
         return jax.ShapeDtypeStruct(leaf.shape, leaf.dtype)  # type: ignore[no-untyped-call]

@@ -8,30 +8,32 @@ import numpy as np
 
 from psgdsim.core.collectives.base import ADD, CUT, JOIN
 from psgdsim.core.collectives.direct import STACK, UNSTACK
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Kernel
-from psgdsim.sim.collectives.frames import Stage
+from psgdsim.sim.collectives.frames import AllToAllStage
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.ring_model import Ring
-from psgdsim.sim.vectorized.timeline import Timeline
+from psgdsim.sim.network.ring_model import RingModel
+from psgdsim.sim.vectorized.timeline import VectorizedTimeline
 
 
-def kernels_of(pattern: Pattern, num_ranks: int) -> list[list[Kernel]]:
+def stage_kernels(pattern: CollectivePattern, num_ranks: int) -> list[list[Kernel]]:
     """Return the kernels that a collective of `direct` calls before each all-to-all, and after the last."""
-    if pattern is Pattern.DIRECT_ALL_REDUCE:
+    if pattern is CollectivePattern.DIRECT_ALL_REDUCE:
         return [[CUT], [ADD] * (num_ranks - 1), [JOIN]]
-    if pattern is Pattern.SWAP_STACKED:
+    if pattern is CollectivePattern.SWAP_STACKED:
         return [[UNSTACK], [STACK]]
     return [[], [STACK]]
 
 
-def record_kernels(timeline: Timeline, kernels: Sequence[Kernel], times: Floats, step: int) -> None:
+def record_kernels(timeline: VectorizedTimeline, kernels: Sequence[Kernel], times: Floats, step: int) -> None:
     """Record kernels that take no time."""
     for kernel in kernels:
         timeline.add("compute", kernel.name, times, times, step)
 
 
-def record_stage(timeline: Timeline, stage: Stage, starts: Floats, arrivals: Floats, step: int, tag: str) -> None:
+def record_stage(
+    timeline: VectorizedTimeline, stage: AllToAllStage, starts: Floats, arrivals: Floats, step: int, tag: str
+) -> None:
     """Record the messages of an all-to-all; `arrivals` has their ends [s] by sender and receiver."""
     num = len(starts)
     ranks = np.arange(num)
@@ -44,7 +46,9 @@ def record_stage(timeline: Timeline, stage: Stage, starts: Floats, arrivals: Flo
         timeline.add("receive", tag, starts[others], arrivals[received], step, peer=others, nbytes=frames[received])
 
 
-def record_ring(timeline: Timeline, ring: Ring, sizes: Ints, starts: Floats, step: int, tag: str) -> None:
+def record_ring(
+    timeline: VectorizedTimeline, ring: RingModel, sizes: Ints, starts: Floats, step: int, tag: str
+) -> None:
     """Record the kernels and messages of `collectives.ring_all_reduce`, given each rank's first frame [byte]."""
     num = len(starts)
     before = (np.arange(num) - 1) % num

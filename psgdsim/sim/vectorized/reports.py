@@ -9,49 +9,49 @@ from typing import Any
 import numpy as np
 
 from psgdsim.core.trace import RankReport
-from psgdsim.sim.vectorized.timeline import Timeline
+from psgdsim.sim.vectorized.timeline import VectorizedTimeline
 
 
-def split_report(whole: RankReport, timeline: Timeline, *, is_untraced: bool) -> list[RankReport]:
+def split_report(combined: RankReport, timeline: VectorizedTimeline, *, is_untraced: bool) -> list[RankReport]:
     """Return the report of each worker; without a trace, only the first worker has more than the last row."""
     events = timeline.events()
     num = len(events)
-    num_of_first = len(whole.rows) - 1 if is_untraced else 0
-    seconds = {name: _spread(value, num) for name, value in whole.seconds.items()}
-    sent = _spread(whole.sent_nbytes, num)
-    payload = _spread(whole.payload_nbytes, num)
-    replaced = _spread(whole.num_replaced, num)
+    num_first_only = len(combined.rows) - 1 if is_untraced else 0
+    seconds = {name: _per_rank_values(value, num) for name, value in combined.seconds.items()}
+    sent = _per_rank_values(combined.sent_nbytes, num)
+    payload = _per_rank_values(combined.payload_nbytes, num)
+    replaced = _per_rank_values(combined.num_replaced, num)
     reports = [
         replace(
-            whole,
+            combined,
             rank=rank,
             rows=rows,
             events=events[rank],
             dropped_events=timeline.num_dropped,
-            seconds=_entries_of(rank, seconds),
+            seconds=_rank_entries(rank, seconds),
             sent_nbytes=sent[rank],
             payload_nbytes=payload[rank],
-            staleness=dict(whole.staleness),
+            staleness=dict(combined.staleness),
             num_replaced=replaced[rank],
         )
-        for rank, rows in enumerate(split_rows(whole.rows[num_of_first:], num))
+        for rank, rows in enumerate(split_rows(combined.rows[num_first_only:], num))
     ]
-    reports[0].rows = [*whole.rows[:num_of_first], *reports[0].rows]
+    reports[0].rows = [*combined.rows[:num_first_only], *reports[0].rows]
     return reports
 
 
 def split_rows(rows: Sequence[dict[str, Any]], num: int) -> Iterator[list[dict[str, Any]]]:
     """Yield the rows of each of `num` workers."""
-    columns = [{name: _spread(value, num) for name, value in row.items()} for row in rows]
+    columns = [{name: _per_rank_values(value, num) for name, value in row.items()} for row in rows]
     for rank in range(num):
-        yield [_entries_of(rank, row) | {"rank": rank} for row in columns]
+        yield [_rank_entries(rank, row) | {"rank": rank} for row in columns]
 
 
-def _entries_of(rank: int, columns: dict[str, Sequence[Any]]) -> dict[str, Any]:
+def _rank_entries(rank: int, columns: dict[str, Sequence[Any]]) -> dict[str, Any]:
     return {name: column[rank] for name, column in columns.items()}
 
 
-def _spread(value: Any, num: int) -> Sequence[Any]:
+def _per_rank_values(value: Any, num: int) -> Sequence[Any]:
     """Return one value for each of `num` ranks."""
     if isinstance(value, np.ndarray):
         value = value.tolist()

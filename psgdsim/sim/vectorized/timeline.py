@@ -7,34 +7,34 @@ from typing import Any
 
 import numpy as np
 
-from psgdsim.core.trace import Event
+from psgdsim.core.trace import TraceEvent
 
 
-class Timeline:
+class VectorizedTimeline:
     """The events of ranks that run the same operations; `num_dropped` counts those beyond the limit, per rank."""
 
     def __init__(self, num_ranks: int, max_events: int) -> None:
-        self._num = num_ranks
+        self._num_ranks = num_ranks
         self._max_events = max_events
         self._columns: list[tuple[str, str, Any, Any, int, Any, Any]] = []
         self.num_dropped = 0
 
     @property
-    def is_kept(self) -> bool:
+    def is_recording(self) -> bool:
         """Whether events are recorded."""
         return self._max_events > 0
 
     def add(self, kind: str, name: str, starts: Any, ends: Any, step: int, *, peer: Any = -1, nbytes: Any = 0) -> None:
-        """Record one event per rank (see `Event`); arguments that are not arrays apply to all ranks."""
+        """Record one event per rank (see `TraceEvent`); arguments that are not arrays apply to all ranks."""
         if len(self._columns) < self._max_events:
             self._columns.append((kind, name, starts, ends, step, peer, nbytes))
         elif self._max_events:
             self.num_dropped += 1
 
-    def events(self) -> list[list[Event]]:
+    def events(self) -> list[list[TraceEvent]]:
         """Return the events of each rank."""
         if not self._columns:
-            return [[] for _ in range(self._num)]
+            return [[] for _ in range(self._num_ranks)]
         kinds, names, starts, ends, steps, peers, nbytes = zip(*self._columns, strict=True)
         tables = [
             self._table(starts, float),
@@ -43,13 +43,13 @@ class Timeline:
             self._table(nbytes, int),
         ]
         return [
-            list(map(Event, kinds, names, start, end, steps, peer, size))
+            list(map(TraceEvent, kinds, names, start, end, steps, peer, size))
             for start, end, peer, size in zip(*tables, strict=True)
         ]
 
     def _table(self, columns: Sequence[Any], dtype: type) -> Any:
         """Return, for each rank, the list of its entries in the columns."""
-        table: Any = np.empty((len(columns), self._num), dtype)
+        table: Any = np.empty((len(columns), self._num_ranks), dtype)
         for i, column in enumerate(columns):
             table[i] = column
         return table.T.tolist()

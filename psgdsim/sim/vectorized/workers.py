@@ -2,8 +2,8 @@
 
 Values do not affect timing, so the program may run ahead of the clock: a computation advances the ranks' times, and the
 program waits for the clock only to communicate. Messages leave at their rank's time, and the program continues when the
-last one has arrived; the next send must not be due earlier. If the ranks' actions or data would diverge, `Parted` is
-raised and the run restarts with the event-driven engine (`run_sim`).
+last one has arrived; the next send must not be due earlier. If the ranks' actions or data would diverge,
+`EngineNotApplicable` is raised and the run restarts with the event-driven engine (`run_sim`).
 """
 
 from __future__ import annotations
@@ -14,45 +14,45 @@ from typing import Any, Final, NoReturn, cast
 import numpy as np
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.per_rank import Each, Parted, PerRank, per_rank
+from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank, per_rank
 from psgdsim.base.types import Array, Params, Payload, PyTree
 from psgdsim.core import wire
 from psgdsim.core.collectives import RingInChunks, ring_all_reduce
 from psgdsim.core.collectives.direct import direct_all_reduce, gather_stacked, swap_stacked
 from psgdsim.core.columns import Activity
-from psgdsim.core.fast_paths import Exchange, Pattern
+from psgdsim.core.fast_paths import CollectivePattern, CollectiveSpec
 from psgdsim.core.node import ANY, Collective, Job, Kernel, Message, snapshot
 from psgdsim.core.task import Task
 from psgdsim.core.trace import RankReport, plain_rows
 from psgdsim.sim import ways
-from psgdsim.sim.collectives.frames import frames_of, part_lengths, sent_around, stages_of
-from psgdsim.sim.collectives.results import OF_STACKED
-from psgdsim.sim.network.fluid import SAME_TIME
+from psgdsim.sim.collectives.frames import all_to_all_stages, part_frame_sizes, part_lengths, ring_sent_sizes
+from psgdsim.sim.collectives.results import STACKED_KERNELS
+from psgdsim.sim.network.fluid import TIME_TOLERANCE
 from psgdsim.sim.network.max_min import Floats, Ints
-from psgdsim.sim.network.ring_model import Course, Ring
-from psgdsim.sim.node.calls import call
-from psgdsim.sim.node.services import Services
+from psgdsim.sim.network.ring_model import RingModel, RingTiming
+from psgdsim.sim.node.calls import call_kernel
+from psgdsim.sim.node.services import NodeContext
 from psgdsim.sim.ranks.coroutines import wait
 from psgdsim.sim.ranks.kernel_times import KernelTimes
-from psgdsim.sim.ranks.rank import Rank
-from psgdsim.sim.values import Digests, known
-from psgdsim.sim.values.rows import Rows, row_of
-from psgdsim.sim.vectorized.burst import Burst
-from psgdsim.sim.vectorized.events import kernels_of, record_kernels, record_ring, record_stage
+from psgdsim.sim.ranks.rank import BaseSimNode
+from psgdsim.sim.values import DigestCache, contents_if_ready
+from psgdsim.sim.values.rows import StackedValue, row_of
+from psgdsim.sim.vectorized.burst import VectorizedBurst
+from psgdsim.sim.vectorized.events import record_kernels, record_ring, record_stage, stage_kernels
 from psgdsim.sim.vectorized.reports import split_report, split_rows
-from psgdsim.sim.vectorized.server import ServerNode
-from psgdsim.sim.vectorized.timeline import Timeline
+from psgdsim.sim.vectorized.server import VectorizedServerNode
+from psgdsim.sim.vectorized.timeline import VectorizedTimeline
 from psgdsim.strategies.base import Program
 
 _PATTERNS: Final = (
-    (ring_all_reduce, Pattern.RING_ALL_REDUCE),
-    (direct_all_reduce, Pattern.DIRECT_ALL_REDUCE),
-    (swap_stacked, Pattern.SWAP_STACKED),
-    (gather_stacked, Pattern.GATHER_STACKED),
+    (ring_all_reduce, CollectivePattern.RING_ALL_REDUCE),
+    (direct_all_reduce, CollectivePattern.DIRECT_ALL_REDUCE),
+    (swap_stacked, CollectivePattern.SWAP_STACKED),
+    (gather_stacked, CollectivePattern.GATHER_STACKED),
 )
 
 
-class VectorizedNode(Rank):
+class VectorizedNode(BaseSimNode):
     """All workers in virtual time, as long as they do the same.
 
     Each has a time of its own in `times` [s], which is never changed in place; `log` has arrays where they differ.
@@ -61,22 +61,22 @@ class VectorizedNode(Rank):
     rank: Any
     fuses_steps = False  # this engine compiles each step for all workers itself
 
-    def __init__(self, run: Services) -> None:
+    def __init__(self, run: NodeContext) -> None:
         experiment = run.experiment
         topology = run.cluster.topology
         ranks = range(experiment.world_size)
         self.times: Floats = np.zeros(len(ranks))
         super().__init__(experiment, ranks, lambda: self.times)
         self.rank = PerRank(ranks)
-        self.timeline = Timeline(len(ranks), experiment.max_events)
+        self.timeline = VectorizedTimeline(len(ranks), experiment.max_events)
         self.hosts = [topology.host_of(rank) for rank in ranks]
-        self.values = run.resuming.start(self)
+        self.values = run.resuming.backend_for(self)
         self._run = run
         self._env = run.env
         self._all_models: Sequence[Params] = ()
-        self._kernel_times = [KernelTimes.of(experiment, topology, rank) for rank in ranks]
+        self._kernel_times = [KernelTimes.for_rank(experiment, topology, rank) for rank in ranks]
         self._is_untraced = experiment.trace == "off"
-        self._rings: dict[object, tuple[Ring, Ints]] = {}  # with the sizes of their parts
+        self._rings: dict[object, tuple[RingModel, Ints]] = {}  # with the sizes of their parts
         self._ring_end = 0.0  # of the latest one [s]
         self._all_to_all_end = 0.0
         self._waits_for: tuple[int | None, str] | None = None  # the sender and the tag
@@ -100,22 +100,22 @@ class VectorizedNode(Rank):
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
         """Defer the kernel for all ranks, and advance each rank's time by its duration."""
-        result = call(self._run, self.values, kernel, arguments, self.log)
+        result = call_kernel(self._run, self.values, kernel, arguments, self.log)
         activity: Activity = "encode" if kernel.kind == "codec" else "compute"
         starts = self.times
         if not (kernel.is_concurrent or self._kernel_times[0].is_free(kernel)):
             with self.log.during(activity):
                 amount, share = self._kernel_times[0].measure(kernel, arguments, result)
                 pairs = zip(self._kernel_times, self.times.tolist(), strict=True)
-                self.times = self.times + [each.seconds(kernel, amount, share, begin) for each, begin in pairs]
+                self.times = self.times + [timer.draw_duration(kernel, amount, share, begin) for timer, begin in pairs]
         self.log.count_samples(kernel, arguments)
         self.timeline.add(activity, kernel.name, starts, self.times, self.log.step)
         return result
 
     async def read(self, value: Any) -> Any:
         """Return the numbers, which must not differ between ranks."""
-        if any(type(leaf) in (Rows, PerRank) for leaf in jax.tree.leaves(value)):
-            raise Parted("a program reads numbers of its own rank")
+        if any(type(leaf) in (StackedValue, PerRank) for leaf in jax.tree.leaves(value)):
+            raise EngineNotApplicable("a program reads numbers of its own rank")
         return self.values.read(value)
 
     # --- messages ---------------------------------------------------------------------------------------------
@@ -123,32 +123,34 @@ class VectorizedNode(Rank):
     async def send(self, dst: int, payload: Payload, *, tag: str) -> None:
         """Send a message of each rank to a server."""
         if type(dst) is not int or dst not in self.servers:
-            self._part("send to a worker")
-        nbytes = self._count(payload, tag)
+            self._refuse("send to a worker")
+        nbytes = self._count_sent(payload, tag)
         cluster = self._run.cluster
-        server = cast(ServerNode, self._run.nodes[dst])
-        burst = Burst(self._env, cluster.network, snapshot(payload), server.log.enter_several, server.log.leave_several)
+        server = cast(VectorizedServerNode, self._run.nodes[dst])
+        burst = VectorizedBurst(
+            self._env, cluster.network, snapshot(payload), server.log.enter_several, server.log.leave_several
+        )
         starts = self.times
         with cluster.transport.busy(), self.log.during("transfer"):
             burst.send(self.hosts, [server.host] * len(self.ranks), nbytes, starts)
-            await wait(burst.over)
+            await wait(burst.done)
             self.times = burst.ends
         self.timeline.add("send", tag, starts, self.times, self.log.step, peer=dst, nbytes=nbytes)
-        server.take_burst(tag, burst, starts, nbytes)
+        server.receive_burst(tag, burst, starts, nbytes)
 
-    def _count(self, payload: Payload, tag: str) -> int:
+    def _count_sent(self, payload: Payload, tag: str) -> int:
         """Count a message that each rank sends; return its size [byte]."""
         wire.check_tag(tag)
         if any(type(leaf) is PerRank for leaf in jax.tree.leaves(payload)):
-            self._part("send numbers of its own")
-        sizes = self._run.sizes.of(payload)
+            self._refuse("send numbers of its own")
+        sizes = self._run.sizes.measure(payload)
         self.log.count_sent(*sizes)
         return sizes[0]
 
     async def recv(self, src: int | None = ANY, *, tag: str, timeout: float | None = None) -> Message:
         """Wait for the messages that a server sends to each rank."""
         if type(src) is not int or timeout is not None:
-            self._part("receive from any rank, or not for ever")
+            self._refuse("receive from any rank, or not for ever")
         self._waits_for = src, tag
         self._arrival = self._env.event()
         self.log.enter("wait")
@@ -156,14 +158,14 @@ class VectorizedNode(Rank):
         self.log.leave("wait")
         return Message(src, tag, payload)
 
-    def burst_starts(self, src: int, tag: str) -> None:
+    def on_burst_start(self, src: int, tag: str) -> None:
         """Record that messages to all ranks are being sent now."""
         if self._waits_for != (src, tag) or self.times.max() > self._env.now:
-            self._part("get a message that it does not wait for yet")
+            self._refuse("get a message that it does not wait for yet")
         self.times = np.full(len(self.ranks), self._env.now)
         self.log.enter("transfer")
 
-    def burst_ends(self, burst: Burst, src: int, nbytes: int) -> None:
+    def on_burst_end(self, burst: VectorizedBurst, src: int, nbytes: int) -> None:
         """Deliver the server's messages, which have now arrived at all ranks."""
         assert self._waits_for is not None
         self.timeline.add("receive", self._waits_for[1], self.times, burst.ends, self.log.step, peer=src, nbytes=nbytes)
@@ -174,90 +176,92 @@ class VectorizedNode(Rank):
 
     async def multicast(self, dsts: Sequence[int], payload: Payload, *, tag: str) -> None:  # noqa: ARG002 - refused
         """Refuse: each rank has other receivers."""
-        self._part(f"multicast {tag!r}")
+        self._refuse(f"multicast {tag!r}")
 
     async def collective(self, operation: Collective, vector: Array, *, tag: str) -> Any:
         """Compute the result of a collective of all workers without simulating its messages."""
         exchange = self._exchange_of(operation)
-        is_sum = exchange.pattern in (Pattern.RING_ALL_REDUCE, Pattern.DIRECT_ALL_REDUCE)
+        is_sum = exchange.pattern in (CollectivePattern.RING_ALL_REDUCE, CollectivePattern.DIRECT_ALL_REDUCE)
         if is_sum and len(getattr(vector, "shape", ())) != 1:
-            raise Parted("an all-reduce of a tree")
+            raise EngineNotApplicable("an all-reduce of a tree")
         cluster = self._run.cluster
         if cluster.network.slow_start is not None or not ways.has_fluid_messages(self._run.experiment):
-            raise Parted("a collective of many messages")
+            raise EngineNotApplicable("a collective of many messages")
         wire.check_tag(f"{tag} rs{self.world_size - 2}")  # the longest tag of its messages
         if cluster.transport.is_busy:
-            raise Parted(f"collective {tag!r} while a message is in flight")
+            raise EngineNotApplicable(f"collective {tag!r} while a message is in flight")
         if exchange.pattern.is_ring:
-            await self._ring(exchange, vector, tag)
+            await self._run_ring(exchange, vector, tag)
         else:
-            await self._all_to_alls(exchange.pattern, vector, tag)
+            await self._run_all_to_alls(exchange.pattern, vector, tag)
         return self._result_of(exchange.pattern, vector)
 
-    def _exchange_of(self, operation: Collective) -> Exchange:
+    def _exchange_of(self, operation: Collective) -> CollectiveSpec:
         if isinstance(operation, RingInChunks):
-            return Exchange(Pattern.RING_ALL_REDUCE, self.ranks, operation.nbytes)
+            return CollectiveSpec(CollectivePattern.RING_ALL_REDUCE, self.ranks, operation.nbytes)
         for function, pattern in _PATTERNS:
             if operation is function and self.world_size >= 3:
-                return Exchange(pattern, self.ranks)
-        raise Parted("a collective of many messages")
+                return CollectiveSpec(pattern, self.ranks)
+        raise EngineNotApplicable("a collective of many messages")
 
-    def _result_of(self, pattern: Pattern, vector: Array) -> Any:
-        is_sum = pattern in (Pattern.RING_ALL_REDUCE, Pattern.DIRECT_ALL_REDUCE)
+    def _result_of(self, pattern: CollectivePattern, vector: Array) -> Any:
+        is_sum = pattern in (CollectivePattern.RING_ALL_REDUCE, CollectivePattern.DIRECT_ALL_REDUCE)
         # Shorter types are added in the order of the messages, because their rounding is part of the method.
         if is_sum and vector.dtype == np.float32:
             weights = np.ones(self.world_size, np.float32)
             return self.values.call(self._run.experiment.task.weighted_sum, (weights, Each(vector, self.world_size)))
-        return self.values.call(OF_STACKED[pattern], (vector,))
+        return self.values.call(STACKED_KERNELS[pattern], (vector,))
 
-    async def _ring(self, exchange: Exchange, vector: Array, tag: str) -> None:
+    async def _run_ring(self, exchange: CollectiveSpec, vector: Array, tag: str) -> None:
         """Let the time of a ring all-reduce pass."""
         ring, frames = self._ring_for(exchange, vector)
         await self.catch_up()
-        if self.timeline.is_kept:
+        if self.timeline.is_recording:
             record_ring(self.timeline, ring, frames[:, 0], self.times, self.log.step, tag)
-        self._pass(ring.course(self.times), sent_around(frames, exchange.num_phases), self._all_to_all_end)
+        self._finish_collective(
+            ring.timing(self.times), ring_sent_sizes(frames, exchange.num_phases), self._all_to_all_end
+        )
         self._ring_end = float(self.times.max())
 
-    def _ring_for(self, exchange: Exchange, vector: Array) -> tuple[Ring, Ints]:
+    def _ring_for(self, exchange: CollectiveSpec, vector: Array) -> tuple[RingModel, Ints]:
         key = (exchange, vector.shape, vector.dtype)
         if key not in self._rings:
             routes = self._run.meetings.routes
-            paths = routes.ways(self.ranks)
+            paths = routes.ring_routes(self.ranks)
             if paths is None:
-                raise Parted("the messages of a ring share links")
-            frames = frames_of(self._run.sizes.of, vector, part_lengths(vector.shape[0], self.world_size))
-            self._rings[key] = routes.ring(exchange, paths, frames), frames
+                raise EngineNotApplicable("the messages of a ring share links")
+            frames = part_frame_sizes(self._run.sizes.measure, vector, part_lengths(vector.shape[0], self.world_size))
+            self._rings[key] = routes.ring_model(exchange, paths, frames), frames
         return self._rings[key]
 
-    async def _all_to_alls(self, pattern: Pattern, value: PyTree, tag: str) -> None:
+    async def _run_all_to_alls(self, pattern: CollectivePattern, value: PyTree, tag: str) -> None:
         """Let the time of a collective of `direct` pass."""
         routes = self._run.meetings.routes
         star = routes.star(self.ranks)
         if star is None:
-            raise Parted("an all-to-all on other links than those of a star")
-        *before_each, after = kernels_of(pattern, self.world_size)
-        stages = stages_of(self._run.sizes.of, pattern, value, self.world_size)
+            raise EngineNotApplicable("an all-to-all on other links than those of a star")
+        *before_each, after = stage_kernels(pattern, self.world_size)
+        stages = all_to_all_stages(self._run.sizes.measure, pattern, value, self.world_size)
         for stage, before in zip(stages, before_each, strict=True):
             record_kernels(self.timeline, before, self.times, self.log.step)
             await self.catch_up()
-            course, arrivals = star.course(self.times, routes.nbits(stage))
-            if self.timeline.is_kept:
+            timing, arrivals = star.timing(self.times, routes.nbits(stage))
+            if self.timeline.is_recording:
                 record_stage(self.timeline, stage, self.times, arrivals, self.log.step, tag + stage.suffix)
-            self._pass(course, stage.sent, max(self._ring_end, self._all_to_all_end))
-            self._all_to_all_end = float(course.ends.max())
+            self._finish_collective(timing, stage.sent, max(self._ring_end, self._all_to_all_end))
+            self._all_to_all_end = float(timing.ends.max())
         record_kernels(self.timeline, after, self.times, self.log.step)
 
-    def _pass(self, course: Course, sent: Ints, free_at: float) -> None:
+    def _finish_collective(self, timing: RingTiming, sent: Ints, free_at: float) -> None:
         """Advance each rank to its end of a collective, and count it; the links are free from `free_at` [s]."""
-        if course.traffic.start * (1 + SAME_TIME) < free_at:
-            raise Parted("a collective begins while the messages of another are in flight")
-        self._run.cluster.link_stats.book(course.traffic)
+        if timing.traffic.start * (1 + TIME_TOLERANCE) < free_at:
+            raise EngineNotApplicable("a collective begins while the messages of another are in flight")
+        self._run.cluster.link_stats.book_traffic(timing.traffic)
         self._run.ways_used.add(ways.SHORTCUTS)
         now = float(self._env.now)
         with self.log.during("wait"):
-            self.times = now + np.maximum(0.0, course.ends - now)
-        self.log.charge_wait("transfer", course.transfer)  # type: ignore[arg-type]
+            self.times = now + np.maximum(0.0, timing.ends - now)
+        self.log.charge_wait("transfer", timing.transfer)  # type: ignore[arg-type]
         self.log.count_sent(sent[:, 0], sent[:, 1])  # type: ignore[arg-type]
 
     # --- time -------------------------------------------------------------------------------------------------
@@ -266,7 +270,7 @@ class VectorizedNode(Rank):
         """Wait until the clock reaches the latest time of any rank."""
         last = float(self.times.max())
         if last > self._env.now:
-            await wait(self._env.at(last, lambda: None))
+            await wait(self._env.call_at(last, lambda: None))
 
     def set_time(self, time: float) -> None:
         """Set the time of all ranks."""
@@ -275,7 +279,7 @@ class VectorizedNode(Rank):
     async def sleep(self, seconds: float) -> None:
         """Let time pass for each rank."""
         if type(seconds) not in (int, float) or not 0 <= seconds < np.inf:
-            self._part(f"sleep for {seconds!r} s")
+            self._refuse(f"sleep for {seconds!r} s")
         self.times = self.times + seconds
 
     async def gather(self, *coroutines: Coroutine[Any, Any, Any]) -> list[Any]:
@@ -283,23 +287,23 @@ class VectorizedNode(Rank):
         if len(coroutines) != 1:
             for coroutine in coroutines:
                 coroutine.close()
-            self._part("do several things at once")
+            self._refuse("do several things at once")
         return [await coroutines[0]]
 
     def spawn(self, coroutine: Coroutine[Any, Any, Any]) -> Job:
         """Refuse: vectorized workers cannot run concurrent jobs."""
         coroutine.close()
-        self._part("spawn")
+        self._refuse("spawn")
 
-    def _part(self, what: str) -> NoReturn:
-        raise Parted(f"ranks {self.ranks} {what}")
+    def _refuse(self, action: str) -> NoReturn:
+        raise EngineNotApplicable(f"ranks {self.ranks} {action}")
 
     # --- steps ------------------------------------------------------------------------------------------------
 
     def record(self, **values: Any) -> None:
         """Add numbers to the rows of the current step."""
         if any(isinstance(value, np.ndarray) for value in values.values()):
-            self._part("record arrays")
+            self._refuse("record arrays")
         self.log.record(values)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any = None) -> bool:  # noqa: ARG002 - it is alive
@@ -312,12 +316,12 @@ class VectorizedNode(Rank):
     def models_of_each(self) -> list[Sequence[Params]]:
         """Return the models of each rank at the last checkpoint."""
         models = list(self._all_models)
-        return [jax.tree.map(lambda leaf, i=place: row_of(leaf, i), models) for place in range(len(self.ranks))]
+        return [jax.tree.map(lambda leaf, i=index: row_of(leaf, i), models) for index in range(len(self.ranks))]
 
     def rows_of_each(self, rows: Sequence[dict[str, Any]]) -> Iterable[list[dict[str, Any]]]:
         """Return older rows of the log as plain rows for each rank, or for the first alone without a trace."""
-        whole = plain_rows(rows, lambda value: _column(value, known))
-        return [whole] if self._is_untraced else split_rows(whole, len(self.ranks))
+        combined = plain_rows(rows, lambda value: _column(value, contents_if_ready))
+        return [combined] if self._is_untraced else split_rows(combined, len(self.ranks))
 
     async def is_last(self, step: int) -> bool:
         """Return whether the time limit ends the run at a step."""
@@ -329,7 +333,7 @@ class VectorizedNode(Rank):
         self.step = step
         rows = self.log.rows
         if self._is_untraced and len(rows) > 1:
-            rows[-2] = {name: _of_first(value) for name, value in rows[-2].items()}
+            rows[-2] = {name: _first_rank_value(value) for name, value in rows[-2].items()}
 
     # --- what is known at the end -----------------------------------------------------------------------------
 
@@ -338,26 +342,26 @@ class VectorizedNode(Rank):
         """Whether the ranks can do nothing until a message comes."""
         return self.log.is_only_waiting
 
-    def reports(self, read: Callable[[Any], Any], digests: Digests | None) -> list[RankReport]:
+    def reports(self, read: Callable[[Any], Any], digests: DigestCache | None) -> list[RankReport]:
         """Return the report of each rank; without `digests`, nothing more can be computed."""
         self.times = np.maximum(self.times, self._env.now)  # until the end of the run, those that have ended wait
-        whole = self.log.report(lambda value: _column(value, read), "", 0)
-        reports = split_report(whole, self.timeline, is_untraced=self._is_untraced)
+        combined = self.log.report(lambda value: _column(value, read), "", 0)
+        reports = split_report(combined, self.timeline, is_untraced=self._is_untraced)
         if digests is not None:
             # Digests tell models apart by their identity, so all of them live until all digests are known.
             models = self.models_of_each()
-            for report, own in zip(reports, models, strict=True):
-                report.digest = digests.of(own)
+            for report, rank_models in zip(reports, models, strict=True):
+                report.digest = digests.digest(rank_models)
         return reports
 
 
-async def run_all(program: Program, node: Rank, task: Task) -> None:
+async def run_vectorized_program(program: Program, node: BaseSimNode, task: Task) -> None:
     """Run a program in the vectorized engine; it ends only when the clock has reached the time of its last rank."""
     await program(node, task)
     await node.catch_up()
 
 
-def _of_first(value: Any) -> Any:
+def _first_rank_value(value: Any) -> Any:
     """Return the first rank's part of a value that may differ between ranks."""
     return value[0].item() if isinstance(value, np.ndarray) else row_of(value, 0)
 
@@ -367,6 +371,6 @@ def _column(value: Any, read: Callable[[Any], Any]) -> Any:
     if isinstance(value, np.ndarray):
         return value.tolist()
     number = read(value)
-    if type(value) is Rows and number is not None:
-        return [each.item() for each in number]
+    if type(value) is StackedValue and number is not None:
+        return [entry.item() for entry in number]
     return number

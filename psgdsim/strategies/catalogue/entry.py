@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.base.names import Preset
+from psgdsim.base.names import PartPreset
 
 Keys = Mapping[str, Any]
 """The keys of a part, as a scenario has them."""
@@ -114,7 +114,7 @@ class MethodEntry(NamedTuple):
 
     title: str
     kind: str = ""
-    presets: Mapping[str, Preset] = {}
+    presets: Mapping[str, PartPreset] = {}
     has_title_in_summary: bool = False
     summary_keys: tuple[str, ...] = ()
     colour: MethodColour | None = None

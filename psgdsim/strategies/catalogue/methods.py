@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-from psgdsim.base.names import Preset
+from psgdsim.base.names import PartPreset
 from psgdsim.strategies.catalogue import libraries, variants
 from psgdsim.strategies.catalogue.entry import EstimateSettings, Keys, MethodColour, MethodEntry, PlanSettings
 from psgdsim.strategies.catalogue.variants import FRAGMENTS, over_compression, over_periods, streaming_keys
@@ -31,16 +31,16 @@ def _with_feedback(kind: str, **parameters: Any) -> Keys:
     return {"kind": "error_feedback", "codec": {"kind": kind, **parameters}}
 
 
-def _sharded(stage: int) -> Preset:
-    return Preset("all_reduce", {"shard.stage": stage})
+def _sharded(stage: int) -> PartPreset:
+    return PartPreset("all_reduce", {"shard.stage": stage})
 
 
-def _server(sync: str, **defaults: Any) -> Preset:
-    return Preset("parameter_server", {"sync": sync}, defaults)
+def _server(sync: str, **defaults: Any) -> PartPreset:
+    return PartPreset("parameter_server", {"sync": sync}, defaults)
 
 
-def _fedopt(optimizer: str, learning_rate: float) -> Preset:
-    return Preset("fedavg", {"server_optimizer.kind": optimizer}, {"server_optimizer.learning_rate": learning_rate})
+def _fedopt(optimizer: str, learning_rate: float) -> PartPreset:
+    return PartPreset("fedavg", {"server_optimizer.kind": optimizer}, {"server_optimizer.learning_rate": learning_rate})
 
 
 METHODS: Final = (
@@ -49,10 +49,10 @@ METHODS: Final = (
         "all-reduce",
         "all_reduce",
         presets={
-            "ddp distributed_data_parallel": Preset("all_reduce", defaults={"bucket_size": "25 MiB"}),
-            "ring_all_reduce ring": Preset("all_reduce", {"algorithm": "ring"}),
-            "tree_all_reduce": Preset("all_reduce", {"algorithm": "tree"}),
-            "hierarchical_all_reduce": Preset("all_reduce", {"algorithm": "hierarchical"}),
+            "ddp distributed_data_parallel": PartPreset("all_reduce", defaults={"bucket_size": "25 MiB"}),
+            "ring_all_reduce ring": PartPreset("all_reduce", {"algorithm": "ring"}),
+            "tree_all_reduce": PartPreset("all_reduce", {"algorithm": "tree"}),
+            "hierarchical_all_reduce": PartPreset("all_reduce", {"algorithm": "hierarchical"}),
         },
         colour=MethodColour(0, "all ?reduce|ddp|ring|broadcast|plain|identity|uncompressed|float32|fp32|^all$", 0),
         library=libraries.of_all_reduce,
@@ -170,7 +170,7 @@ METHODS: Final = (
     MethodEntry("coded shuffle", "coded_shuffle", summary_keys=("code", "pieces")),
     MethodEntry(
         "CCDC",
-        presets={"ccdc": Preset("coded_shuffle", {"code": "ccdc"}, {"redundancy": 2})},
+        presets={"ccdc": PartPreset("coded_shuffle", {"code": "ccdc"}, {"redundancy": 2})},
         has_title_in_summary=True,
         colour=MethodColour(16, "ccdc", priority=12),
     ),
@@ -218,14 +218,14 @@ METHODS: Final = (
     ),
     MethodEntry(
         "FedProx",
-        presets={"fedprox": Preset("fedavg", defaults={"proximal": 0.01})},
+        presets={"fedprox": PartPreset("fedavg", defaults={"proximal": 0.01})},
         has_title_in_summary=True,
         summary_keys=("proximal",),
         strategy=_FEDAVG | {"proximal": 0.01},
         plan=_FEDERATED,
     ),
     MethodEntry(
-        "SCAFFOLD", presets={"scaffold": Preset("fedavg", {"control_variates": True})}, has_title_in_summary=True
+        "SCAFFOLD", presets={"scaffold": PartPreset("fedavg", {"control_variates": True})}, has_title_in_summary=True
     ),
     MethodEntry(
         "FedAvgM",
@@ -243,7 +243,7 @@ METHODS: Final = (
         plan=_FEDERATED,
     ),
     MethodEntry("FedYogi", presets={"fedyogi": _fedopt("fed_yogi", 0.1)}, has_title_in_summary=True),
-    MethodEntry("FedSGD", presets={"fedsgd": Preset("fedavg", {"local_epochs": 1, "full_batch": True})}),
+    MethodEntry("FedSGD", presets={"fedsgd": PartPreset("fedavg", {"local_epochs": 1, "full_batch": True})}),
     MethodEntry("FedAsync", "fedasync"),
     MethodEntry(
         "FedBuff",

@@ -7,7 +7,7 @@ from typing import get_args
 
 from psgdsim.codecs.base import Codec
 from psgdsim.strategies.coded.codes.base import GradientCode
-from psgdsim.strategies.coded.codes.cyclic import in_place_of_rings
+from psgdsim.strategies.coded.codes.cyclic import fractional_fallback
 from psgdsim.strategies.coded.codes.parts import CodeName, CodePart
 from psgdsim.strategies.coded.packets import MAX_GROWTH_IN_16_BITS
 
@@ -29,26 +29,26 @@ class CodeSettings:
 
     def __post_init__(self) -> None:
         name = self.part.name
-        if self.copies is not None and not self.part.takes("copies"):
+        if self.copies is not None and not self.part.has_argument("copies"):
             raise ValueError(
                 f"copies: expected a code with that argument, such as stochastic or bernoulli; got {name!r}"
             )
-        if self.pieces > 1 and not (self._is_own or self.part.takes("pieces")):
+        if self.pieces > 1 and not (self._is_user_code or self.part.has_argument("pieces")):
             raise ValueError(f"pieces: expected 1 with the approximate code {name!r}; got {self.pieces}")
 
     @property
-    def _is_own(self) -> bool:
+    def _is_user_code(self) -> bool:
         return self.part.name not in get_args(CodeName)
 
     @property
     def is_exact(self) -> bool:
         """Whether the server gets the exact gradient."""
-        return not self.approximate if self._is_own else self.part.name not in ("stochastic", "bernoulli")
+        return not self.approximate if self._is_user_code else self.part.name not in ("stochastic", "bernoulli")
 
     @property
     def fixed_redundancy(self) -> int | None:
         """The number of workers per block; None if only the finished code can tell."""
-        if self._is_own or self.part.name == "bernoulli":
+        if self._is_user_code or self.part.name == "bernoulli":
             return None
         return self.copies or self.stragglers + self.pieces
 
@@ -63,7 +63,7 @@ class CodeSettings:
         reasons = {}
         if self.code_seed and not self.part.is_random:  # runs up to 0.17 store a seed of 0 for every code
             reasons["code_seed"] = f"with code {self.part.name}, which is not random"
-        if not self._is_own:
+        if not self._is_user_code:
             reasons["approximate"] = f"with code {self.part.name}, which has its own decoder"
         return reasons
 
@@ -76,8 +76,8 @@ class CodeSettings:
         code = self.part.build(
             world_size, self.stragglers, self.pieces, seed=seed, copies=self.copies, is_exact=self.is_exact
         )
-        if is_coarse and self.part.name == "cyclic_repetition" and code.growth() > MAX_GROWTH_IN_16_BITS:
-            return in_place_of_rings(world_size, self.stragglers, self.pieces)
+        if is_coarse and self.part.name == "cyclic_repetition" and code.error_growth() > MAX_GROWTH_IN_16_BITS:
+            return fractional_fallback(world_size, self.stragglers, self.pieces)
         return code
 
     def check(self, code: GradientCode) -> str:

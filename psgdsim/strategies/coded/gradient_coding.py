@@ -11,7 +11,7 @@ from pydantic import Field
 
 from psgdsim.base.errors import PeerLost, StrategyError
 from psgdsim.base.lazy import np
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.settings import Count
 from psgdsim.base.types import Params, PyTree
 from psgdsim.codecs.base import Codec
@@ -20,13 +20,13 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Steps
 from psgdsim.strategies.coded.code_settings import CodeSettings
-from psgdsim.strategies.coded.codes.base import GradientCode, Weight
+from psgdsim.strategies.coded.codes.base import CodeWeight, GradientCode
 from psgdsim.strategies.coded.codes.parts import CodeName, CodePart, as_code
-from psgdsim.strategies.coded.packets import PacketCoder, check_precision, has_16_bits
-from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.common.workers import LEAVE, PUSH, Workers, driven_by_server
+from psgdsim.strategies.coded.packets import PacketCoder, check_precision, has_16_bit_params
+from psgdsim.strategies.common.peer_loss import ToleratedErrors
+from psgdsim.strategies.common.workers import LEAVE, PUSH_TAG, WorkerRoster, single_server_strategy
 
-MODEL: Final = "model"
+MODEL_TAG: Final = "model"
 """The tag of the server's calls: the parameters (None to end), the step, whether the worker's last sum was used."""
 
 
@@ -36,7 +36,7 @@ MODEL: Final = "model"
         "s num_stragglers": "stragglers",
         "m": "pieces",
         "scheme": "code",
-        "redundancy replication": Differs(
+        "redundancy replication": RejectedAlias(
             "each block is on stragglers + pieces workers, so subtract the pieces, 1 by default; for example,",
             "stragglers: 2",
         ),
@@ -87,7 +87,7 @@ def gradient_coding(
     build = functools.cache(settings.build)
 
     def code_of(task: Task, world_size: int) -> GradientCode:
-        return build(world_size, settings.seed(task.seed), is_coarse=has_16_bits(task))
+        return build(world_size, settings.seed(task.seed), is_coarse=has_16_bit_params(task))
 
     def num_blocks(world_size: int) -> int:
         return build(world_size, settings.seed(0)).num_blocks
@@ -109,12 +109,12 @@ def gradient_coding(
         return code_of(task, world_size).redundancy(task.rows(num_blocks(world_size)))
 
     async def worker(node: Node, task: Task) -> None:
-        await _Worker(node, task, code_of(task, node.world_size), tolerated).run()
+        await _CodedWorker(node, task, code_of(task, node.world_size), tolerated).run()
 
     async def server(node: Node, task: Task) -> None:
-        await _Server(node, task, code_of(task, node.world_size), tolerated).run()
+        await _CodedServer(node, task, code_of(task, node.world_size), tolerated).run()
 
-    return driven_by_server(
+    return single_server_strategy(
         worker,
         server,
         check,
@@ -127,16 +127,16 @@ def gradient_coding(
     )
 
 
-class _Worker:
+class _CodedWorker:
     """Compute a coded sum at the parameters of the server's last call."""
 
-    def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
+    def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: ToleratedErrors) -> None:
         self._node = node
         self._task = task
         self._tolerated = tolerated
         [self._server] = node.servers
         self._blocks = task.blocks(code.num_blocks)
-        self._held = list(code.row(node.rank))
+        self._held_blocks = list(code.row(node.rank))
         self._coder = PacketCoder(code, self._blocks.rows)
         self._is_sending = False
 
@@ -144,47 +144,47 @@ class _Worker:
         """Compute until the server stops the run. Each call from the server ends a step."""
         params = (await self._node.compute(self._task.init, 0, None)).params
         self._encoder = await self._node.compute(self._task.init_codec, await self._coder.template(self._node, params))
-        job = self._node.spawn(self._work(params, 1))
+        job = self._node.spawn(self._compute_and_push(params, 1))
         for count in itertools.count(1):
-            params, step, is_used = (await self._node.recv(self._server, tag=MODEL)).payload
-            await self._end(job)
+            params, step, is_used = (await self._node.recv(self._server, tag=MODEL_TAG)).payload
+            await self._stop_job(job)
             self._node.record(is_used=float(is_used))
             self._node.end_step(count)
             if params is None:
-                await self._node.send(self._server, LEAVE, tag=PUSH)
+                await self._node.send(self._server, LEAVE, tag=PUSH_TAG)
                 return
-            job = self._node.spawn(self._work(params, step))
+            job = self._node.spawn(self._compute_and_push(params, step))
 
-    async def _end(self, job: Job) -> None:
+    async def _stop_job(self, job: Job) -> None:
         """Cancel the job if it is computing; wait for it if it is sending."""
         if self._is_sending:
             await job.wait()
         else:
             job.cancel()
 
-    async def _work(self, params: Params, step: int) -> None:
+    async def _compute_and_push(self, params: Params, step: int) -> None:
         """Compute the sum of a step and send it."""
         node, task = self._node, self._task
         self._is_sending = False
-        ids = [self._blocks.ids(step, block) for block in self._held]
+        ids = [self._blocks.ids(step, block) for block in self._held_blocks]
         losses, gradients = await node.compute(task.gradients, [params] * len(ids), ids, *task.draws(step, len(ids)))
         self._is_sending = True
         coded = await self._coder.encode(node, gradients)
         payload, self._encoder = await node.compute(task.encode, coded, self._encoder, node.rank, step)
-        rows = [len(each) for each in ids]
+        rows = [len(block_ids) for block_ids in ids]
         node.record(loss=await node.compute(task.weighted_sum, [num / sum(rows) for num in rows], losses))
         with contextlib.suppress(*self._tolerated):  # the receive loop sees the loss too
-            await node.send(self._server, (step, payload), tag=PUSH)
+            await node.send(self._server, (step, payload), tag=PUSH_TAG)
 
 
-class _Server:
+class _CodedServer:
     """Update the model from the first N - s sums, and send it to all workers."""
 
-    def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: Tolerated) -> None:
+    def __init__(self, node: Node, task: Task, code: GradientCode, tolerated: ToleratedErrors) -> None:
         self._node = node
         self._task = task
         self._code = code
-        self._workers = Workers(node, task, tolerated, self._lose)
+        self._workers = WorkerRoster(node, task, tolerated, self._on_worker_lost)
         self._coder = PacketCoder(code, task.rows(code.num_blocks))
 
     async def run(self) -> None:
@@ -196,18 +196,20 @@ class _Server:
         state = await node.restore(state)
         if task.first_step > 1:  # workers start at step 1 unless told otherwise
             for worker in range(node.world_size):
-                node.spawn(workers.send(worker, (state.params, task.first_step, False), tag=MODEL))
+                node.spawn(workers.send(worker, (state.params, task.first_step, False), tag=MODEL_TAG))
         for step in itertools.count(task.first_step):
-            sums = await self._collect(step, await self._coder.template(node, state.params))
-            weights = self._weights(list(sums))
+            sums = await self._collect_sums(step, await self._coder.template(node, state.params))
+            weights = self._decoding_weights(list(sums))
             gradient = await self._coder.decode(node, weights, sums, state.params)
             state = await node.compute(task.apply, state, gradient)
             node.record(amplification=float(np.abs(list(weights.values())).max()))
             if not self._code.is_exact:
-                node.record(decoding_error=self._code.error(weights))
+                node.record(decoding_error=self._code.decoding_error(weights))
             is_running = await node.checkpoint(step, [await task.evaluated(node, state)], state)
             params = state.params if is_running else None
-            calls = [workers.send(worker, (params, step + 1, worker in weights), tag=MODEL) for worker in workers.ranks]
+            calls = [
+                workers.send(worker, (params, step + 1, worker in weights), tag=MODEL_TAG) for worker in workers.ranks
+            ]
             if not is_running:
                 await node.gather(*calls)
                 await workers.drain()
@@ -215,7 +217,7 @@ class _Server:
             for call in calls:
                 node.spawn(call)
 
-    def _weights(self, arrived: list[int]) -> dict[int, Weight]:
+    def _decoding_weights(self, arrived: list[int]) -> dict[int, CodeWeight]:
         weights = self._code.weights(arrived)
         if not weights:
             raise StrategyError(
@@ -224,7 +226,7 @@ class _Server:
             )
         return weights
 
-    async def _collect(self, step: int, like: PyTree) -> dict[int, Any]:
+    async def _collect_sums(self, step: int, like: PyTree) -> dict[int, Any]:
         """Return the first N - s sums of a step by worker, in arrival order."""
         sums: dict[int, Any] = {}
         while len(sums) < self._node.world_size - self._code.stragglers:
@@ -238,7 +240,7 @@ class _Server:
                 sums[worker] = coded
         return sums
 
-    def _lose(self, error: PeerLost) -> None:
-        self._workers.reset(error.peer)
+    def _on_worker_lost(self, error: PeerLost) -> None:
+        self._workers.reset_decoder(error.peer)
         if len(self._workers.lost) > self._code.stragglers:
             raise error

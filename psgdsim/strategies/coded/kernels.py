@@ -14,7 +14,7 @@ from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel
 
 
-def _values(gradients: list[Params], weights: Any, functions: int, segments: int) -> Any:
+def _split_values(gradients: list[Params], weights: Any, functions: int, segments: int) -> Any:
     """Split each weighted gradient into values and segments: words of shape (H, F, r, W), zero-padded at the end."""
     vectors = jnp.stack([flatten_util.ravel_pytree(gradient)[0] for gradient in gradients]) * weights[:, None]
     words = -(-vectors.shape[1] // (functions * segments))
@@ -71,8 +71,8 @@ def _reduce(values: Any, function: Any, arrived: Any, table: Any, is_used: Any) 
 
     `table` (J, n) indexes the rank's own blocks first, then the received values, (n', r, W). `is_used` masks it.
     """
-    own = values[:, function]
-    words = own if arrived is None else jnp.concatenate([own, arrived.reshape(-1, *own.shape[1:])])
+    local = values[:, function]
+    words = local if arrived is None else jnp.concatenate([local, arrived.reshape(-1, *local.shape[1:])])
     floats = jax.lax.bitcast_convert_type(words, jnp.float32).reshape(words.shape[0], -1)
     total = jnp.where(is_used[:, :1], floats[table[:, 0]], 0.0)
     for i in range(1, table.shape[1]):
@@ -87,19 +87,19 @@ def _assemble(shards: list[Any], like: PyTree) -> list[Any]:
     return [unravel(row) for row in joined]
 
 
-def _slices(values: Any, segments: Any) -> list[Any]:
+def _take_slices(values: Any, segments: Any) -> list[Any]:
     """Return one segment of each block's only value."""
     return list(values[jnp.arange(len(values)), 0, segments])
 
 
-def _bits(floats: Any) -> Any:
+def _to_words(floats: Any) -> Any:
     return jax.lax.bitcast_convert_type(jnp.concatenate(floats), jnp.uint32)
 
 
-VALUES = Kernel("values", lazy_jit(_values, static=("functions", "segments")), "codec")
+SPLIT_VALUES = Kernel("values", lazy_jit(_split_values, static=("functions", "segments")), "codec")
 ENCODE = Kernel("xor_encode", lazy_jit(_encode), "codec")
 DECODE = Kernel("xor_decode", lazy_jit(_decode), "codec")
 REDUCE = Kernel("reduce", lazy_jit(_reduce), "codec")
 ASSEMBLE = Kernel("assemble", lazy_jit(_assemble), "codec")
-SLICES = Kernel("slices", lazy_jit(_slices), "codec")
-BITS = Kernel("bits", lazy_jit(_bits), "codec")
+TAKE_SLICES = Kernel("slices", lazy_jit(_take_slices), "codec")
+TO_WORDS = Kernel("bits", lazy_jit(_to_words), "codec")

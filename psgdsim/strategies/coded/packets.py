@@ -16,13 +16,13 @@ from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.base.xla.products import matmul
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.coded.codes.base import GradientCode, Weight
+from psgdsim.strategies.coded.codes.base import CodeWeight, GradientCode
 
 MAX_GROWTH_IN_16_BITS: Final = 10
 """The largest accepted growth of rounding errors in packets of 16 bits; that makes about 2 % with bfloat16."""
 
 
-def has_16_bits(task: Task) -> bool:
+def has_16_bit_params(task: Task) -> bool:
     """Whether the model that learns has parameters, and so packets, of 16 bits."""
     trained = task.origin or task  # the large model of `timed_as` must get the code of the small one
     if not trained.model.facts.has_values:
@@ -32,7 +32,7 @@ def has_16_bits(task: Task) -> bool:
 
 def check_precision(code: GradientCode, task: Task) -> None:
     """Raise `ValueError` if the model's type is too coarse for a code."""
-    if has_16_bits(task) and (growth := code.growth()) > MAX_GROWTH_IN_16_BITS:
+    if has_16_bit_params(task) and (growth := code.error_growth()) > MAX_GROWTH_IN_16_BITS:
         raise ValueError(
             f"strategy.code: decoding multiplies rounding errors by {growth:.3g}; expected at most "
             f"{MAX_GROWTH_IN_16_BITS} for parameters of 16 bits: keep them in float32, as with `dtype: mixed`"
@@ -46,9 +46,9 @@ class PacketCoder:
         self.code = code
         self._rows = rows
         self._global_rows = sum(rows)
-        self._scale_of = functools.cache(lambda worker: _scale(self._coefficients(worker)))
+        self._scale_of = functools.cache(lambda worker: _packet_scale(self._coefficients(worker)))
 
-    def _coefficients(self, worker: int) -> list[Weight]:
+    def _coefficients(self, worker: int) -> list[CodeWeight]:
         """Return a worker's row of the code, with each block weighted by its samples."""
         row = self.code.row(worker)
         return [self._rows[block] / self._global_rows * coefficient for block, coefficient in row.items()]
@@ -57,27 +57,27 @@ class PacketCoder:
         """Return this worker's packet, from the gradients of its blocks in ascending order."""
         weights = np.array(self._coefficients(node.rank)) / self._scale_of(node.rank)
         if self.code.pieces == 1:
-            return await node.compute(_COMBINE, *_in_two_parts(weights).tolist(), list(gradients))
-        return await node.compute(_ENCODE, _in_two_parts(weights), list(gradients))
+            return await node.compute(_COMBINE, *_split_float64(weights).tolist(), list(gradients))
+        return await node.compute(_ENCODE, _split_float64(weights), list(gradients))
 
     async def decode(
-        self, node: Node, weights: Mapping[int, Weight], packets: Mapping[int, PyTree], like: Params
+        self, node: Node, weights: Mapping[int, CodeWeight], packets: Mapping[int, PyTree], like: Params
     ) -> Params:
         """Return the mean gradient of all samples, from the code's weights and the packets, both by worker."""
         factors = np.array([weight * self._scale_of(worker) for worker, weight in weights.items()])
         used = [packets[worker] for worker in weights]
         if self.code.pieces == 1:
-            return await node.compute(_COMBINE, *_in_two_parts(factors).tolist(), used)
-        return await node.compute(_DECODE, _in_two_parts(factors), used, like)
+            return await node.compute(_COMBINE, *_split_float64(factors).tolist(), used)
+        return await node.compute(_DECODE, _split_float64(factors), used, like)
 
     async def template(self, node: Node, params: Params) -> PyTree:
         """Return a tree with the shapes of a packet."""
         if self.code.pieces == 1:
             return params
-        return await node.compute(_BLANK, params, self.code.pieces)
+        return await node.compute(_ZERO_PACKET, params, self.code.pieces)
 
 
-def _scale(coefficients: Sequence[Weight]) -> float:
+def _packet_scale(coefficients: Sequence[CodeWeight]) -> float:
     """Return the divisor that gives a packet about the magnitude of a gradient, as codecs expect."""
     magnitude = float(np.abs(coefficients).sum())
     total = sum(coefficients)
@@ -85,7 +85,7 @@ def _scale(coefficients: Sequence[Weight]) -> float:
     return total if is_mean else magnitude
 
 
-def _in_two_parts(weights: np.ndarray) -> np.ndarray:
+def _split_float64(weights: np.ndarray) -> np.ndarray:
     """Return two float32 arrays that add up to the weights, because jax converts its arguments to float32."""
     highs = weights.astype(np.float32)
     return np.stack([highs, (weights - highs).astype(np.float32)])
@@ -102,14 +102,14 @@ def _combine(highs: Sequence[Any], lows: Sequence[Any], addends: Sequence[PyTree
         return jax.tree.map(total, *addends)
 
 
-def _cut(array: Array, pieces: int) -> Array:
+def _to_pieces(array: Array, pieces: int) -> Array:
     """Return an array as `(piece, value)`, padded with zeros."""
     length = -(-array.size // pieces)
     return jnp.pad(array.ravel(), (0, pieces * length - array.size)).reshape(pieces, length)
 
 
-def _blank(params: Params, pieces: int) -> PyTree:
-    return jax.tree.map(lambda array: jnp.zeros_like(_cut(array, pieces)[0]), params)
+def _zero_packet(params: Params, pieces: int) -> PyTree:
+    return jax.tree.map(lambda array: jnp.zeros_like(_to_pieces(array, pieces)[0]), params)
 
 
 def _encode(weight_parts: Array, gradients: Sequence[Params]) -> PyTree:
@@ -117,7 +117,7 @@ def _encode(weight_parts: Array, gradients: Sequence[Params]) -> PyTree:
         weights = weight_parts.astype(jnp.float64).sum(axis=0)  # (block, piece)
 
         def packet(*arrays: Array) -> Array:
-            pieces = jnp.stack([_cut(array, weights.shape[1]) for array in arrays])
+            pieces = jnp.stack([_to_pieces(array, weights.shape[1]) for array in arrays])
             return (weights[..., None] * pieces.astype(jnp.float64)).sum(axis=(0, 1)).astype(pieces.dtype)
 
         return jax.tree.map(packet, *gradients)
@@ -142,4 +142,4 @@ def _decode(weight_parts: Array, packets: Sequence[PyTree], like: Params) -> Par
 _COMBINE: Final = Kernel("combine", lazy_jit(_combine), "codec")
 _ENCODE: Final = Kernel("linear_encode", lazy_jit(_encode), "codec")
 _DECODE: Final = Kernel("linear_decode", lazy_jit(_decode), "codec", has_template=True)
-_BLANK: Final = Kernel("zeros", lazy_jit(_blank, static=("pieces",)))
+_ZERO_PACKET: Final = Kernel("zeros", lazy_jit(_zero_packet, static=("pieces",)))

@@ -17,7 +17,7 @@ MAX_BLOCKS = 20_000
 
 
 @dataclass(frozen=True)
-class Block:
+class PlacedBlock:
     """One block: the job it belongs to, its slot in the job's batch, and the ranks that store it, ascending."""
 
     job: int
@@ -26,7 +26,7 @@ class Block:
 
 
 @dataclass(frozen=True)
-class Group:
+class MulticastGroup:
     """r+1 ranks that exchange coded packets.
 
     Attributes:
@@ -43,7 +43,7 @@ class Group:
 
 
 @dataclass(frozen=True)
-class Placement:
+class BlockPlacement:
     """The placement of blocks on ranks, and the resulting exchanges.
 
     Attributes:
@@ -60,9 +60,9 @@ class Placement:
     redundancy: int
     num_jobs: int
     num_slots: int
-    blocks: tuple[Block, ...]
+    blocks: tuple[PlacedBlock, ...]
     num_functions: int
-    groups: tuple[Group, ...]
+    groups: tuple[MulticastGroup, ...]
 
     def held_by(self, rank: int) -> tuple[int, ...]:
         """Return the blocks that a rank stores, ascending."""
@@ -78,7 +78,7 @@ class Placement:
         return self.world_size * (self.num_jobs if self.num_functions > 1 else len(self.blocks))
 
 
-def ccdc(world_size: int, redundancy: int) -> Placement:
+def ccdc_placement(world_size: int, redundancy: int) -> BlockPlacement:
     """Place J = C(K, r+1) jobs as compressed coded distributed computing does.
 
     Job P lives on the r+1 ranks of P; its block m, for m in P, on all of them but m. Every rank reduces its own shard
@@ -93,12 +93,12 @@ def ccdc(world_size: int, redundancy: int) -> Placement:
     Raises:
         ValueError: r is out of range or there are too many blocks.
     """
-    _check(world_size, redundancy, lambda: math.comb(world_size, redundancy + 1) * (redundancy + 1))
+    _check_num_blocks(world_size, redundancy, lambda: math.comb(world_size, redundancy + 1) * (redundancy + 1))
     if redundancy == world_size:
-        return cdc(world_size, redundancy)
+        return cdc_placement(world_size, redundancy)
     jobs = list(itertools.combinations(range(world_size), redundancy + 1))
     blocks = tuple(
-        Block(job, slot, tuple(rank for rank in members if rank != absent))
+        PlacedBlock(job, slot, tuple(rank for rank in members if rank != absent))
         for job, members in enumerate(jobs)
         for slot, absent in enumerate(members)
     )
@@ -114,11 +114,11 @@ def ccdc(world_size: int, redundancy: int) -> Placement:
         for outside in sorted(set(range(world_size)) - set(members)):
             swapped = {rank: tuple(sorted(set(members) - {rank} | {outside})) for rank in members}
             rounds.append(tuple(value(swapped[rank], outside, rank) for rank in members))
-        groups.append(Group(members, tuple(rounds)))
-    return Placement(world_size, redundancy, len(jobs), redundancy + 1, blocks, world_size, tuple(groups))
+        groups.append(MulticastGroup(members, tuple(rounds)))
+    return BlockPlacement(world_size, redundancy, len(jobs), redundancy + 1, blocks, world_size, tuple(groups))
 
 
-def cdc(world_size: int, redundancy: int) -> Placement:
+def cdc_placement(world_size: int, redundancy: int) -> BlockPlacement:
     """Place one job's C(K, r) blocks, one on each r-subset of the ranks; every rank wants every block.
 
     In each (r+1)-subset S rank k misses the block of S - k, which all the others of S store.
@@ -128,21 +128,21 @@ def cdc(world_size: int, redundancy: int) -> Placement:
     Raises:
         ValueError: r is out of range or there are too many blocks.
     """
-    _check(world_size, redundancy, lambda: math.comb(world_size, redundancy))
+    _check_num_blocks(world_size, redundancy, lambda: math.comb(world_size, redundancy))
     subsets = list(itertools.combinations(range(world_size), redundancy))
     index = {members: i for i, members in enumerate(subsets)}
-    blocks = tuple(Block(0, slot, members) for slot, members in enumerate(subsets))
+    blocks = tuple(PlacedBlock(0, slot, members) for slot, members in enumerate(subsets))
     groups = tuple(
-        Group(members, (tuple((index[tuple(m for m in members if m != rank)], 0) for rank in members),))
+        MulticastGroup(members, (tuple((index[tuple(m for m in members if m != rank)], 0) for rank in members),))
         for members in itertools.combinations(range(world_size), redundancy + 1)
     )
-    return Placement(world_size, redundancy, 1, len(blocks), blocks, 1, groups)
+    return BlockPlacement(world_size, redundancy, 1, len(blocks), blocks, 1, groups)
 
 
-def of_holders(world_size: int, redundancy: int, holders: Sequence[tuple[int, ...]]) -> Placement:
+def placement_from_holders(world_size: int, redundancy: int, holders: Sequence[tuple[int, ...]]) -> BlockPlacement:
     """Place one job's blocks on the given ranks, without groups."""
-    blocks = tuple(Block(0, slot, ranks) for slot, ranks in enumerate(holders))
-    return Placement(world_size, redundancy, 1, len(blocks), blocks, 1, ())
+    blocks = tuple(PlacedBlock(0, slot, ranks) for slot, ranks in enumerate(holders))
+    return BlockPlacement(world_size, redundancy, 1, len(blocks), blocks, 1, ())
 
 
 def check_redundancy(world_size: int, redundancy: int) -> None:
@@ -151,7 +151,7 @@ def check_redundancy(world_size: int, redundancy: int) -> None:
         raise ValueError(f"redundancy: expected 1 to world_size ({world_size}); got {redundancy}")
 
 
-def _check(world_size: int, redundancy: int, num_blocks: Callable[[], int]) -> None:
+def _check_num_blocks(world_size: int, redundancy: int, num_blocks: Callable[[], int]) -> None:
     """Raise `ValueError` if r is out of range or there would be too many blocks; `num_blocks` counts them."""
     check_redundancy(world_size, redundancy)
     if world_size > MAX_BLOCKS or num_blocks() > MAX_BLOCKS:
@@ -162,15 +162,15 @@ def _check(world_size: int, redundancy: int, num_blocks: Callable[[], int]) -> N
 
 
 @dataclass(frozen=True)
-class Sum:
+class PartialSum:
     """A partial sum that one rank sends to another: the sum of some of the blocks it stores for a job."""
 
     job: int
     blocks: tuple[int, ...]
 
 
-def uncoded_sends(placement: Placement, src: int, dst: int) -> tuple[Sum, ...]:
-    """Return the sums that `src` sends to `dst` when values are combined but not coded, as placed by `ccdc`.
+def uncoded_sends(placement: BlockPlacement, src: int, dst: int) -> tuple[PartialSum, ...]:
+    """Return the sums that `src` sends to `dst` when values are combined but not coded, as placed by `ccdc_placement`.
 
     A rank of the job misses one value and gets it from the next rank of the job; a rank outside needs the sum of all
     r+1, which two ranks of the job provide: one sums the r blocks it stores, another sends the one that is left.
@@ -186,13 +186,13 @@ def uncoded_sends(placement: Placement, src: int, dst: int) -> tuple[Sum, ...]:
         absent = dict(zip(members, blocks, strict=True))
         if dst in absent:
             if members[(members.index(dst) + 1) % len(members)] == src:
-                sends.append(Sum(job, (absent[dst],)))
+                sends.append(PartialSum(job, (absent[dst],)))
             continue
         first, second = (members[(dst + i) % len(members)] for i in range(2))
         if src == first:
-            sends.append(Sum(job, tuple(i for i in blocks if i != absent[first])))
+            sends.append(PartialSum(job, tuple(i for i in blocks if i != absent[first])))
         elif src == second:
-            sends.append(Sum(job, (absent[first],)))
+            sends.append(PartialSum(job, (absent[first],)))
     return tuple(sends)
 
 
@@ -200,8 +200,8 @@ def expected_load(code: str, world_size: int, redundancy: int) -> Fraction:
     """Return the theoretical shuffle load: bytes sent per byte of values needed, counting a multicast once.
 
     Args:
-        code: `ccdc`, (1 - r/K)(r + 1)/r; `combine`, (2K - r - 1)/K; `cdc_all_gather`, (1 - r/K)/r; `ndc`, 1/K;
-            `linear`, 1/r.
+        code: `ccdc_placement`, (1 - r/K)(r + 1)/r; `combine`, (2K - r - 1)/K; `cdc_all_gather`, (1 - r/K)/r; `ndc`,
+            1/K; `linear`, 1/r.
         world_size: K.
         redundancy: r; K exchanges nothing, except with `linear`.
     """

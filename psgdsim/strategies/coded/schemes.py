@@ -11,14 +11,21 @@ from typing import Any, Final, Literal
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.data.blocks.assignment import Assignment, AssignmentPart, assign
-from psgdsim.strategies.base import Row
+from psgdsim.strategies.base import StepRow
 from psgdsim.strategies.coded.codes.base import GradientCode
-from psgdsim.strategies.coded.codes.constructions import without_stragglers
+from psgdsim.strategies.coded.codes.constructions import no_straggler_code
 from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH
 from psgdsim.strategies.coded.codes.parts import CodePart, as_code
 from psgdsim.strategies.coded.exchanges import GradientExchange, LinearExchange, SliceExchange, SumExchange, XorExchange
 from psgdsim.strategies.coded.packets import PacketCoder, check_precision
-from psgdsim.strategies.coded.placement import Placement, ccdc, cdc, check_redundancy, expected_load, of_holders
+from psgdsim.strategies.coded.placement import (
+    BlockPlacement,
+    ccdc_placement,
+    cdc_placement,
+    check_redundancy,
+    expected_load,
+    placement_from_holders,
+)
 
 ShuffleCode = Literal["ccdc", "combine", "cdc_all_gather", "linear", "ndc"]
 
@@ -42,12 +49,12 @@ class ShuffleScheme:
     """
 
     name: str
-    placement: Placement
+    placement: BlockPlacement
     exchange: Callable[[Node, Task], GradientExchange]
     note: str = ""
     check_task: Callable[[Task], None] = lambda _task: None
 
-    def summary(self, rows: Sequence[Row]) -> dict[str, Any]:
+    def summary(self, rows: Sequence[StepRow]) -> dict[str, Any]:
         """Return the loads of a run: bytes sent per byte of values needed, counting a multicast once."""
         placement = self.placement
         is_linear = self.name not in BITWISE_CODES
@@ -78,21 +85,23 @@ def make_scheme(
     check_redundancy(world_size, redundancy)
     match code:
         case "ccdc":
-            return _of_xors(code, ccdc(world_size, redundancy))
+            return _xor_scheme(code, ccdc_placement(world_size, redundancy))
         case "cdc_all_gather":
-            return _of_xors(code, cdc(world_size, redundancy))
+            return _xor_scheme(code, cdc_placement(world_size, redundancy))
         case "combine":
-            placement = ccdc(world_size, redundancy)
+            placement = ccdc_placement(world_size, redundancy)
             return ShuffleScheme(code, placement, lambda node, _task: SumExchange(node, placement))
         case "ndc":
-            placement = of_holders(world_size, redundancy, assign(assignment, world_size, redundancy).holders)
+            placement = placement_from_holders(
+                world_size, redundancy, assign(assignment, world_size, redundancy).holders
+            )
             return ShuffleScheme(code, placement, lambda node, _task: SliceExchange(node, placement))
         case "linear":
-            return _of_linear_code(code, _linear_code(world_size, assign(assignment, world_size, redundancy)))
-    return _of_own_code(as_code(code), world_size, redundancy)
+            return _linear_scheme(code, _linear_code(world_size, assign(assignment, world_size, redundancy)))
+    return _user_code_scheme(as_code(code), world_size, redundancy)
 
 
-def _of_xors(name: str, placement: Placement) -> ShuffleScheme:
+def _xor_scheme(name: str, placement: BlockPlacement) -> ShuffleScheme:
     def exchange(node: Node, task: Task) -> GradientExchange:
         return XorExchange(node, placement, has_values=task.model.facts.has_values)
 
@@ -106,7 +115,7 @@ def _linear_code(world_size: int, assignment: Assignment) -> GradientCode:
         raise ValueError(
             f"redundancy: expected workers x blocks x redundancy of at most {MAX_COEFFICIENTS:,}; got {size:,}"
         )
-    code = without_stragglers(world_size, assignment.holders)
+    code = no_straggler_code(world_size, assignment.holders)
     if code.worst_case.growth > MAX_GROWTH:
         raise ValueError(
             f"assignment: its linear code would multiply rounding errors by more than {MAX_GROWTH:,.0f}; use a lower "
@@ -115,7 +124,7 @@ def _linear_code(world_size: int, assignment: Assignment) -> GradientCode:
     return code
 
 
-def _of_own_code(part: CodePart, world_size: int, redundancy: int) -> ShuffleScheme:
+def _user_code_scheme(part: CodePart, world_size: int, redundancy: int) -> ShuffleScheme:
     # An exact code's draw does not change the gradient, so all seeds may share it.
     code = part.build(world_size, stragglers=0, pieces=redundancy)
     if not code.is_exact:
@@ -125,15 +134,15 @@ def _of_own_code(part: CodePart, world_size: int, redundancy: int) -> ShuffleSch
         if len(holders) != redundancy:
             expected = f"as many workers for each block as the redundancy, {redundancy}"
             raise part.error(f"expected {expected}; got {len(holders)} for block {block}")
-    return _of_linear_code(part.name, code, note)
+    return _linear_scheme(part.name, code, note)
 
 
-def _of_linear_code(name: str, code: GradientCode, note: str = "") -> ShuffleScheme:
+def _linear_scheme(name: str, code: GradientCode, note: str = "") -> ShuffleScheme:
     @functools.cache
     def for_rows(rows: tuple[int, ...]) -> GradientExchange:
         return LinearExchange(PacketCoder(code, rows))
 
-    placement = of_holders(code.num, code.pieces, code.holders())
+    placement = placement_from_holders(code.num_workers, code.pieces, code.holders())
     return ShuffleScheme(
         name,
         placement,

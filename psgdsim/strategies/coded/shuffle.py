@@ -13,7 +13,7 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.data.blocks.assignment import AssignmentName, AssignmentPart, Redundancy, num_holders
-from psgdsim.strategies.base import Row, Strategy, register_strategy
+from psgdsim.strategies.base import StepRow, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates, declared_redundancy
 from psgdsim.strategies.coded.codes.parts import CodePart
 from psgdsim.strategies.coded.schemes import BITWISE_CODES, ShuffleCode, ShuffleScheme, make_scheme
@@ -79,7 +79,7 @@ def coded_shuffle(
         rates: Sequence[float | None] = learning_rates or [None] * num
         return list(zip(offsets, rates, strict=True))
 
-    def summarize(world_size: int, rows: Sequence[Row]) -> dict[str, Any]:
+    def summarize(world_size: int, rows: Sequence[StepRow]) -> dict[str, Any]:
         return {"coded": scheme(world_size).summary(rows)}
 
     async def worker(node: Node, task: Task) -> None:

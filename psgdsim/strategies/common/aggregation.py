@@ -10,8 +10,8 @@ from typing import Annotated, Any, Final, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax, jnp
-from psgdsim.base.names import Differs, FamilyNames, also_called
-from psgdsim.base.registry import Family
+from psgdsim.base.names import FamilyAliases, RejectedAlias, also_called
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.settings import Count, Positive
 from psgdsim.base.types import Key, PyTree
 from psgdsim.base.xla.jit import lazy_jit
@@ -19,23 +19,23 @@ from psgdsim.base.xla.products import matmul
 from psgdsim.core.node import Kernel
 from psgdsim.strategies.common.ops import as_matrix, as_update
 
-Faulty = Annotated[int, Field(ge=0)]
+NumFaulty = Annotated[int, Field(ge=0)]
 Iterations = Annotated[int, Field(ge=1, le=10_000)]
 
-FEW: Final = 8
+MAX_UNROLLED_SORT: Final = 8
 """Up to this many updates are sorted by exchanges of whole vectors, which on a CPU is much faster than `sort`."""
 
-MANY: Final = 128
+MAX_LOOPED_SORT: Final = 128
 """Up to this many updates, a CPU loops over the exchanges; the cost is quadratic, so more updates go to `sort`."""
 
-BLOCK: Final = 1000
+SORT_BLOCK_SIZE: Final = 1000
 """The number of coordinates that the exchange loop sorts at a time, so that they stay in the cache."""
 
-TOUCHING: Final = 1e-6
+CONTACT_TOLERANCE: Final = 1e-6
 """A point is on an update if their distance is at most this share of its norm, which allows for rounding."""
 
 
-class Context(NamedTuple):
+class AggregationContext(NamedTuple):
     """The state and the random key that an aggregation rule may use.
 
     Attributes:
@@ -73,19 +73,19 @@ class Aggregation:
         """`(trees) -> tree`, or with context `(trees, previous tree, seed) -> tree`: `combine` on flattened updates."""
 
         def aggregate(updates: Sequence[PyTree], previous: PyTree = None, seed: int = 0) -> Any:
-            context = [Context(as_matrix([previous])[0], jax.random.key(seed))] if self.needs_context else []
+            context = [AggregationContext(as_matrix([previous])[0], jax.random.key(seed))] if self.needs_context else []
             return as_update(self.combine(as_matrix(updates), *context), updates[0])
 
         return Kernel("aggregate", lazy_jit(aggregate))
 
 
-aggregations = Family(
+aggregations = PartRegistry(
     "aggregation",
     product=Aggregation,
-    names=FamilyNames(
-        kinds={"mean average": Differs("the mean is the default; remove the aggregation")},
+    names=FamilyAliases(
+        kinds={"mean average": RejectedAlias("the mean is the default; remove the aggregation")},
         keys={"f num_byzantine num_faulty num_malicious_clients num_malicious_nodes": "faulty"},
-        line="strategy: {kind: parameter_server, aggregation: $value}",
+        usage_line="strategy: {kind: parameter_server, aggregation: $value}",
     ),
 )
 register_aggregation = aggregations.register
@@ -101,11 +101,11 @@ def median() -> Aggregation:
 
     Source: Yin, Chen, Ramchandran and Bartlett, ICML 2018, arXiv 1803.01498.
     """
-    return Aggregation(lambda updates: _trimmed(updates, len(updates)))
+    return Aggregation(lambda updates: _trimmed_mean(updates, len(updates)))
 
 
 @register_aggregation("trimmed_mean")
-def trimmed_mean(faulty: Faulty = 1) -> Aggregation:
+def trimmed_mean(faulty: NumFaulty = 1) -> Aggregation:
     """Take the mean of each coordinate without its f smallest and its f largest values.
 
     With at most f faulty workers, it lies between the smallest and the largest honest value. It needs 2 f + 1 updates;
@@ -116,19 +116,21 @@ def trimmed_mean(faulty: Faulty = 1) -> Aggregation:
     Args:
         faulty: number of faulty workers tolerated, f.
     """
-    return Aggregation(lambda updates: _trimmed(updates, faulty), 2 * faulty + 1)
+    return Aggregation(lambda updates: _trimmed_mean(updates, faulty), 2 * faulty + 1)
 
 
-def _trimmed(updates: Any, num: int) -> Any:
+def _trimmed_mean(updates: Any, num: int) -> Any:
     num = min(num, (len(updates) - 1) // 2)
-    return _sorted(updates)[num : len(updates) - num].mean(axis=0)
+    return _sort_coordinates(updates)[num : len(updates) - num].mean(axis=0)
 
 
-def _sorted(updates: Any) -> Any:
+def _sort_coordinates(updates: Any) -> Any:
     """Sort each coordinate. NaN comes last, so that it is cut off."""
-    if len(updates) > FEW:
-        is_looped = len(updates) <= MANY and updates.shape[1] >= BLOCK and jax.default_backend() == "cpu"
-        return _sorted_in_blocks(updates) if is_looped else jnp.sort(updates, axis=0)
+    if len(updates) > MAX_UNROLLED_SORT:
+        is_looped = (
+            len(updates) <= MAX_LOOPED_SORT and updates.shape[1] >= SORT_BLOCK_SIZE and jax.default_backend() == "cpu"
+        )
+        return _sort_in_blocks(updates) if is_looped else jnp.sort(updates, axis=0)
     rows = list(jnp.where(jnp.isnan(updates), jnp.inf, updates))
     for phase in range(len(rows)):
         for i in range(phase % 2, len(rows) - 1, 2):
@@ -136,25 +138,25 @@ def _sorted(updates: Any) -> Any:
     return jnp.stack(rows)
 
 
-def _sorted_in_blocks(updates: Any) -> Any:
+def _sort_in_blocks(updates: Any) -> Any:
     """Sort each coordinate by odd-even transposition, in a loop over blocks of coordinates."""
     num, size = updates.shape
-    places = jnp.arange(num)
+    indices = jnp.arange(num)
 
     def exchange(phase: Any, block: Any) -> Any:
-        partners = jnp.clip(places + 1 - 2 * ((places + phase) % 2), 0, num - 1)
+        partners = jnp.clip(indices + 1 - 2 * ((indices + phase) % 2), 0, num - 1)
         others = block[partners]
-        return jnp.where((partners > places)[:, None], jnp.minimum(block, others), jnp.maximum(block, others))
+        return jnp.where((partners > indices)[:, None], jnp.minimum(block, others), jnp.maximum(block, others))
 
-    padded = jnp.pad(jnp.where(jnp.isnan(updates), jnp.inf, updates), ((0, 0), (0, -size % BLOCK)))
-    blocks = padded.reshape(num, -1, BLOCK).swapaxes(0, 1)
+    padded = jnp.pad(jnp.where(jnp.isnan(updates), jnp.inf, updates), ((0, 0), (0, -size % SORT_BLOCK_SIZE)))
+    blocks = padded.reshape(num, -1, SORT_BLOCK_SIZE).swapaxes(0, 1)
     blocks = jax.lax.map(lambda block: jax.lax.fori_loop(0, num, exchange, block), blocks)
     return blocks.swapaxes(0, 1).reshape(num, -1)[:, :size]
 
 
 @register_aggregation("krum")
 @also_called(keys={"m num_clients_to_keep": "selected"})
-def krum(faulty: Faulty = 1, selected: Count = 1) -> Aggregation:
+def krum(faulty: NumFaulty = 1, selected: Count = 1) -> Aggregation:
     """Select the update closest to its neighbours (Krum), or average several of the closest (Multi-Krum).
 
     The score of each of n updates is the sum of its squared distances to the n - f - 2 nearest others. The lowest
@@ -204,7 +206,7 @@ def geometric_median(
         line_search: `false` takes the paper's steps; only these use `smoothing`.
     """
     if line_search:
-        return Aggregation(lambda updates: _descend(updates, iterations))
+        return Aggregation(lambda updates: _minimize_distances(updates, iterations))
 
     def combine(updates: Any) -> Any:
         def improve(_: int, point: Any) -> Any:
@@ -217,26 +219,26 @@ def geometric_median(
     return Aggregation(combine)
 
 
-def _descend(updates: Any, iterations: int) -> Any:
+def _minimize_distances(updates: Any, iterations: int) -> Any:
     """Minimize the sum of distances by conjugate gradients (Polak-Ribiere) with exact line searches."""
 
     def improve(_: int, state: tuple[Any, Any, Any]) -> tuple[Any, Any, Any]:
         point, last_pull, direction = state
         offsets, distances = _offsets(updates, point)
-        is_apart = distances > TOUCHING * jnp.linalg.norm(point)
+        is_apart = distances > CONTACT_TOLERANCE * jnp.linalg.norm(point)
         pull = jnp.where(is_apart, offsets / distances, 0).sum(axis=0)
-        memory = matmul(pull, pull - last_pull) / matmul(last_pull, last_pull)
-        direction = pull + jnp.where(is_apart.all() & jnp.isfinite(memory), jnp.maximum(memory, 0), 0) * direction
+        beta = matmul(pull, pull - last_pull) / matmul(last_pull, last_pull)
+        direction = pull + jnp.where(is_apart.all() & jnp.isfinite(beta), jnp.maximum(beta, 0), 0) * direction
         unit = jnp.nan_to_num(direction / jnp.linalg.norm(direction))
-        point += _best_step(matmul(offsets, unit), distances[:, 0]) * unit
+        point += _line_search(matmul(offsets, unit), distances[:, 0]) * unit
         return point, pull * is_apart.all(), direction  # the gradient jumps at an update, so the next step starts anew
 
-    start = _trimmed(updates, len(updates))
+    start = _trimmed_mean(updates, len(updates))
     start = jnp.where(jnp.isfinite(start), start, 0)
     return jax.lax.fori_loop(0, iterations, improve, (start, jnp.zeros_like(start), jnp.zeros_like(start)))[0]
 
 
-def _best_step(along: Any, distances: Any) -> Any:
+def _line_search(along: Any, distances: Any) -> Any:
     """Return the step >= 0 with the least sum of distances to points that are `along` ahead and `distances` away."""
     across = jnp.sqrt(jnp.maximum(distances - along, 0)) * jnp.sqrt(jnp.maximum(distances + along, 0))
 
@@ -265,9 +267,9 @@ def centered_clipping(radius: Positive = 10.0, iterations: Iterations = 1) -> Ag
         iterations: number of iterations.
     """
 
-    def combine(updates: Any, context: Context) -> Any:
+    def combine(updates: Any, context: AggregationContext) -> Any:
         def improve(_: int, point: Any) -> Any:
-            return point + _clipped(updates, point, radius).mean(axis=0)
+            return point + _clipped_offsets(updates, point, radius).mean(axis=0)
 
         return jax.lax.fori_loop(0, iterations, improve, context.previous)
 
@@ -281,7 +283,7 @@ def _offsets(updates: Any, point: Any) -> tuple[Any, Any]:
     return jnp.where(jnp.isfinite(norms), offsets, 0), jnp.where(jnp.isfinite(norms), norms, jnp.inf)
 
 
-def _clipped(updates: Any, point: Any, radius: float) -> Any:
+def _clipped_offsets(updates: Any, point: Any, radius: float) -> Any:
     offsets, norms = _offsets(updates, point)
     return offsets * (radius / jnp.maximum(radius, norms))
 
@@ -296,11 +298,11 @@ def norm_clipping(norm: Positive, then: Aggregation | None = None) -> Aggregatio
         norm: the largest Euclidean norm.
         then: the rule that combines the clipped updates; null for their mean.
     """
-    return _before(then, lambda updates, _key: _clipped(updates, 0, norm))
+    return _with_preprocessing(then, lambda updates, _key: _clipped_offsets(updates, 0, norm))
 
 
 @register_aggregation("nearest_neighbor_mixing")
-def nearest_neighbor_mixing(then: Aggregation, faulty: Faulty = 1) -> Aggregation:
+def nearest_neighbor_mixing(then: Aggregation, faulty: NumFaulty = 1) -> Aggregation:
     """Replace each of n updates by the mean of its n - f nearest, itself among them, before another rule: NNM.
 
     Honest updates then differ less, which helps the rule where the workers' data differ. It needs 2 f + 1 updates.
@@ -314,9 +316,9 @@ def nearest_neighbor_mixing(then: Aggregation, faulty: Faulty = 1) -> Aggregatio
 
     def mix(updates: Any, _key: Key) -> Any:
         nearest = jnp.argsort(_squared_distances(updates), axis=1)[:, : max(1, len(updates) - faulty)]
-        return jax.lax.map(lambda places: updates[places].mean(axis=0), nearest)
+        return jax.lax.map(lambda indices: updates[indices].mean(axis=0), nearest)
 
-    return replace(_before(then, mix), least=max(then.least, 2 * faulty + 1))
+    return replace(_with_preprocessing(then, mix), least=max(then.least, 2 * faulty + 1))
 
 
 @register_aggregation("bucketing")
@@ -337,15 +339,17 @@ def bucketing(then: Aggregation, size: Count = 2) -> Aggregation:
         order = jax.random.permutation(key, len(updates))
         return jnp.stack([updates[order[first : first + size]].mean(axis=0) for first in range(0, len(order), size)])
 
-    return replace(_before(then, means), least=(then.least - 1) * size + 1)
+    return replace(_with_preprocessing(then, means), least=(then.least - 1) * size + 1)
 
 
-def _before(rule: Aggregation | None, prepare: Callable[[Any, Key], Any]) -> Aggregation:
+def _with_preprocessing(rule: Aggregation | None, prepare: Callable[[Any, Key], Any]) -> Aggregation:
     """Return the rule, or the mean, applied to the result of `prepare(updates, key)`."""
     then = rule or Aggregation(lambda updates: updates.mean(axis=0))
 
-    def combine(updates: Any, context: Context) -> Any:
-        own, other = jax.random.split(context.key)
-        return then.combine(prepare(updates, own), *([context._replace(key=other)] if then.needs_context else []))
+    def combine(updates: Any, context: AggregationContext) -> Any:
+        prepare_key, rule_key = jax.random.split(context.key)
+        return then.combine(
+            prepare(updates, prepare_key), *([context._replace(key=rule_key)] if then.needs_context else [])
+        )
 
     return Aggregation(combine, then.least, needs_context=True)

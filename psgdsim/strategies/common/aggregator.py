@@ -10,11 +10,11 @@ from psgdsim.base.types import PyTree
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.aggregation import Aggregation
-from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.attacks import AttackerGroup
 from psgdsim.strategies.common.ops import ZEROS
 
 
-class Aggregator:
+class UpdateAggregator:
     """Combines updates on a server.
 
     Attackers that see the honest updates are simulated here, the only place where all updates meet. Their own messages
@@ -25,7 +25,9 @@ class Aggregator:
         attackers: the groups of workers whose updates are forged.
     """
 
-    def __init__(self, node: Node, task: Task, aggregation: Aggregation | None, attackers: Sequence[Attackers]) -> None:
+    def __init__(
+        self, node: Node, task: Task, aggregation: Aggregation | None, attackers: Sequence[AttackerGroup]
+    ) -> None:
         self._node, self._task, self._aggregation, self._attackers = node, task, aggregation, attackers
         self._has_state = aggregation is not None and aggregation.needs_context and node.role == "server"
         self._previous: Any = None
@@ -37,11 +39,11 @@ class Aggregator:
         state, self._previous = await self._node.restore((state, await self._node.compute(ZEROS, like)))
         return state
 
-    def saved(self, state: Any) -> Any:
+    def checkpoint_state(self, state: Any) -> Any:
         """Return the program's state and the rule's, for `Node.checkpoint`."""
         return (state, self._previous) if self._has_state else state
 
-    async def attacked(self, senders: Sequence[int], updates: Sequence[PyTree], step: int) -> Sequence[PyTree]:
+    async def apply_attacks(self, senders: Sequence[int], updates: Sequence[PyTree], step: int) -> Sequence[PyTree]:
         """Return the updates with the attackers' updates forged; nothing is forged if no update is honest."""
         active = [group for group in self._attackers if step >= group.first_step]
         if not active:
@@ -54,7 +56,7 @@ class Aggregator:
                 by_rank |= dict.fromkeys(faulty, forged)
         return list(by_rank.values())
 
-    async def combined(self, rows: Sequence[int], updates: Sequence[PyTree], number: int) -> Any:
+    async def combine(self, rows: Sequence[int], updates: Sequence[PyTree], number: int) -> Any:
         """Return the result of the rule, or the mean weighted by `rows`; `number` differs in every call."""
         node, rule = self._node, self._aggregation
         if rule is None:

@@ -19,15 +19,15 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import PUSH, Workers
+from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster
 
-DOWN: Final = "pull"
+PULL_TAG: Final = "pull"
 """The tag of all messages from a server."""
 
 HELLO, WELCOME, GOODBYE, LOST, CHANGE, MODEL, STEP, CALL = range(8)
 
 
-def post(node: Node, dst: int, *message: Any, tag: str = DOWN) -> Job:
+def post_message(node: Node, dst: int, *message: Any, tag: str = PULL_TAG) -> Job:
     """Start sending a message."""
 
     async def send() -> None:
@@ -37,7 +37,7 @@ def post(node: Node, dst: int, *message: Any, tag: str = DOWN) -> Job:
     return node.spawn(send())
 
 
-async def next_message(node: Node, workers: Workers, deadline: float | None) -> Message | None:
+async def next_message(node: Node, workers: WorkerRoster, deadline: float | None) -> Message | None:
     """Return a server's next message, a LOST message for a lost worker, or None at the deadline [s].
 
     Raises:
@@ -50,26 +50,26 @@ async def next_message(node: Node, workers: Workers, deadline: float | None) -> 
     if message is None:
         workers.require_any()
         assert workers.last_loss is not None
-        return Message(workers.last_loss.peer, PUSH, (LOST,))
+        return Message(workers.last_loss.peer, PUSH_TAG, (LOST,))
     if message.payload[0] == HELLO:
         workers.rejoin(message.src)
     return message
 
 
-async def dismiss(node: Node, workers: Workers) -> None:
+async def stop_workers(node: Node, workers: WorkerRoster) -> None:
     """Tell all workers to stop, and receive until they have."""
     for worker in sorted(workers.joined):
-        post(node, worker, GOODBYE)
-    await workers.drain(lambda worker: post(node, worker, GOODBYE), hello=(HELLO,), leave=(GOODBYE,))
+        post_message(node, worker, GOODBYE)
+    await workers.drain(lambda worker: post_message(node, worker, GOODBYE), hello=(HELLO,), leave=(GOODBYE,))
 
 
 class StepCounts(Stateful):
     """The number of local steps that each rank has reported, from which a server counts the run's steps."""
 
-    kept = saved_as(steps="steps")
+    saved_attributes = saved_as(steps="steps")
 
     def __init__(self, node: Node, task: Task, ranks: Iterable[int]) -> None:
-        self._node, self.steps, self._ended = node, dict.fromkeys(ranks, 0), task.first_step - 1
+        self._node, self.steps, self._last_ended_step = node, dict.fromkeys(ranks, 0), task.first_step - 1
 
     @property
     def progress(self) -> int:
@@ -78,15 +78,15 @@ class StepCounts(Stateful):
 
     async def end_steps(self, params: Params, snapshot: Any, **values: float) -> bool:
         """End the steps completed since the last call and record `values`; return whether the run continues."""
-        while self._ended < self.progress:
-            self._ended += 1
+        while self._last_ended_step < self.progress:
+            self._last_ended_step += 1
             self._node.record(**values)
-            if not await self._node.checkpoint(self._ended, [params], snapshot):
+            if not await self._node.checkpoint(self._last_ended_step, [params], snapshot):
                 return False
         return True
 
 
-class Member:
+class ServerConnection:
     """A worker's connection to the server of an asynchronous strategy."""
 
     def __init__(self, node: Node) -> None:
@@ -94,7 +94,7 @@ class Member:
 
     def post(self, *message: Any) -> Job:
         """Start sending a message."""
-        return post(self._node, self._server, *message, tag=PUSH)
+        return post_message(self._node, self._server, *message, tag=PUSH_TAG)
 
     async def join(self) -> Any:
         """Return the server's WELCOME, or None if the run is over."""
@@ -107,7 +107,7 @@ class Member:
         Other kinds are discarded: they were meant for this worker's incarnation before a crash.
         """
         while True:
-            message = (await self._node.recv(self._server, tag=DOWN, timeout=timeout)).payload
+            message = (await self._node.recv(self._server, tag=PULL_TAG, timeout=timeout)).payload
             if message[0] in kinds:
                 return message
             if message[0] == GOODBYE:
@@ -115,7 +115,7 @@ class Member:
                 return None
 
 
-class Trainer:
+class LocalTrainer:
     """Runs a worker's local steps, keeping its optimizer state when the parameters are replaced.
 
     Args:
@@ -125,8 +125,8 @@ class Trainer:
     def __init__(self, node: Node, task: Task, step: int) -> None:
         self._node, self._task, self.step = node, task, step
         self._state: Any = None
-        self._counts = itertools.count(1)
-        self._own = None if task.model.own_round is None else OwnRounds(node, task)
+        self._step_numbers = itertools.count(1)
+        self._own_rounds = None if task.model.own_round is None else OwnRounds(node, task)
 
     async def train(self, params: Params, steps: int, progress: int, staleness: int = 0) -> tuple[Any, float]:
         """Return the parameters after `steps` local steps, and the time per step [s].
@@ -139,28 +139,30 @@ class Trainer:
         """
         node, task, begin = self._node, self._task, self._node.now
         state = (self._state or await node.compute(task.start, params))._replace(params=params, step=np.int32(progress))
-        self._state = await (self._steps if self._own is None else self._own_round)(state, steps, staleness)
+        self._state = await (self._run_steps if self._own_rounds is None else self._run_own_round)(
+            state, steps, staleness
+        )
         return self._state.params, float(node.now - begin) / steps
 
-    async def _steps(self, state: TrainState, steps: int, staleness: int) -> TrainState:
+    async def _run_steps(self, state: TrainState, steps: int, staleness: int) -> TrainState:
         node, task = self._node, self._task
         for _ in range(steps):
             self.step += 1
             ids = task.blocks(node.world_size).ids(self.step, node.rank)
             loss, state = await local_step(node, task, state, ids, self.step)
             node.record(loss=loss, staleness=staleness)
-            node.end_step(next(self._counts))
+            node.end_step(next(self._step_numbers))
         return state
 
-    async def _own_round(self, state: TrainState, steps: int, staleness: int) -> TrainState:
+    async def _run_own_round(self, state: TrainState, steps: int, staleness: int) -> TrainState:
         """Make the steps with the model's own code; they have one row in `steps.csv`."""
-        assert self._own is not None
+        assert self._own_rounds is not None
         node = self._node
         blocks = self._task.blocks(node.world_size)
-        number = next(self._counts)
+        number = next(self._step_numbers)
         batches = [blocks.ids(self.step + i, node.rank) for i in range(1, steps + 1)]
         self.step += steps
-        values, state = await self._own.train(state, batches, number, serial=self.step)
+        values, state = await self._own_rounds.train(state, batches, number, serial=self.step)
         node.record(**values | {"staleness": staleness})
         node.end_step(number)
         return state

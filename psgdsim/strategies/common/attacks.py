@@ -10,14 +10,14 @@ from typing import Annotated, Any, NamedTuple
 from pydantic import Field
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import Differs, FamilyNames, also_called
-from psgdsim.base.registry import Family
+from psgdsim.base.names import FamilyAliases, RejectedAlias, also_called
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel
 from psgdsim.strategies.common.ops import as_matrix, as_update
 
-Strength = Annotated[float, Field(ge=-1e30, le=1e30)]
+AttackStrength = Annotated[float, Field(ge=-1e30, le=1e30)]
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class Attack:
         return Kernel("attack", lazy_jit(attack, static=("num_faulty",)))
 
 
-class Attackers(NamedTuple):
+class AttackerGroup(NamedTuple):
     """Workers that forge their updates together, from the server's step `first_step` on."""
 
     ranks: frozenset[int]
@@ -59,22 +59,22 @@ class Attackers(NamedTuple):
     first_step: int
 
 
-attacks = Family(
+attacks = PartRegistry(
     "attack",
     product=Attack,
-    names=FamilyNames(
+    names=FamilyAliases(
         kinds={
-            "sign_flip sign_flipping": Differs("a byzantine worker flips the sign by default; remove the attack"),
-            "gaussian noise random": Differs("remove the attack, and give the fault `factor: 0, noise: 1.0`"),
+            "sign_flip sign_flipping": RejectedAlias("a byzantine worker flips the sign by default; remove the attack"),
+            "gaussian noise random": RejectedAlias("remove the attack, and give the fault `factor: 0, noise: 1.0`"),
         },
-        line="faults: [{kind: byzantine, ranks: [0], attack: $value}]",
+        usage_line="faults: [{kind: byzantine, ranks: [0], attack: $value}]",
     ),
 )
 register_attack = attacks.register
 
 
 @register_attack("ipm")
-def ipm(epsilon: Strength = 0.1) -> Attack:
+def ipm(epsilon: AttackStrength = 0.1) -> Attack:
     """Send -epsilon times the mean of the honest updates: inner product manipulation.
 
     Source: Xie, Koyejo and Gupta, "Fall of Empires", UAI 2019, arXiv 1903.03936.
@@ -86,7 +86,7 @@ def ipm(epsilon: Strength = 0.1) -> Attack:
 
 
 @register_attack("alie")
-def alie(z: Strength | None = None) -> Attack:
+def alie(z: AttackStrength | None = None) -> Attack:
     """Send the mean of the honest updates minus z standard deviations, in each coordinate: "A Little Is Enough".
 
     Source: Baruch, Baruch and Goldberg, NeurIPS 2019, arXiv 1902.06156; z for null as in Karimireddy, He and Jaggi,

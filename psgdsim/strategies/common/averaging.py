@@ -15,16 +15,16 @@ from psgdsim.base.lazy import jax, np
 from psgdsim.base.types import Array, PyTree
 from psgdsim.codecs.base import Codec
 from psgdsim.core import collectives
-from psgdsim.core.codec_kernels import Coding
+from psgdsim.core.codec_kernels import CodecKernels
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
-from psgdsim.strategies.common.coded_groups import CodedGroups
-from psgdsim.strategies.common.coded_parts import CodedParts
+from psgdsim.strategies.common.coded_groups import HierarchicalCoder
+from psgdsim.strategies.common.coded_parts import DirectCoder
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.summable_payloads import Coder, Gathered, Reduced, SummableCodec
+from psgdsim.strategies.common.summable_payloads import AllGatherCoder, MeanCoder, ReductionCoder, SummingCoder
 
-Algorithm = Literal[
+AllReduceAlgorithm = Literal[
     "auto",
     "broadcast",
     "ring",
@@ -37,7 +37,7 @@ Algorithm = Literal[
     "leaders",
 ]
 
-Sum = Callable[..., Coroutine[Any, Any, Any]]
+SumCollective = Callable[..., Coroutine[Any, Any, Any]]
 """`(node, vector, tag=)` -> the sum over all ranks."""
 
 
@@ -50,7 +50,7 @@ class Averager(Protocol):
         """Return the mean, given this rank's contribution."""
 
 
-SUMS: Final[dict[str, Sum]] = {
+SUM_COLLECTIVES: Final[dict[str, SumCollective]] = {
     "auto": collectives.ring_all_reduce,
     "ring": collectives.ring_all_reduce,
     "direct": collectives.direct_all_reduce,
@@ -63,9 +63,9 @@ SUMS: Final[dict[str, Sum]] = {
 }
 """The collective for each algorithm that sums payloads in transit."""
 
-_GROUPED: Final = ("hierarchical", "leaders")
+_GROUPED_ALGORITHMS: Final = ("hierarchical", "leaders")
 
-_RECODING: Final = ("direct", "hierarchical")
+_RECODING_ALGORITHMS: Final = ("direct", "hierarchical")
 """The algorithms that decode payloads which cannot be summed, and encode their mean again."""
 
 
@@ -80,12 +80,12 @@ class Reducer:
         chunk: the amount that `ring` forwards at once [byte]; None for whole parts.
     """
 
-    algorithm: Algorithm
+    algorithm: AllReduceAlgorithm
     group_size: int | None = None
     segments: int | None = None
     chunk: float | None = None
 
-    def in_chunks(self, channels: int | None, chunk: float | None, *, is_sharded: bool = False) -> Reducer:
+    def with_chunks(self, channels: int | None, chunk: float | None, *, is_sharded: bool = False) -> Reducer:
         """Return these settings with the keys `channels` and `chunk`; if sharded, any algorithm takes them.
 
         Raises:
@@ -104,23 +104,23 @@ class Reducer:
         """Whether all workers run the same operations (see `Engines`), except in collectives a driver can predict."""
         return self.algorithm in ("auto", "ring", "direct")
 
-    def fitted(self, world_size: int, codec: Codec) -> Reducer:
+    def resolve_auto(self, world_size: int, codec: Codec) -> Reducer:
         """Return these settings with `auto` resolved: `ring` if payloads can be summed, otherwise `broadcast`."""
         if self.algorithm != "auto":
             return self
-        return replace(self, algorithm="ring" if can_add(codec, world_size) else "broadcast")
+        return replace(self, algorithm="ring" if can_sum_payloads(codec, world_size) else "broadcast")
 
-    def strategy(self, worker: Program, **declared: Any) -> Strategy:
+    def make_strategy(self, worker: Program, **declared: Any) -> Strategy:
         """Return a strategy that averages with these settings. `declared` holds further `Strategy` arguments."""
 
         def choose(world_size: int, codec: Codec) -> dict[str, Any]:
-            return {"algorithm": self.fitted(world_size, codec).algorithm}
+            return {"algorithm": self.resolve_auto(world_size, codec).algorithm}
 
         declared = {"check": self.check, "choose": choose, **declared}
-        given = Strategy(worker, **declared)
-        updates = replace(given.updates, is_summed=self.algorithm != "broadcast")
-        needs = replace(given.needs, plain_ring=given.needs.plain_ring or self.chunk is not None)
-        return replace(given, updates=updates, needs=needs, steps=replace(given.steps, depends_on_time=False))
+        base = Strategy(worker, **declared)
+        updates = replace(base.updates, is_summed=self.algorithm != "broadcast")
+        needs = replace(base.needs, plain_ring=base.needs.plain_ring or self.chunk is not None)
+        return replace(base, updates=updates, needs=needs, steps=replace(base.steps, depends_on_time=False))
 
     def check(self, world_size: int, codec: Codec) -> None:
         """Validate the settings for this world size and codec.
@@ -130,14 +130,14 @@ class Reducer:
                 ignored.
         """
         if self.algorithm == "auto":
-            self.fitted(world_size, codec).check(world_size, codec)
+            self.resolve_auto(world_size, codec).check(world_size, codec)
             return
-        if self.chunk is not None and self.algorithm == "ring" and not can_add(codec, world_size):
+        if self.chunk is not None and self.algorithm == "ring" and not can_sum_payloads(codec, world_size):
             raise ValueError(
                 "chunk: expected a codec whose payloads a ring can add, such as identity, cast or power_sgd; for this "
                 "one, leave chunk out and use algorithm 'direct' or 'broadcast'"
             )
-        must_add = self.algorithm not in ("broadcast", *_RECODING) and not codec.is_summable
+        must_add = self.algorithm not in ("broadcast", *_RECODING_ALGORITHMS) and not codec.is_summable
         if must_add and codec.reduction is None:
             raise ValueError(
                 f"algorithm: {self.algorithm!r} adds payloads without decoding them, which this codec does not allow: "
@@ -145,10 +145,10 @@ class Reducer:
                 "cast, random_k or power_sgd"
             )
         if must_add and codec.reduction is not None:
-            most = codec.reduction.max_ranks
-            if most is not None and world_size > most:
+            max_ranks = codec.reduction.max_ranks
+            if max_ranks is not None and world_size > max_ranks:
                 raise ValueError(
-                    f"algorithm: {self.algorithm!r} adds payloads of this codec for at most {most} ranks: expected "
+                    f"algorithm: {self.algorithm!r} adds payloads of this codec for at most {max_ranks} ranks: expected "
                     f"'broadcast', 'direct' or 'hierarchical' with world_size {world_size}"
                 )
         _check_settings(self.algorithm, world_size, self.group_size, self.segments)
@@ -167,24 +167,24 @@ class Reducer:
                 message of a worker without samples.
         """
         rows = task.rows(node.world_size) if rows is None else rows
-        if self.fitted(node.world_size, task.codec).algorithm == "broadcast":
-            return _Broadcast(node, task, name, rows, await node.compute(task.init_codec, like))
-        coder = self.coder(node, task, task.uplink, rows)
+        if self.resolve_auto(node.world_size, task.codec).algorithm == "broadcast":
+            return _BroadcastAverager(node, task, name, rows, await node.compute(task.init_codec, like))
+        coder = self.make_coder(node, task, task.uplink, rows)
         await coder.start(like)
-        return (_WaitedRounds if isinstance(coder, Reduced) else _Waited)(node, name, coder)
+        return (_ReductionAverager if isinstance(coder, ReductionCoder) else _BlockingAverager)(node, name, coder)
 
-    def coder(self, node: Node, task: Task, coding: Coding, rows: Sequence[int]) -> Coder:
+    def make_coder(self, node: Node, task: Task, coding: CodecKernels, rows: Sequence[int]) -> MeanCoder:
         """Return the coder of one pytree, given the sample count of each worker."""
-        if self.fitted(node.world_size, task.codec).algorithm == "broadcast":
-            return Gathered(node, task, coding, rows)
-        if self.algorithm in _RECODING and not can_add(task.codec, node.world_size):
+        if self.resolve_auto(node.world_size, task.codec).algorithm == "broadcast":
+            return AllGatherCoder(node, task, coding, rows)
+        if self.algorithm in _RECODING_ALGORITHMS and not can_sum_payloads(task.codec, node.world_size):
             size = self.group_size or 1
             if size > 1 and node.world_size % size == 0:  # after a loss, the workers may not fit the groups
-                return CodedGroups(node, task, coding, rows, size)
-            return CodedParts(node, task, coding, rows)
+                return HierarchicalCoder(node, task, coding, rows, size)
+            return DirectCoder(node, task, coding, rows)
         if task.codec.is_summable or task.codec.reduction is None:
-            return SummableCodec(node, task, coding, rows, self.total)
-        return Reduced(node, task, coding, rows, self.total)
+            return SummingCoder(node, task, coding, rows, self.sum_collective)
+        return ReductionCoder(node, task, coding, rows, self.sum_collective)
 
     async def start_sum(self, node: Node, task: Task, like: PyTree, rows: Sequence[int]) -> Averager | None:
         """Like `start`, but the result is the unweighted sum; None if the mean cannot safely be taken from that.
@@ -194,29 +194,33 @@ class Reducer:
         is_plain = task.codec.is_identity and all(leaf.dtype == np.float32 for leaf in jax.tree.leaves(like))
         if not is_plain or self.algorithm == "broadcast" or len(set(rows)) > 1:
             return None
-        coder = SummableCodec(node, task, task.uplink, rows, self.total, is_weighted=False)
+        coder = SummingCoder(node, task, task.uplink, rows, self.sum_collective, is_weighted=False)
         await coder.start(like)
-        return _Waited(node, "gradient", coder)
+        return _BlockingAverager(node, "gradient", coder)
 
     @property
-    def total(self) -> Sum:
+    def sum_collective(self) -> SumCollective:
         """The collective that sums vectors. Not defined for `broadcast`."""
         if self.chunk is not None and self.algorithm in ("auto", "ring"):
             return collectives.RingInChunks(self.chunk)
         settings = {"group_size": self.group_size, "segments": self.segments}
-        given = {key: value for key, value in settings.items() if value is not None}
-        if self.algorithm in _GROUPED:
-            return functools.partial(_in_groups, self.algorithm, group_size=given["group_size"])
-        return functools.partial(SUMS[self.algorithm], **given) if given else SUMS[self.algorithm]
+        options = {key: value for key, value in settings.items() if value is not None}
+        if self.algorithm in _GROUPED_ALGORITHMS:
+            return functools.partial(_sum_in_groups, self.algorithm, group_size=options["group_size"])
+        return (
+            functools.partial(SUM_COLLECTIVES[self.algorithm], **options)
+            if options
+            else SUM_COLLECTIVES[self.algorithm]
+        )
 
 
-def can_add(codec: Codec, world_size: int) -> bool:
+def can_sum_payloads(codec: Codec, world_size: int) -> bool:
     """Return whether a collective can sum a codec's payloads over this many ranks, in one round or several."""
     reduction = codec.reduction
     return codec.is_summable or (reduction is not None and world_size <= (reduction.max_ranks or world_size))
 
 
-def check_pieces(key: str, codec: Codec) -> None:
+def check_accepts_pieces(key: str, codec: Codec) -> None:
     """Raise `ValueError` if a codec needs the whole update; one with a `Reduction` treats each array by itself."""
     if codec.is_structured and codec.reduction is None:
         raise ValueError(
@@ -225,20 +229,20 @@ def check_pieces(key: str, codec: Codec) -> None:
         )
 
 
-async def _in_groups(algorithm: str, node: Node, vector: Array, *, tag: str, group_size: int) -> Any:
+async def _sum_in_groups(algorithm: str, node: Node, vector: Array, *, tag: str, group_size: int) -> Any:
     """Sum in groups; around a ring if the workers that are left after a loss do not fit the groups."""
     if group_size > node.world_size or (algorithm == "hierarchical" and node.world_size % group_size):
         return await collectives.ring_all_reduce(node, vector, tag=tag)
-    return await SUMS[algorithm](node, vector, tag=tag, group_size=group_size)
+    return await SUM_COLLECTIVES[algorithm](node, vector, tag=tag, group_size=group_size)
 
 
 def _check_settings(algorithm: str, world_size: int, group_size: int | None, segments: int | None) -> None:
     """Raise `ValueError` if a setting is missing, does not fit, or would be ignored."""
-    if algorithm in _GROUPED and group_size is None:
+    if algorithm in _GROUPED_ALGORITHMS and group_size is None:
         raise ValueError(f"group_size: required with algorithm {algorithm!r}: how many ranks are in a group")
-    if algorithm not in _GROUPED and group_size is not None:
+    if algorithm not in _GROUPED_ALGORITHMS and group_size is not None:
         raise ValueError(
-            f"group_size: only algorithms {' and '.join(_GROUPED)} have groups; got algorithm {algorithm!r}"
+            f"group_size: only algorithms {' and '.join(_GROUPED_ALGORITHMS)} have groups; got algorithm {algorithm!r}"
         )
     if group_size is not None and group_size > world_size:
         raise ValueError(f"group_size: expected at most world_size ({world_size}); got {group_size}")
@@ -252,10 +256,10 @@ def _check_settings(algorithm: str, world_size: int, group_size: int | None, seg
         raise ValueError(f"segments: only algorithm 'pipelined_tree' has segments; got algorithm {algorithm!r}")
 
 
-class _Broadcast(Stateful):
+class _BroadcastAverager(Stateful):
     """Every rank with samples sends its update to all others, and each rank averages them in rank order."""
 
-    kept = saved_as(encoder="_encoder", decoders="_decoders")
+    saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, name: str, rows: Sequence[int], encoder: Any) -> None:
         self._node, self._task, self._name = node, task, name
@@ -272,17 +276,17 @@ class _Broadcast(Stateful):
         payloads = await collectives.all_gather(node, payload, tag=tag, senders=self._senders)
         parts = []
         for rank, coded in zip(self._senders, payloads, strict=True):
-            update, self._decoders[rank] = await node.compute(task.decode, coded, self._decoders[rank], own)
-            parts.append(update)
+            decoded, self._decoders[rank] = await node.compute(task.decode, coded, self._decoders[rank], own)
+            parts.append(decoded)
         return await node.compute(task.weighted_sum, self._shares, parts)
 
 
-class _Waited(Stateful):
+class _BlockingAverager(Stateful):
     """Averages with a coder, and waits for the result."""
 
-    kept = saved_as(coder="_coder")
+    saved_attributes = saved_as(coder="_coder")
 
-    def __init__(self, node: Node, name: str, coder: Coder) -> None:
+    def __init__(self, node: Node, name: str, coder: MeanCoder) -> None:
         self._node, self._name, self._coder = node, name, coder
 
     async def __call__(self, own: PyTree, step: int) -> Any:
@@ -292,7 +296,7 @@ class _Waited(Stateful):
         )
 
 
-class _WaitedRounds(_Waited):
+class _ReductionAverager(_BlockingAverager):
     """A blocking averager for `ReductionCoder`, whose state has no key of its own in a checkpoint."""
 
     @property

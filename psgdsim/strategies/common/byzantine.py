@@ -15,12 +15,12 @@ from psgdsim.core.postprocessors import Postprocessor, UpdateContext
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
-from psgdsim.strategies.common.attacks import Attack, Attackers
+from psgdsim.strategies.common.attacks import Attack, AttackerGroup
 from psgdsim.strategies.common.postprocessing import with_postprocessor, with_task
 
 
 @dataclass(frozen=True)
-class Falsification:
+class ByzantineBehaviour:
     """A fault that replaces an update u with `factor u + noise z`, where z is standard normal.
 
     Args:
@@ -35,47 +35,47 @@ class Falsification:
     first_step: int
     attack: Attack | None = None
 
-    def by(self, ranks: Collection[int], strategy: Strategy) -> Strategy:
+    def apply_to(self, ranks: Collection[int], strategy: Strategy) -> Strategy:
         """Return a strategy in which these workers are faulty."""
         attack = self.attack
         if attack is None:
             return with_task(strategy, partial(with_postprocessor, Postprocessor("falsify", self._falsify)), ranks)
         if attack.forge is None:
-            return with_task(strategy, _relabelling(attack), ranks)
-        return _attacked(strategy, Attackers(frozenset(ranks), attack, self.first_step))
+            return with_task(strategy, _make_relabeller(attack), ranks)
+        return _with_attackers(strategy, AttackerGroup(frozenset(ranks), attack, self.first_step))
 
     def _falsify(self, update: PyTree, context: UpdateContext) -> Any:
         key = context.key("byzantine", self.first_step)
-        return _falsified(update, key, context.step, (self.factor, self.noise, self.first_step))
+        return _scale_and_add_noise(update, key, context.step, (self.factor, self.noise, self.first_step))
 
 
-def _attacked(strategy: Strategy, group: Attackers) -> Strategy:
+def _with_attackers(strategy: Strategy, group: AttackerGroup) -> Strategy:
     """Return a strategy whose server forges the updates of one more group of workers."""
 
-    async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
+    async def server(node: Node, task: Task, attackers: Sequence[AttackerGroup] = ()) -> None:
         program: Any = strategy.program(node.rank, node.world_size)
         await program(node, task, (*attackers, group))
 
     return replace(strategy, server=server, engines=Engines())
 
 
-def _relabelling(attack: Attack) -> Callable[[Task], Task]:
+def _make_relabeller(attack: Attack) -> Callable[[Task], Task]:
     """Return the function from a task to one with wrong labels; the true ones still decide the partition."""
     relabel: Any = attack.relabel
-    made: dict[int, tuple[Task, Task]] = {}  # ranks share the data's copy; holds the honest task, to reserve its id
+    cache: dict[int, tuple[Task, Task]] = {}  # ranks share the data's copy; holds the honest task, to reserve its id
 
     def relabelled(honest: Task) -> Task:
-        if id(honest) not in made:
+        if id(honest) not in cache:
             data = honest.dataset
             labels = np.asarray(relabel(data.train_targets[:].copy(), data.num_outputs), data.train_targets.dtype)
-            made[id(honest)] = honest, honest.derived(dataset=replace(data, train_targets=labels))
-        return made[id(honest)][1]
+            cache[id(honest)] = honest, honest.derived(dataset=replace(data, train_targets=labels))
+        return cache[id(honest)][1]
 
     return relabelled
 
 
 @lazy_jit
-def _falsified(update: PyTree, key: Key, step: int, settings: tuple[float, float, int]) -> Any:
+def _scale_and_add_noise(update: PyTree, key: Key, step: int, settings: tuple[float, float, int]) -> Any:
     factor, noise, first_step = settings
     vector, unravel = flatten_util.ravel_pytree(update)
     drawn = jax.random.normal(key, vector.shape)

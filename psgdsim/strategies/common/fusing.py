@@ -8,19 +8,19 @@ from typing import Any, Final
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 
-SUPPORTED: Final = frozenset({
+FUSABLE_FIELDS: Final = frozenset({
     "model", "dataset", "partition", "optimizer", "codec", "seed", "global_rows", "schedule", "first_step",
     "has_former_views", "evaluated_rows", "measures", "postprocessors", "origin", "accumulation",
 })  # fmt: skip
 """The fields of `Task` that every fused step supports. `on_nonfinite` checks each gradient in a kernel of its own."""
 
 
-def can_fuse(node: Node, task: Task, supported: frozenset[str] = SUPPORTED) -> bool:
+def can_fuse(node: Node, task: Task, supported: frozenset[str] = FUSABLE_FIELDS) -> bool:
     """Return whether all fields of a task that are not supported have their defaults, and the engine allows it."""
-    known = task.__dataclass_fields__  # `fields` is too slow for every local step
-    others = known.keys() - supported
-    return node.fuses_steps and all(getattr(task, name) == _default(known[name]) for name in others)
+    task_fields = task.__dataclass_fields__  # `fields` is too slow for every local step
+    unsupported = task_fields.keys() - supported
+    return node.fuses_steps and all(getattr(task, name) == _field_default(task_fields[name]) for name in unsupported)
 
 
-def _default(field: Field[Any]) -> Any:
+def _field_default(field: Field[Any]) -> Any:
     return field.default if field.default_factory is MISSING else field.default_factory()

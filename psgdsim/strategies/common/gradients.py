@@ -14,7 +14,7 @@ from psgdsim.data.blocks.assignment import Assignment
 from psgdsim.data.blocks.order import split_rows
 
 
-class Contribution(Protocol):
+class GradientSource(Protocol):
     """A callable that computes a rank's mean gradient for one step.
 
     Attributes:
@@ -27,56 +27,58 @@ class Contribution(Protocol):
         """Return the mean loss over this rank's samples, and the mean gradient over those it contributes."""
 
 
-class Blocks:
+class BlockGradients:
     """Computes the gradients of all blocks that a rank holds, and contributes those that no lower rank holds."""
 
-    def __init__(self, node: Node, task: Task, held: Assignment) -> None:
+    def __init__(self, node: Node, task: Task, assignment: Assignment) -> None:
         self._node, self._task = node, task
-        self._blocks, self._mine = task.blocks(held.num_blocks), held.blocks_of(node.rank)
-        rows = task.rows(held.num_blocks)
-        self.rows = held.owned_rows(rows, node.world_size)
-        self._own = [i for i, block in enumerate(self._mine) if held.owner(block) == node.rank] or [0]
-        self._weights = _shares([pick(rows, self._mine[i]) for i in self._own])
-        self._shares = _shares([pick(rows, block) for block in self._mine])
+        self._order, self._held_blocks = task.blocks(assignment.num_blocks), assignment.blocks_of(node.rank)
+        rows = task.rows(assignment.num_blocks)
+        self.rows = assignment.owned_rows(rows, node.world_size)
+        self._owned_indices = [
+            i for i, block in enumerate(self._held_blocks) if assignment.owner(block) == node.rank
+        ] or [0]
+        self._weights = _sample_shares([pick(rows, self._held_blocks[i]) for i in self._owned_indices])
+        self._shares = _sample_shares([pick(rows, block) for block in self._held_blocks])
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
         """Return the mean loss over this rank's samples, and the mean gradient over those it contributes."""
         node, task = self._node, self._task
-        ids = [self._blocks.ids(step, block) for block in self._mine]
+        ids = [self._order.ids(step, block) for block in self._held_blocks]
         losses, gradients = await node.compute(task.gradients, [params] * len(ids), ids, *task.draws(step, len(ids)))
-        own = [gradients[i] for i in self._own]
-        return await self._mean(self._shares, losses), await self._mean(self._weights, own)
+        owned = [gradients[i] for i in self._owned_indices]
+        return await self._mean(self._shares, losses), await self._mean(self._weights, owned)
 
     async def _mean(self, shares: Sequence[Any], parts: Sequence[Any]) -> Any:
         return parts[0] if len(parts) == 1 else await self._node.compute(self._task.weighted_sum, shares, parts)
 
 
-def _shares(rows: Sequence[Any]) -> list[Any]:
+def _sample_shares(rows: Sequence[Any]) -> list[Any]:
     total = sum(rows)
     return [num / total for num in rows]
 
 
-class MicroBatches:
+class MicroBatchGradients:
     """Accumulates a block's gradient over `num` nearly equal micro-batches, with the activations of only one."""
 
     def __init__(self, node: Node, task: Task, num: int) -> None:
         self._node, self._task = node, task
-        self._blocks = task.blocks(node.world_size)
+        self._order = task.blocks(node.world_size)
         self.rows: Sequence[int] = task.rows(node.world_size)
         self._ends = list(itertools.accumulate(split_rows(self.rows[node.rank], num), initial=0))
 
     async def __call__(self, params: Params, step: int) -> tuple[Any, Any]:
         """Return the mean loss and the mean gradient over this rank's samples."""
         node, task = self._node, self._task
-        ids, draws = self._blocks.ids(step, node.rank), task.draws(step)
+        ids, draws = self._order.ids(step, node.rank), task.draws(step)
         micro_batches = [ids[start:stop] for start, stop in itertools.pairwise(self._ends)]
         loss, gradient = await node.compute(task.backward.first_rows, params, micro_batches[0], ids, *draws)
-        for each in micro_batches[1:]:
-            loss, gradient = await node.compute(task.backward.more_rows, params, each, ids, loss, gradient, *draws)
+        for batch in micro_batches[1:]:
+            loss, gradient = await node.compute(task.backward.more_rows, params, batch, ids, loss, gradient, *draws)
         return loss, gradient
 
 
-async def own_gradient(
+async def local_gradient(
     node: Node, task: Task, params: Params, ids: Array, step: int, draw: int | None = None
 ) -> tuple[Any, Any]:
     """Return the loss and the gradient of a batch. A non-finite gradient to be skipped becomes zeros.

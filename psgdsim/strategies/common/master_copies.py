@@ -9,10 +9,10 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, PyTree
 from psgdsim.core.task import TrainState
 
-FLOAT32: Final = 4
+FLOAT32_BYTES: Final = 4
 
 
-def implied_nbytes(state: PyTree) -> int:
+def master_copy_nbytes(state: PyTree) -> int:
     """Return the size that float32 master copies and moments add to a program's state [byte].
 
     An array that occurs several times counts once.
@@ -21,26 +21,26 @@ def implied_nbytes(state: PyTree) -> int:
     widened: dict[int, int] = {}
     for part in jax.tree.leaves(state, is_leaf=lambda part: isinstance(part, TrainState)):
         if isinstance(part, TrainState):
-            copies |= {id(leaf): in_float32(leaf) for leaf in masters(part)}
-            widened |= {id(leaf): in_float32(leaf) - nbytes_of(leaf) for leaf in moments(part)}
+            copies |= {id(leaf): float32_nbytes(leaf) for leaf in low_precision_params(part)}
+            widened |= {id(leaf): float32_nbytes(leaf) - array_nbytes(leaf) for leaf in optimizer_moments(part)}
     return sum(copies.values()) + sum(widened.values())
 
 
-def masters(state: TrainState) -> list[Array]:
+def low_precision_params(state: TrainState) -> list[Array]:
     """Return the parameters of which an optimizer keeps a copy in float32."""
-    return [leaf for leaf in jax.tree.leaves(state.params) if leaf.dtype.itemsize < FLOAT32]
+    return [leaf for leaf in jax.tree.leaves(state.params) if leaf.dtype.itemsize < FLOAT32_BYTES]
 
 
-def moments(state: TrainState) -> list[Array]:
+def optimizer_moments(state: TrainState) -> list[Array]:
     """Return the arrays of an optimizer's state, without its counters."""
     return [leaf for leaf in jax.tree.leaves(state.opt_state) if getattr(leaf, "shape", ())]
 
 
-def nbytes_of(array: Array) -> int:
+def array_nbytes(array: Array) -> int:
     """Return the size of an array, which may have no values [byte]."""
     return int(math.prod(array.shape) * array.dtype.itemsize)
 
 
-def in_float32(array: Array) -> int:
+def float32_nbytes(array: Array) -> int:
     """Return the size of an array in float32, or in its own type if that is wider [byte]."""
-    return max(nbytes_of(array), FLOAT32 * int(math.prod(array.shape)))
+    return max(array_nbytes(array), FLOAT32_BYTES * int(math.prod(array.shape)))

@@ -15,7 +15,7 @@ from psgdsim.core.optimizers import LearningRateSchedule
 
 def add_change(tree: PyTree, change: PyTree) -> Any:
     """Return the sum of a pytree and a change to it."""
-    return jax.tree.map(lambda leaf, by: leaf + by, tree, change)
+    return jax.tree.map(lambda leaf, delta: leaf + delta, tree, change)
 
 
 def difference(now: PyTree, before: PyTree) -> Any:
@@ -23,12 +23,12 @@ def difference(now: PyTree, before: PyTree) -> Any:
     return jax.tree.map(lambda leaf, last: leaf - last, now, before)
 
 
-MOVE = Kernel("move", lazy_jit(add_change))
+ADD_CHANGE = Kernel("move", lazy_jit(add_change))
 DIFFERENCE = Kernel("difference", lazy_jit(difference))
 
 
 @functools.cache
-def factor_kernel(schedule: LearningRateSchedule) -> Kernel:
+def lr_factor_kernel(schedule: LearningRateSchedule) -> Kernel:
     """Return `(step) -> factor`, the schedule's multiplier of the learning rate."""
     return Kernel("factor", lazy_jit(schedule.factor))
 
@@ -52,10 +52,10 @@ def as_update(vector: Any, like: PyTree) -> Any:
     return unravel(vector.astype(flat.dtype))
 
 
-def _same(value: Any) -> tuple[Any]:
+def _pass_through(value: Any) -> tuple[Any]:
     return (value,)
 
 
-def placeholder(name: str) -> Kernel:
+def placeholder_kernel(name: str) -> Kernel:
     """Return `(value) -> (value,)`, which appears in the timeline for work that another kernel does."""
-    return Kernel(name, _same, forwards=(0,), on_host=_same)
+    return Kernel(name, _pass_through, forwards=(0,), on_host=_pass_through)

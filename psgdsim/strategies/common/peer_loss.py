@@ -11,10 +11,10 @@ OnPeerLoss = Literal["fail", "drop", "wait"]
 FailOrDrop = Literal["fail", "drop"]
 """The choices of a strategy that cannot wait for a lost worker."""
 
-Tolerated = tuple[type[PeerLost], ...]
+ToleratedErrors = tuple[type[PeerLost], ...]
 """The errors that do not end a run."""
 
 
-def tolerated_by(on_peer_loss: OnPeerLoss) -> Tolerated:
+def tolerated_errors(on_peer_loss: OnPeerLoss) -> ToleratedErrors:
     """Return the errors that do not end a run with this setting."""
     return () if on_peer_loss == "fail" else (PeerLost,)

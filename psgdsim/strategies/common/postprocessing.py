@@ -12,7 +12,7 @@ from psgdsim.core.postprocessors import Postprocessor
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
-from psgdsim.strategies.common.averaging import can_add
+from psgdsim.strategies.common.averaging import can_sum_payloads
 
 
 def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Collection[int] | None = None) -> Strategy:
@@ -31,24 +31,24 @@ def postprocessed(strategy: Strategy, postprocessor: Postprocessor, ranks: Colle
     """
     is_valid = isinstance(strategy, Strategy) and isinstance(postprocessor, Postprocessor)
     if not (is_valid and isinstance(ranks, Collection | None)):
-        got = ", ".join(type(each).__name__ for each in (strategy, postprocessor, ranks))
+        got = ", ".join(type(value).__name__ for value in (strategy, postprocessor, ranks))
         raise ValueError(f"postprocessed: expected a Strategy, a Postprocessor, and a list of ranks or None; got {got}")
-    updates, needs = strategy.updates, f"the postprocessor {postprocessor.name!r} needs"
+    updates, prefix = strategy.updates, f"the postprocessor {postprocessor.name!r} needs"
     if not updates.is_encoded:
-        raise ValueError(f"{needs} a strategy that passes its updates to the scenario's codec, such as all_reduce")
+        raise ValueError(f"{prefix} a strategy that passes its updates to the scenario's codec, such as all_reduce")
     if updates.sends_state:
-        raise ValueError(f"{needs} workers that send only their updates, without control variates or buffers")
+        raise ValueError(f"{prefix} workers that send only their updates, without control variates or buffers")
     if updates.is_in_pieces and not postprocessor.is_elementwise:
-        raise ValueError(f"{needs} whole updates, without buckets, fragments or several servers; or is_elementwise")
+        raise ValueError(f"{prefix} whole updates, without buckets, fragments or several servers; or is_elementwise")
 
     def check(world_size: int, codec: Codec) -> None:
         strategy.check(world_size, codec)
-        if updates.is_summed and can_add(codec, world_size) and not codec.is_summable:
+        if updates.is_summed and can_sum_payloads(codec, world_size) and not codec.is_summable:
             raise ValueError(
-                f"{needs} algorithm 'broadcast' with this codec, which all ranks compute together otherwise"
+                f"{prefix} algorithm 'broadcast' with this codec, which all ranks compute together otherwise"
             )
-        if beyond := sorted(rank for rank in ranks or () if not 0 <= rank < world_size):
-            raise ValueError(f"ranks: expected workers, 0 to {world_size - 1}; got {beyond[0]}")
+        if invalid := sorted(rank for rank in ranks or () if not 0 <= rank < world_size):
+            raise ValueError(f"ranks: expected workers, 0 to {world_size - 1}; got {invalid[0]}")
 
     hooked = with_task(strategy, partial(with_postprocessor, postprocessor), ranks)
     return replace(hooked, check=check, updates=replace(updates, is_postprocessed=True))

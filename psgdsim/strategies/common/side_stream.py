@@ -9,11 +9,11 @@ import functools
 from dataclasses import replace
 from typing import Any, Final
 
-from psgdsim.core.codec_times import CountedAs
+from psgdsim.core.codec_times import TimedFunction
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.wrapped_node import WrappedNode
 
-MAX_KERNELS: Final = 4096
+KERNEL_CACHE_SIZE: Final = 4096
 
 
 class SideStream(WrappedNode):
@@ -22,7 +22,7 @@ class SideStream(WrappedNode):
     def __init__(self, node: Node) -> None:
         super().__init__(node)
         self._is_forked = False
-        self._owed: list[tuple[Kernel, tuple[Any, ...]]] = []
+        self._uncharged_calls: list[tuple[Kernel, tuple[Any, ...]]] = []
 
     def fork(self) -> None:
         """Run further kernels concurrently with the rank's other kernels."""
@@ -33,34 +33,38 @@ class SideStream(WrappedNode):
         if not self._is_forked:
             return await self._node.compute(kernel, *arguments)
         if kernel.kind == "codec":
-            self._owed.append((kernel, arguments))
-        return await self._node.compute(_concurrent(kernel), *arguments)
+            self._uncharged_calls.append((kernel, arguments))
+        return await self._node.compute(_concurrent_kernel(kernel), *arguments)
 
     async def join(self) -> None:
         """Occupy the device for the time of the codecs since `fork`."""
         self._is_forked = False
-        while self._owed:
-            kernel, arguments = self._owed.pop(0)
-            await self._node.compute(_time_of(kernel), *arguments)
+        while self._uncharged_calls:
+            kernel, arguments = self._uncharged_calls.pop(0)
+            await self._node.compute(_timing_kernel(kernel), *arguments)
 
 
-@functools.lru_cache(MAX_KERNELS)
-def _concurrent(kernel: Kernel) -> Kernel:
+@functools.lru_cache(KERNEL_CACHE_SIZE)
+def _concurrent_kernel(kernel: Kernel) -> Kernel:
     return replace(kernel, is_concurrent=True)
 
 
-@functools.lru_cache(MAX_KERNELS)
-def _time_of(kernel: Kernel) -> Kernel:
+@functools.lru_cache(KERNEL_CACHE_SIZE)
+def _timing_kernel(kernel: Kernel) -> Kernel:
     """Return a kernel that takes the arguments and the time of a codec's kernel, and computes nothing."""
-    given = kernel.function if isinstance(kernel.function, CountedAs) else CountedAs(kernel.function, kernel.function)
+    original = (
+        kernel.function
+        if isinstance(kernel.function, TimedFunction)
+        else TimedFunction(kernel.function, kernel.function)
+    )
 
     def counted(*arguments: Any) -> Any:
-        result = given.counted(*arguments)
+        result = original.timing_proxy(*arguments)
         return result if kernel.judge is None else result[0]
 
-    function = CountedAs(_first, counted, given.first)
-    return Kernel(kernel.name, function, "codec", forwards=(0,), on_host=_first, timed=kernel.timed)
+    function = TimedFunction(_first_argument, counted, original.first)
+    return Kernel(kernel.name, function, "codec", forwards=(0,), on_host=_first_argument, timed=kernel.timed)
 
 
-def _first(*arguments: Any) -> tuple[Any, ...]:
+def _first_argument(*arguments: Any) -> tuple[Any, ...]:
     return arguments[:1]

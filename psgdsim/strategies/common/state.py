@@ -13,17 +13,17 @@ def saved_as(**attributes: str) -> Mapping[str, str]:
     return attributes
 
 
-def unequal(what: str, parts: Iterable[Any]) -> str | None:
+def describe_mismatch(label: str, parts: Iterable[Any]) -> str | None:
     """Return the flaw for `Recovery.invariant` if parts of the members' states differ in any bit, otherwise None."""
-    return f"the members have unequal {what}" if len({trees.digest(part) for part in parts}) > 1 else None
+    return f"the members have unequal {label}" if len({trees.digest(part) for part in parts}) > 1 else None
 
 
 class Stateful:
     """A program component that keeps state from one step to the next.
 
     Attributes:
-        kept: the attributes that hold the state, by their keys in a checkpoint (see `saved_as`): values, plain data,
-            `Stateful` components, or lists of these.
+        saved_attributes: the attributes that hold the state, by their keys in a checkpoint (see `saved_as`): values,
+            plain data, `Stateful` components, or lists of these.
 
     Example:
         >>> class Counter(Stateful):
@@ -36,35 +36,35 @@ class Stateful:
         (3, {'count': 3})
     """
 
-    kept: ClassVar[Mapping[str, str]] = {}
+    saved_attributes: ClassVar[Mapping[str, str]] = {}
 
     @property
     def snapshot(self) -> Any:
         """The complete state, in the form that a program passes to `Node.checkpoint`."""
-        return {key: _snapshot(getattr(self, name)) for key, name in self.kept.items()}
+        return {key: _take_snapshot(getattr(self, name)) for key, name in self.saved_attributes.items()}
 
     @snapshot.setter
     def snapshot(self, snapshot: Any) -> None:
-        for key, name in self.kept.items():
-            setattr(self, name, _restored(getattr(self, name), snapshot[key]))
+        for key, name in self.saved_attributes.items():
+            setattr(self, name, _restore_value(getattr(self, name), snapshot[key]))
 
 
-def _has_parts(value: Any) -> bool:
-    return isinstance(value, list) and bool(value) and all(isinstance(each, Stateful) for each in value)
+def _is_stateful_list(value: Any) -> bool:
+    return isinstance(value, list) and bool(value) and all(isinstance(component, Stateful) for component in value)
 
 
-def _snapshot(value: Any) -> Any:
+def _take_snapshot(value: Any) -> Any:
     if isinstance(value, Stateful):
         return value.snapshot
-    return [each.snapshot for each in value] if _has_parts(value) else value
+    return [component.snapshot for component in value] if _is_stateful_list(value) else value
 
 
-def _restored(value: Any, snapshot: Any) -> Any:
+def _restore_value(value: Any, snapshot: Any) -> Any:
     if isinstance(value, Stateful):
         value.snapshot = snapshot
         return value
-    if _has_parts(value):
-        for each, its in zip(value, snapshot, strict=True):
-            each.snapshot = its
+    if _is_stateful_list(value):
+        for component, saved in zip(value, snapshot, strict=True):
+            component.snapshot = saved
         return value
     return snapshot

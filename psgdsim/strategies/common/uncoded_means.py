@@ -11,35 +11,35 @@ from psgdsim.core import collectives
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.averaging import Reducer
-from psgdsim.strategies.common.summable_payloads import tagged
+from psgdsim.strategies.common.summable_payloads import tag_vectors
 
-RING: Final = Reducer("ring")
+RING_REDUCER: Final = Reducer("ring")
 
 
-async def group_mean(node: Node, task: Task, own: PyTree, ranks: Sequence[int], *, tag: str) -> Any:
+async def group_mean(node: Node, task: Task, tree: PyTree, ranks: Sequence[int], *, tag: str) -> Any:
     """Return the mean of a pytree over a group that includes this worker. A group of n sends 2 (n-1) m bytes."""
     # A pair exchanges directly: the same bytes as a ring, with one latency instead of two.
-    total = collectives.recursive_doubling_all_reduce if len(ranks) == 2 else collectives.ring_all_reduce
-    vectors = await _share(node, task, own, ranks)
-    sums = [await total(node, vector, tag=name, ranks=ranks) for vector, name in tagged(vectors, tag)]
-    return await node.compute(collectives.FROM_VECTORS, sums, own)
+    all_reduce = collectives.recursive_doubling_all_reduce if len(ranks) == 2 else collectives.ring_all_reduce
+    vectors = await _weighted_vectors(node, task, tree, ranks)
+    sums = [await all_reduce(node, vector, tag=name, ranks=ranks) for vector, name in tag_vectors(vectors, tag)]
+    return await node.compute(collectives.FROM_VECTORS, sums, tree)
 
 
-async def world_mean(node: Node, task: Task, own: PyTree, reducer: Reducer, *, tag: str) -> Any:
+async def world_mean(node: Node, task: Task, tree: PyTree, reducer: Reducer, *, tag: str) -> Any:
     """Return the mean of a pytree over all workers. The algorithm `broadcast` falls back to a ring."""
-    total = collectives.ring_all_reduce if reducer.algorithm == "broadcast" else reducer.total
-    vectors = await _share(node, task, own, range(node.world_size))
-    sums = [await node.collective(total, vector, tag=name) for vector, name in tagged(vectors, tag)]
-    return await node.compute(collectives.FROM_VECTORS, sums, own)
+    all_reduce = collectives.ring_all_reduce if reducer.algorithm == "broadcast" else reducer.sum_collective
+    vectors = await _weighted_vectors(node, task, tree, range(node.world_size))
+    sums = [await node.collective(all_reduce, vector, tag=name) for vector, name in tag_vectors(vectors, tag)]
+    return await node.compute(collectives.FROM_VECTORS, sums, tree)
 
 
-async def _share(node: Node, task: Task, own: PyTree, ranks: Sequence[int]) -> Any:
+async def _weighted_vectors(node: Node, task: Task, tree: PyTree, ranks: Sequence[int]) -> Any:
     rows = task.rows(node.world_size)
-    weighted = await node.compute(task.weighted_sum, [rows[node.rank] / sum(rows[rank] for rank in ranks)], [own])
+    weighted = await node.compute(task.weighted_sum, [rows[node.rank] / sum(rows[rank] for rank in ranks)], [tree])
     return await node.compute(collectives.TO_SUM, weighted)
 
 
-def without_codec(reason: str) -> Callable[[int, Codec], None]:
+def require_identity_codec(reason: str) -> Callable[[int, Codec], None]:
     """Return the `check` of a strategy that has no use for a codec."""
 
     def check(_world_size: int, codec: Codec) -> None:

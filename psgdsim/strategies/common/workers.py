@@ -13,17 +13,21 @@ from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy
 from psgdsim.strategies.capabilities import Recovery
-from psgdsim.strategies.common.peer_loss import Tolerated
+from psgdsim.strategies.common.peer_loss import ToleratedErrors
 
-PUSH: Final = "push"
+PUSH_TAG: Final = "push"
 """The tag of all messages from workers to their server."""
 
 LEAVE: Final = ()
 """The last message of a worker, sent after it is told to stop."""
 
 
-def driven_by_server(
-    worker: Program, server: Program, check: Callable[[int, Codec], None], tolerated: Tolerated = (), **declared: Any
+def single_server_strategy(
+    worker: Program,
+    server: Program,
+    check: Callable[[int, Codec], None],
+    tolerated: ToleratedErrors = (),
+    **declared: Any,
 ) -> Strategy:
     """Return a strategy in which one server leads. `declared` holds further `Strategy` arguments."""
 
@@ -35,7 +39,7 @@ def driven_by_server(
     return Strategy(work, check, server=server, num_servers=1, is_lock_step=False, **declared)
 
 
-class Workers:
+class WorkerRoster:
     """One server's record of its workers, with a decoder for each worker.
 
     Args:
@@ -47,14 +51,14 @@ class Workers:
         lost: the workers that are known to be lost and have not rejoined.
         joined: the workers that have announced themselves, and have not been lost since.
         last_loss: the latest tolerated error, if any.
-        fresh: the state of a decoder that has decoded nothing.
+        initial_decoder: the state of a decoder that has decoded nothing.
     """
 
     def __init__(
         self,
         node: Node,
         task: Task,
-        tolerated: Tolerated = (),
+        tolerated: ToleratedErrors = (),
         on_loss: Callable[[PeerLost], None] = lambda _: None,
         ranks: range | None = None,
     ) -> None:
@@ -62,7 +66,7 @@ class Workers:
         self.ranks = ranks or range(node.world_size)
         self.lost, self.joined = set[int](), set[int]()
         self.last_loss: PeerLost | None = None
-        self.fresh: Any = None
+        self.initial_decoder: Any = None
         self._decoders: dict[int, Any] = {}
 
     @property
@@ -82,15 +86,15 @@ class Workers:
 
     async def start(self, like: PyTree) -> None:
         """Set up the decoders for updates of these shapes."""
-        self.fresh = await self._node.compute(self._task.init_codec, like)
+        self.initial_decoder = await self._node.compute(self._task.init_codec, like)
 
     async def decode(self, worker: int, payload: Payload, like: PyTree) -> Any:
         """Decode an update. Late ones must be decoded too, because the worker's encoder counts them as sent."""
-        decoder = self._decoders.get(worker, self.fresh)
+        decoder = self._decoders.get(worker, self.initial_decoder)
         update, self._decoders[worker] = await self._node.compute(self._task.decode, payload, decoder, like)
         return update
 
-    def reset(self, worker: int) -> None:
+    def reset_decoder(self, worker: int) -> None:
         """Discard a worker's decoder state, as its restart discards the encoder's."""
         self._decoders.pop(worker, None)
 
@@ -98,7 +102,7 @@ class Workers:
         """Record that a worker has started, or started again."""
         self.lost.discard(worker)
         self.joined.add(worker)
-        self.reset(worker)
+        self.reset_decoder(worker)
 
     async def send(self, worker: int, payload: Payload, *, tag: str) -> None:
         """Send a message. A tolerated loss is ignored here, because `receive` sees it too."""
@@ -112,7 +116,7 @@ class Workers:
             RecvTimeout: neither happened within `timeout` seconds.
         """
         try:
-            return await self._node.recv(tag=PUSH, timeout=timeout)
+            return await self._node.recv(tag=PUSH_TAG, timeout=timeout)
         except self._tolerated as error:
             self.lost.add(error.peer)
             self.joined.discard(error.peer)
@@ -136,17 +140,17 @@ class Workers:
             leave: the payload of its last message.
             on_late: is called with every other message.
         """
-        left = set(self.present)
-        while left:
+        remaining = set(self.present)
+        while remaining:
             try:
-                message = await self._node.recv(tag=PUSH)
+                message = await self._node.recv(tag=PUSH_TAG)
             except self._tolerated as error:
-                left.discard(error.peer)
+                remaining.discard(error.peer)
                 continue
             if message.payload == hello:
-                left.add(message.src)
+                remaining.add(message.src)
                 stop(message.src)
             elif message.payload == leave:
-                left.discard(message.src)
+                remaining.discard(message.src)
             else:
                 on_late(message)

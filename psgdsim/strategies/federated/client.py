@@ -13,14 +13,14 @@ from psgdsim.base.lazy import np
 from psgdsim.base.types import Params
 from psgdsim.core.task import Task
 from psgdsim.data.blocks.stream_order import StreamOrder
-from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.federated.sharing import Sharing
+from psgdsim.strategies.common.peer_loss import ToleratedErrors
+from psgdsim.strategies.federated.sharing import ParameterSharing
 
-MODEL: Final = "model"
-"""The tag of the server's calls: the first two or more fields of a `Call`."""
+MODEL_TAG: Final = "model"
+"""The tag of the server's calls: the first two or more fields of a `TrainRequest`."""
 
 
-class Call(NamedTuple):
+class TrainRequest(NamedTuple):
     """A training request from the server to a client.
 
     Attributes:
@@ -46,7 +46,7 @@ class Call(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Clients:
+class ClientSettings:
     """The settings of the clients.
 
     Args:
@@ -71,7 +71,7 @@ class Clients:
     may_be_late: bool
     local_steps: int | None = None
     stragglers: float = 0.0
-    sharing: Sharing = field(default_factory=Sharing)
+    sharing: ParameterSharing = field(default_factory=ParameterSharing)
     sends_loss: bool = False
     drop_last: bool = False
 
@@ -87,7 +87,7 @@ class Clients:
         return self.full_work
 
     @property
-    def tolerated(self) -> Tolerated:
+    def tolerated(self) -> ToleratedErrors:
         """The errors that do not end the run."""
         return (PeerLost,) if self.may_be_lost else ()
 
@@ -105,18 +105,18 @@ class Clients:
         """Return the number of clients that train at a time."""
         return max(1, round(self.fraction * world_size))
 
-    def epoch(self, task: Task, world_size: int, client: int) -> tuple[int, int]:
+    def epoch_sizes(self, task: Task, world_size: int, client: int) -> tuple[int, int]:
         """Return a client's batch size, and the number of samples that it uses per epoch; with 0 it is never called."""
         samples = len(task.blocks(world_size).shard(client))
-        each, extra = divmod(task.global_rows, world_size)
-        batch = samples if self.is_full_batch else each + (client < extra)
+        per_client, extra = divmod(task.global_rows, world_size)
+        batch = samples if self.is_full_batch else per_client + (client < extra)
         return batch, samples - samples % batch if self.drop_last or task.dataset.drop_last else samples
 
     def batch_sizes(self, task: Task, world_size: int) -> list[list[int]]:
         """Return for each client the sizes that its batches can have."""
         if isinstance(order := task.blocks(world_size), StreamOrder):
             self._check_streams(task, order)
-            return [_sizes_in_stream(order, client) for client in range(world_size)]
+            return [_stream_batch_sizes(order, client) for client in range(world_size)]
 
         def sizes(batch: int, samples: int) -> list[int]:
             num_full, rest = divmod(samples, batch)
@@ -124,7 +124,7 @@ class Clients:
             full = [batch] if num_full > 0 else []
             return [*full, rest] if reaches_rest else full
 
-        return [sizes(*self.epoch(task, world_size, client)) for client in range(world_size)]
+        return [sizes(*self.epoch_sizes(task, world_size, client)) for client in range(world_size)]
 
     def batches(
         self, task: Task, world_size: int, client: int, serial: int, position: int | None = None
@@ -135,13 +135,13 @@ class Clients:
             task: the training task.
             world_size: the number of clients.
             client: the client's rank.
-            serial: as in `Call`.
-            position: as in `Call`; None for a client that has done a complete call for every earlier serial.
+            serial: as in `TrainRequest`.
+            position: as in `TrainRequest`; None for a client that has done a complete call for every earlier serial.
         """
         if isinstance(streams := task.blocks(world_size), StreamOrder):
-            return self._of_stream(task.seed, streams, client, serial, position)
+            return self._stream_batches(task.seed, streams, client, serial, position)
         shard = task.blocks(world_size).shard(client)
-        batch, samples = self.epoch(task, world_size, client)
+        batch, samples = self.epoch_sizes(task, world_size, client)
         work = self.work_done(task.seed, client, serial)
         num_steps = work if self.local_steps else work * -(-samples // batch)
 
@@ -153,19 +153,19 @@ class Clients:
 
         return list(itertools.islice(endless(), num_steps))
 
-    def _of_stream(
+    def _stream_batches(
         self, seed: int, streams: StreamOrder, client: int, serial: int, position: int | None
     ) -> list[tuple[int, np.ndarray]]:
         length = streams.lengths[client]
-        first = (serial - 1) * self._in_batches(streams, client, self.full_work) if position is None else position
+        first = (serial - 1) * self._work_to_batches(streams, client, self.full_work) if position is None else position
         positions = range(first, first + self.num_batches(seed, streams, client, serial))
-        return [(each // length.batches if length else 0, streams.batch(client, each)) for each in positions]
+        return [(index // length.batches if length else 0, streams.batch(client, index)) for index in positions]
 
     def num_batches(self, seed: int, streams: StreamOrder, client: int, serial: int) -> int:
         """Return the number of batches that a call takes from a client's stream."""
-        return self._in_batches(streams, client, self.work_done(seed, client, serial))
+        return self._work_to_batches(streams, client, self.work_done(seed, client, serial))
 
-    def _in_batches(self, streams: StreamOrder, client: int, work: int) -> int:
+    def _work_to_batches(self, streams: StreamOrder, client: int, work: int) -> int:
         length = streams.lengths[client]
         return work if self.local_steps or length is None else work * length.batches
 
@@ -184,11 +184,11 @@ class Clients:
             raise ValueError("strategy.accumulation: expected 1 for clients with streams, whose batches cannot be cut")
 
 
-def _sizes_in_stream(streams: StreamOrder, client: int) -> list[int]:
+def _stream_batch_sizes(streams: StreamOrder, client: int) -> list[int]:
     length = streams.lengths[client]
     if length is None:
         return [streams.batch_size]
     sizes = [streams.batch_size] if length.batches > 1 else []
     if length.batches > 0:
-        sizes.append(length.last)
+        sizes.append(length.last_batch_size)
     return list(dict.fromkeys(sizes))

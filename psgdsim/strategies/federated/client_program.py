@@ -17,20 +17,20 @@ from psgdsim.base.lazy import np
 from psgdsim.base.types import WORKER_STATE, Params
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
-from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, ZEROS
+from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE, ZEROS
 from psgdsim.strategies.common.own_rounds import OwnRounds
-from psgdsim.strategies.common.workers import LEAVE, PUSH
-from psgdsim.strategies.federated.client import MODEL, Call, Clients
-from psgdsim.strategies.federated.local_steps import Settings, train
+from psgdsim.strategies.common.workers import LEAVE, PUSH_TAG
+from psgdsim.strategies.federated.client import MODEL_TAG, ClientSettings, TrainRequest
+from psgdsim.strategies.federated.local_steps import LocalStepSettings, run_local_steps
 
 
-async def work(clients: Clients, node: Node, task: Task) -> None:
+async def run_client(clients: ClientSettings, node: Node, task: Task) -> None:
     """Run one client."""
     with contextlib.suppress(*clients.tolerated):  # a worker exits when the server is lost
-        await _Client(node, task, clients).run()
+        await _FederatedClient(node, task, clients).run()
 
 
-class _Client:
+class _FederatedClient:
     """The program of a federated client.
 
     Args:
@@ -39,56 +39,63 @@ class _Client:
         clients: the client settings.
     """
 
-    def __init__(self, node: Node, task: Task, clients: Clients) -> None:
+    def __init__(self, node: Node, task: Task, clients: ClientSettings) -> None:
         self._node, self._task, self._clients = node, task, clients
         [self._server] = node.servers
-        self._counts = itertools.count(1)
+        self._step_numbers = itertools.count(1)
         self._is_sending = False
         self._control: Any = None
-        self._own = None if task.model.own_round is None else OwnRounds(node, task)
-        self._open: tuple[Any, int, Any] | None = None  # values, round and end time of an update of unknown staleness
+        self._own_rounds = None if task.model.own_round is None else OwnRounds(node, task)
+        self._open_step: tuple[Any, int, Any] | None = (
+            None  # values, round and end time of an update of unknown staleness
+        )
 
     async def run(self) -> None:
         """Train whenever the server calls, until it says that the run is over."""
         node = self._node
-        self._fresh = await node.compute(self._task.init, 0, None)
-        if self._clients.sharing.local or self._own is not None:
+        self._start_state = await node.compute(self._task.init, 0, None)
+        if self._clients.sharing.local or self._own_rounds is not None:
             self._restore_local()
-        self._encoder = await node.compute(self._task.init_codec, self._clients.sharing.shared(self._fresh.params))
+        self._encoder = await node.compute(
+            self._task.init_codec, self._clients.sharing.shared_params(self._start_state.params)
+        )
         if self._clients.may_be_lost:
-            await node.send(self._server, None, tag=PUSH)
+            await node.send(self._server, None, tag=PUSH_TAG)
         job: Job | None = None
         while True:
-            call = Call(*(await node.recv(self._server, tag=MODEL)).payload)
+            call = TrainRequest(*(await node.recv(self._server, tag=MODEL_TAG)).payload)
             if job is not None:
-                await self._end(job)
+                await self._stop_job(job)
             self._end_open_step(call.staleness)
             if call.params is None:
                 if self._clients.sends_leave:
-                    await node.send(self._server, LEAVE, tag=PUSH)
+                    await node.send(self._server, LEAVE, tag=PUSH_TAG)
                 return
-            job = node.spawn(self._take_part(call))
+            job = node.spawn(self._train_and_reply(call))
 
     def _restore_local(self) -> None:
         """Begin with the local parameters and the state of a resumed run; after a restart there are none."""
         saved = self._node.saved_local()
         self._node.keep_local(saved)
-        params, kept = trees.with_leaves(self._fresh.params, saved), saved.get(WORKER_STATE, self._fresh.opt_state)
-        self._fresh = self._fresh._replace(params=params, opt_state=kept)
+        params, opt_state = (
+            trees.with_leaves(self._start_state.params, saved),
+            saved.get(WORKER_STATE, self._start_state.opt_state),
+        )
+        self._start_state = self._start_state._replace(params=params, opt_state=opt_state)
 
-    def _keep(self, state: TrainState) -> None:
+    def _keep_local_state(self, state: TrainState) -> None:
         """Keep the local parameters, and the state of the model's own code, for the next round."""
         local = {}
         if self._clients.sharing.local:
-            self._fresh = self._fresh._replace(params=state.params)
-            local = self._clients.sharing.kept(state.params)
-        if self._own is not None:
-            self._fresh = self._fresh._replace(opt_state=state.opt_state)
+            self._start_state = self._start_state._replace(params=state.params)
+            local = self._clients.sharing.local_params(state.params)
+        if self._own_rounds is not None:
+            self._start_state = self._start_state._replace(opt_state=state.opt_state)
             local |= {WORKER_STATE: state.opt_state} if state.opt_state.shape[0] else {}
-        if local or self._own is not None:
+        if local or self._own_rounds is not None:
             self._node.keep_local(local)
 
-    async def _end(self, job: Job) -> None:
+    async def _stop_job(self, job: Job) -> None:
         """Cancel the job if it is computing; wait for it if it is sending."""
         if self._is_sending:
             await job.wait()
@@ -98,15 +105,15 @@ class _Client:
 
     def _end_open_step(self, staleness: int | None) -> None:
         """End the step of the last update, if the server has used it."""
-        if self._open is not None and staleness is not None:
-            values, number, moment = self._open
+        if self._open_step is not None and staleness is not None:
+            values, number, moment = self._open_step
             self._node.record(**values | {"staleness": staleness, "version": number + staleness})
-            self._node.end_step(next(self._counts), moment)
-        elif self._open is not None:
+            self._node.end_step(next(self._step_numbers), moment)
+        elif self._open_step is not None:
             self._node.drop_samples()
-        self._open = None
+        self._open_step = None
 
-    async def _take_part(self, call: Call) -> None:
+    async def _train_and_reply(self, call: TrainRequest) -> None:
         """Train from the call's parameters and send the update."""
         node, task = self._node, self._task
         self._is_sending = False
@@ -114,26 +121,26 @@ class _Client:
             self._control = await node.compute(ZEROS, call.control)
         state, values, control_change = await self._train(call)
         self._is_sending = True
-        self._keep(state)
-        change = await node.compute(DIFFERENCE, self._clients.sharing.shared(state.params), call.params)
+        self._keep_local_state(state)
+        change = await node.compute(DIFFERENCE, self._clients.sharing.shared_params(state.params), call.params)
         payload, self._encoder = await node.compute(task.encode, change, self._encoder, node.rank, call.serial)
         answer: tuple[Any, ...] = call.serial, payload
         if control_change is not None:
-            self._control = await node.compute(MOVE, self._control, control_change)
+            self._control = await node.compute(ADD_CHANGE, self._control, control_change)
             answer = *answer, control_change
         if self._clients.sends_loss:
-            answer = *answer, _loss_of(values)
+            answer = *answer, _reported_loss(values)
         with contextlib.suppress(*self._clients.tolerated):  # the receive loop sees the loss too
-            await node.send(self._server, answer, tag=PUSH)
+            await node.send(self._server, answer, tag=PUSH_TAG)
         if call.turn is None:
             node.record(**values | {"version": call.number})
             # An extended simulation must repeat the calls that it made before its checkpoint.
             is_scored = task.schedule.is_evaluation(call.number) or call.number in task.schedule.former_ends
             if self._clients.sharing.local and task.measures.of_workers and is_scored:
                 node.record(**await node.compute(self._evaluate, state.params))
-            node.end_step(next(self._counts))
+            node.end_step(next(self._step_numbers))
         else:
-            self._open = values, call.number, node.moment()
+            self._open_step = values, call.number, node.moment()
 
     @cached_property
     def _evaluate(self) -> Kernel:
@@ -145,27 +152,27 @@ class _Client:
 
         return Kernel("evaluate", evaluate)
 
-    async def _train(self, call: Call) -> tuple[TrainState, dict[str, Any], Any]:
+    async def _train(self, call: TrainRequest) -> tuple[TrainState, dict[str, Any], Any]:
         """Return the state after all local steps, the values to record, and the change in the control variate."""
         node, task, clients = self._node, self._task, self._clients
-        state = self._fresh._replace(params=clients.sharing.joined(call.params, self._fresh.params))
+        state = self._start_state._replace(params=clients.sharing.merge_params(call.params, self._start_state.params))
         batches = clients.batches(task, node.world_size, node.rank, call.serial, call.position)
-        if self._own is not None:
-            ids = [each for _, each in batches]
-            values, state = await self._own.train(state, ids, call.number, serial=call.serial, is_fresh=True)
+        if self._own_rounds is not None:
+            ids = [batch for _, batch in batches]
+            values, state = await self._own_rounds.train(state, ids, call.number, serial=call.serial, is_fresh=True)
             return state, values, None
-        settings = Settings(
+        settings = LocalStepSettings(
             step=None if task.optimizer.schedule is None else call.number - 1,
             proximal=(clients.proximal, call.params) if clients.proximal else None,
             controls=None if call.control is None else (call.control, self._control),
         )
-        state, loss, total = await train(node, task, clients.sharing, state, settings, batches, call.number)
+        state, loss, total = await run_local_steps(node, task, clients.sharing, state, settings, batches, call.number)
         if total is not None:
             total = await node.compute(task.weighted_sum, [1 / len(batches), -1.0], [total, self._control])
         return state, {"loss": loss}, total
 
 
-def _loss_of(values: dict[str, Any]) -> Any:
+def _reported_loss(values: dict[str, Any]) -> Any:
     """Return the loss for a server that selects clients by it."""
     if "loss" not in values:
         raise ProgramError(f"strategy.selection needs the clients' losses: return 'loss' from train; got {[*values]}")

@@ -13,26 +13,26 @@ from psgdsim.base.names import also_called
 from psgdsim.base.settings import NonNegative, Share
 from psgdsim.base.units import Duration
 from psgdsim.codecs.base import Codec
-from psgdsim.compat.keys import OldFlag
+from psgdsim.compat.keys import LegacyFlag
 from psgdsim.core.node import Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Program, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
-from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.attacks import AttackerGroup
 from psgdsim.strategies.common.peer_loss import FailOrDrop
-from psgdsim.strategies.federated.client import Clients
-from psgdsim.strategies.federated.client_program import work
-from psgdsim.strategies.federated.privacy import Privacy, PrivateServer, check_state
+from psgdsim.strategies.federated.client import ClientSettings
+from psgdsim.strategies.federated.client_program import run_client
+from psgdsim.strategies.federated.privacy import Privacy, PrivateServer, check_no_shared_state
 from psgdsim.strategies.federated.selection import ClientSelection
-from psgdsim.strategies.federated.server import Rounds, RoundServer
-from psgdsim.strategies.federated.sharing import Sharing
-from psgdsim.strategies.other_names import OF_CLIENTS, OF_SERVER_OPTIMIZER
+from psgdsim.strategies.federated.server import FedAvgServer, RoundSettings
+from psgdsim.strategies.federated.sharing import ParameterSharing
+from psgdsim.strategies.other_names import CLIENT_ALIASES, SERVER_OPTIMIZER_ALIASES
 
-Epochs = Annotated[int, Field(ge=1, le=10_000)]
+LocalEpochs = Annotated[int, Field(ge=1, le=10_000)]
 
-EPOCHS: Final = 5
+DEFAULT_LOCAL_EPOCHS: Final = 5
 """The default number of local epochs."""
 
 
@@ -40,8 +40,8 @@ EPOCHS: Final = 5
 @also_called(
     "federated federated_averaging",
     {
-        **OF_CLIENTS,
-        **OF_SERVER_OPTIMIZER,
+        **CLIENT_ALIASES,
+        **SERVER_OPTIMIZER_ALIASES,
         "round_timeout": "timeout",
         "dp": "privacy",
         "stragglers_fraction": "stragglers",
@@ -51,7 +51,7 @@ EPOCHS: Final = 5
 )
 def fedavg(
     client_fraction: Share = 0.1,
-    local_epochs: Epochs = EPOCHS,
+    local_epochs: LocalEpochs = DEFAULT_LOCAL_EPOCHS,
     on_peer_loss: FailOrDrop = "fail",
     *,
     full_batch: bool = False,
@@ -67,7 +67,7 @@ def fedavg(
     selection: ClientSelection | None = None,
     local_parameters: tuple[str, ...] = (),
     drop_last: bool = False,
-    local_state: OldFlag = True,
+    local_state: LegacyFlag = True,
     privacy: Privacy | None = None,
 ) -> Strategy:
     """Train a random subset of the clients on their local data, and average their models: FedAvg.
@@ -142,9 +142,9 @@ def fedavg(
         privacy: client-level differential privacy, such as `{clip: 1.0, noise: 1.0, delta: 1e-6}`; null for none.
             `epsilon` may replace `noise`, and `clip` may adapt: `{quantile: 0.5, start: 0.1, rate: 0.2}`.
     """
-    _check_work(local_epochs, local_steps, stragglers)
+    _check_local_work(local_epochs, local_steps, stragglers)
     if privacy is None:
-        _check_settings(on_peer_loss, timeout, quorum)
+        _check_quorum(on_peer_loss, timeout, quorum)
     else:
         _check_privacy(selection=selection, aggregation=aggregation, control_variates=control_variates)
     if control_variates and aggregation is not None:
@@ -153,11 +153,18 @@ def fedavg(
         )
     if control_variates and local_parameters:
         raise ValueError("local_parameters: expected none with control_variates, which correct the whole gradient")
-    sharing, sends_loss = Sharing(local_parameters, local_state), selection is not None and selection.needs_losses
-    clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None)
+    sharing, sends_loss = (
+        ParameterSharing(local_parameters, local_state),
+        selection is not None and selection.needs_losses,
+    )
+    clients = ClientSettings(
+        client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", timeout is not None
+    )
     clients = replace(clients, local_steps=local_steps, stragglers=stragglers, sharing=sharing, sends_loss=sends_loss)
     clients = replace(clients, drop_last=drop_last)
-    rounds = Rounds(quorum or 1.0, timeout, aggregation, server_optimizer, control_variates, selection, drop_stragglers)
+    rounds = RoundSettings(
+        quorum or 1.0, timeout, aggregation, server_optimizer, control_variates, selection, drop_stragglers
+    )
 
     def check(world_size: int, _codec: Codec) -> None:
         if aggregation is not None:
@@ -166,44 +173,44 @@ def fedavg(
     def check_task(task: Task, world_size: int) -> None:
         sharing.check(task, world_size)
         if privacy is not None:
-            check_state(task, sharing)
+            check_no_shared_state(task, sharing)
         if aggregation is not None and (num := sum(map(bool, clients.batch_sizes(task, world_size)))):
             aggregation.check(rounds.num_needed(min(num, clients.num_active(world_size))))
 
-    async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
+    async def server(node: Node, task: Task, attackers: Sequence[AttackerGroup] = ()) -> None:
         parts = node, task, clients, rounds, attackers
-        await (RoundServer(*parts) if privacy is None else PrivateServer(*parts, privacy)).run()
+        await (FedAvgServer(*parts) if privacy is None else PrivateServer(*parts, privacy)).run()
 
     budget = None if privacy is None else privacy.budget(client_fraction)
     depends_on_time = timeout is not None or on_peer_loss == "drop"
     return replace(
-        federated(clients, server),
+        federated_strategy(clients, server),
         check=check,
         check_task=check_task if local_parameters or aggregation is not None or privacy else None,
         models=Models(averages_state=not (proximal or control_variates), is_personal=bool(local_parameters)),
-        needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _idle_keys(clients, privacy)),
+        needs=Needs(values=sends_loss, idle_keys=clients.idle_keys | _ineffective_keys(clients, privacy)),
         updates=Updates(is_attackable=True, sends_state=control_variates, privacy=budget),
-        steps=_steps(
+        steps=_declare_steps(
             clients, depends_on_time=depends_on_time, has_controls=control_variates, drops_stragglers=drop_stragglers
         ),
     )
 
 
-def federated(clients: Clients, server: Program) -> Strategy:
+def federated_strategy(clients: ClientSettings, server: Program) -> Strategy:
     """Return a federated strategy with these clients and this server program."""
     return Strategy(
-        partial(work, clients),
+        partial(run_client, clients),
         server=server,
         num_servers=1,
         is_lock_step=False,
         recovery=Recovery(survives_loss=clients.may_be_lost),
         needs=Needs(idle_keys=clients.idle_keys),
-        steps=_steps(clients),
+        steps=_declare_steps(clients),
     )
 
 
-def _steps(
-    clients: Clients, *, depends_on_time: bool = True, has_controls: bool = False, drops_stragglers: bool = False
+def _declare_steps(
+    clients: ClientSettings, *, depends_on_time: bool = True, has_controls: bool = False, drops_stragglers: bool = False
 ) -> Steps:
     def num_updates(world_size: int) -> float:
         # If K clients are dropped with probability p each, a round makes 1 - p^K updates from K (1 - p) of them.
@@ -225,7 +232,7 @@ def _steps(
     )
 
 
-def _idle_keys(clients: Clients, privacy: Privacy | None) -> dict[str, str]:
+def _ineffective_keys(clients: ClientSettings, privacy: Privacy | None) -> dict[str, str]:
     reasons = {
         "drop_stragglers": None if clients.stragglers else "without stragglers",
         "local_state": None if clients.sharing.local else "without local_parameters",
@@ -234,9 +241,9 @@ def _idle_keys(clients: Clients, privacy: Privacy | None) -> dict[str, str]:
     return {key: reason for key, reason in reasons.items() if isinstance(reason, str)}
 
 
-def _check_work(local_epochs: int, local_steps: int | None, stragglers: float) -> None:
+def _check_local_work(local_epochs: int, local_steps: int | None, stragglers: float) -> None:
     """Raise `ValueError` if the local work is given twice, or is too short to do a part of it."""
-    if local_steps is not None and local_epochs != EPOCHS:
+    if local_steps is not None and local_epochs != DEFAULT_LOCAL_EPOCHS:
         raise ValueError(
             f"local_steps: expected either local_steps or local_epochs; got {local_steps} and {local_epochs}"
         )
@@ -246,7 +253,7 @@ def _check_work(local_epochs: int, local_steps: int | None, stragglers: float) -
         )
 
 
-_NOT_PRIVATE: Final = {
+_PRIVACY_CONFLICTS: Final = {
     "selection": "the accountant assumes that each client is drawn independently, with probability client_fraction",
     "aggregation": "the noise hides one client in a sum, but not in a robust rule",
     "control_variates": "they reach the server without clipping and noise",
@@ -257,16 +264,16 @@ def _check_privacy(**settings: object) -> None:
     """Raise `ValueError` for a setting that the accountant does not cover."""
     for key, value in settings.items():
         if value:
-            raise ValueError(f"{key}: expected none with privacy: {_NOT_PRIVATE[key]}")
+            raise ValueError(f"{key}: expected none with privacy: {_PRIVACY_CONFLICTS[key]}")
 
 
-def _check_settings(on_peer_loss: FailOrDrop, timeout: float | None, quorum: float | None) -> None:
+def _check_quorum(on_peer_loss: FailOrDrop, timeout: float | None, quorum: float | None) -> None:
     """Raise `ValueError` if a setting is missing or would be ignored."""
-    users = {"timeout": timeout is not None, "on_peer_loss": on_peer_loss == "drop"}
-    user = next((name for name, is_used in users.items() if is_used), None)
-    if user is not None and quorum is None:
-        raise ValueError(f"{user}: needs quorum, the share of the sampled clients that a round needs")
-    if quorum is not None and user is None:
+    needs_quorum = {"timeout": timeout is not None, "on_peer_loss": on_peer_loss == "drop"}
+    key = next((name for name, is_used in needs_quorum.items() if is_used), None)
+    if key is not None and quorum is None:
+        raise ValueError(f"{key}: needs quorum, the share of the sampled clients that a round needs")
+    if quorum is not None and key is None:
         raise ValueError(f"quorum: only with timeout or on_peer_loss 'drop'; got {quorum}")
     if timeout is not None and quorum == 1:
         raise ValueError("quorum: expected less than 1 with timeout, which would change nothing otherwise; got 1.0")

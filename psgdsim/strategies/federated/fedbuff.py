@@ -17,21 +17,21 @@ from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.common.peer_loss import FailOrDrop
-from psgdsim.strategies.federated.client import Call, Clients
-from psgdsim.strategies.federated.fedavg import Epochs, federated
-from psgdsim.strategies.federated.local_steps import CORRECT
+from psgdsim.strategies.federated.client import ClientSettings, TrainRequest
+from psgdsim.strategies.federated.fedavg import LocalEpochs, federated_strategy
+from psgdsim.strategies.federated.local_steps import ADD_CORRECTION
 from psgdsim.strategies.federated.server import FederatedServer
-from psgdsim.strategies.other_names import OF_CLIENTS, OF_SERVER_OPTIMIZER
+from psgdsim.strategies.other_names import CLIENT_ALIASES, SERVER_OPTIMIZER_ALIASES
 
 Staleness = Annotated[int, Field(ge=0)]
 LocalSteps = Annotated[int, Field(ge=1, le=1_000_000)]
 
 
 @register_strategy("fedbuff")
-@also_called(keys={**OF_CLIENTS, **OF_SERVER_OPTIMIZER, "K buffer": "buffer_size"})
+@also_called(keys={**CLIENT_ALIASES, **SERVER_OPTIMIZER_ALIASES, "K buffer": "buffer_size"})
 def fedbuff(
     client_fraction: Share = 0.5,
-    local_epochs: Epochs = 1,
+    local_epochs: LocalEpochs = 1,
     buffer_size: Annotated[int, Field(ge=1, le=100_000)] = 10,
     *,
     staleness_decay: NonNegative = 0.5,
@@ -74,18 +74,20 @@ def fedbuff(
         drop_last: as in `fedavg`.
         local_steps: batches per update, instead of `local_epochs`.
     """
-    _check_work(local_epochs, local_steps)
-    clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
+    _check_local_work(local_epochs, local_steps)
+    clients = ClientSettings(
+        client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True
+    )
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
-    buffer = _Buffer(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
-    return _buffered(clients, buffer)
+    buffer = _BufferSettings(buffer_size, lambda tau: (1 + tau) ** -staleness_decay, max_staleness, server_optimizer)
+    return _buffered_strategy(clients, buffer)
 
 
 @register_strategy("fedasync")
-@also_called(keys={**OF_CLIENTS, "alpha": "mixing"})
+@also_called(keys={**CLIENT_ALIASES, "alpha": "mixing"})
 def fedasync(
     client_fraction: Share = 0.5,
-    local_epochs: Epochs = 1,
+    local_epochs: LocalEpochs = 1,
     mixing: Share = 0.6,
     *,
     staleness_decay: NonNegative = 0.5,
@@ -129,20 +131,22 @@ def fedasync(
             return float(mixing * (1 + tau) ** -staleness_decay)
         return mixing / (1 + staleness_decay * max(0, tau - hinge))
 
-    _check_work(local_epochs, local_steps)
-    clients = Clients(client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True)
+    _check_local_work(local_epochs, local_steps)
+    clients = ClientSettings(
+        client_fraction, local_epochs, full_batch, proximal, on_peer_loss == "drop", may_be_late=True
+    )
     clients = replace(clients, drop_last=drop_last, local_steps=local_steps)
-    buffer = _Buffer(1, weight, max_staleness, has_models=True)
-    return _buffered(clients, buffer)
+    buffer = _BufferSettings(1, weight, max_staleness, mixes_models=True)
+    return _buffered_strategy(clients, buffer)
 
 
-def _buffered(clients: Clients, buffer: _Buffer) -> Strategy:
-    strategy = federated(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
+def _buffered_strategy(clients: ClientSettings, buffer: _BufferSettings) -> Strategy:
+    strategy = federated_strategy(clients, lambda node, task: _BufferServer(node, task, clients, buffer).run())
     steps = replace(strategy.steps, num_updates=lambda size: size / buffer.size, mean_weight=buffer.mean_weight)
     return replace(strategy, steps=steps)
 
 
-def _check_work(local_epochs: int, local_steps: int | None) -> None:
+def _check_local_work(local_epochs: int, local_steps: int | None) -> None:
     if local_steps is not None and local_epochs != 1:
         raise ValueError(
             f"local_steps: expected either local_steps or local_epochs; got {local_steps} and {local_epochs}"
@@ -150,7 +154,7 @@ def _check_work(local_epochs: int, local_steps: int | None) -> None:
 
 
 @dataclass(frozen=True)
-class _Buffer:
+class _BufferSettings:
     """The settings of one server step.
 
     Args:
@@ -158,19 +162,19 @@ class _Buffer:
         weight: `(staleness) -> weight` of an update.
         max_staleness: staler updates are dropped; None for no limit.
         optimizer: applies the mean update; None adds it directly.
-        has_models: whether an update is taken relative to the current model instead of the one the client received.
+        mixes_models: whether an update is taken relative to the current model instead of the one the client received.
     """
 
     size: int
     weight: Callable[[float], float]
     max_staleness: int | None
     optimizer: Optimizer | None = None
-    has_models: bool = False
+    mixes_models: bool = False
 
     def mean_weight(self, shares: Mapping[float, float]) -> float:
         """Return `Steps.mean_weight`."""
         weights = {tau: share * self.weight(tau) for tau, share in shares.items()}
-        if not self.has_models:
+        if not self.mixes_models:
             return sum(weights.values())
         # A stale model also takes back a share of each change that it has missed.
         taken_back = sum(tau * weight for tau, weight in weights.items())
@@ -180,37 +184,37 @@ class _Buffer:
 class _BufferServer(FederatedServer):
     """A server that waits for no client in particular."""
 
-    def __init__(self, node: Node, task: Task, clients: Clients, buffer: _Buffer) -> None:
+    def __init__(self, node: Node, task: Task, clients: ClientSettings, buffer: _BufferSettings) -> None:
         super().__init__(node, task, clients, buffer.optimizer)
         self._buffer = buffer
-        self._active: dict[int, Call] = {}
-        self._turns: Counter[int] = Counter()
+        self._active: dict[int, TrainRequest] = {}
+        self._call_counts: Counter[int] = Counter()
         self._staleness: dict[int, int] = {}  # of used updates, until reported to their clients
         self._draws = itertools.count(1)
 
-    async def _round(self, number: int) -> int:
+    async def _run_round(self, number: int) -> int:
         node, buffer = self._node, self._buffer
         updates: list[Any] = []
         staleness: list[int] = []
         while len(updates) < buffer.size:
-            client, call, update = await self._next(number)
+            client, call, update = await self._next_update(number)
             if buffer.max_staleness is not None and number - call.number > buffer.max_staleness:
                 self._dropped += 1
                 continue
-            if buffer.has_models:
-                update = await node.compute(CORRECT, update, 1.0, call.params, self._model.params)
+            if buffer.mixes_models:
+                update = await node.compute(ADD_CORRECTION, update, 1.0, call.params, self._model.params)
             updates.append(update)
             staleness.append(number - call.number)
             self._staleness[client] = staleness[-1]
         weights = [buffer.weight(tau) / buffer.size for tau in staleness]
-        await self._model.move(await node.compute(self._task.weighted_sum, weights, updates))
+        await self._model.apply_update(await node.compute(self._task.weighted_sum, weights, updates))
         node.record(staleness=sum(staleness) / buffer.size)
         return buffer.size
 
-    async def _next(self, number: int) -> tuple[int, Call, Any]:
+    async def _next_update(self, number: int) -> tuple[int, TrainRequest, Any]:
         """Return the next client to reply, its call, and its update."""
         while True:
-            self._call_idle(number)
+            self._start_idle_clients(number)
             message = await self._receive(None)
             if message is None or message.payload is None:
                 continue
@@ -219,20 +223,20 @@ class _BufferServer(FederatedServer):
                 return message.src, self._active.pop(message.src), change
             self._dropped += 1  # the client was declared lost after this call
 
-    def _call_idle(self, number: int) -> None:
+    def _start_idle_clients(self, number: int) -> None:
         """Start idle clients until enough are training."""
         missing = self._clients.num_active(self._node.world_size) - len(self._active)
-        idle = [client for client in self._present() if client not in self._active] if missing else []
+        idle = [client for client in self._available_clients() if client not in self._active] if missing else []
         if not idle:
             return
-        for client in self._draw(idle, missing, number, next(self._draws)):
-            self._turns[client] += 1
-            call = self._active[client] = Call(self._model.params, number, turn=self._turns[client])
-            self._node.spawn(self._call(client, *call))
+        for client in self._sample_clients(idle, missing, number, next(self._draws)):
+            self._call_counts[client] += 1
+            call = self._active[client] = TrainRequest(self._model.params, number, turn=self._call_counts[client])
+            self._node.spawn(self._send_request(client, *call))
 
-    async def _call(self, client: int, *call: Any) -> None:
-        whole = Call(*call)._replace(staleness=self._staleness.pop(client, None))
-        await super()._call(client, *whole[:-1])  # only calls with streams have a position
+    async def _send_request(self, client: int, *call: Any) -> None:
+        request = TrainRequest(*call)._replace(staleness=self._staleness.pop(client, None))
+        await super()._send_request(client, *request[:-1])  # only calls with streams have a position
 
-    def _forget(self, client: int) -> None:
+    def _on_client_lost(self, client: int) -> None:
         self._active.pop(client, None)

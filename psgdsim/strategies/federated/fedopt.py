@@ -13,8 +13,8 @@ from psgdsim.core.node import Node
 from psgdsim.core.optimizers import LearningRate, LearningRateSchedule, Optimizer, in_float32, register_optimizer
 from psgdsim.core.optimizers.arrays import Arrays, PerArray
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.ops import MOVE
-from psgdsim.strategies.federated.sharing import Sharing
+from psgdsim.strategies.common.ops import ADD_CHANGE
+from psgdsim.strategies.federated.sharing import ParameterSharing
 
 
 class ServerModel:
@@ -28,7 +28,7 @@ class ServerModel:
         snapshot: the state to checkpoint: the parameters, or a `TrainState` if there is an optimizer.
     """
 
-    def __init__(self, node: Node, task: Task, optimizer: Optimizer | None, sharing: Sharing) -> None:
+    def __init__(self, node: Node, task: Task, optimizer: Optimizer | None, sharing: ParameterSharing) -> None:
         self._node, self._is_plain, self._sharing = node, optimizer is None, sharing
         self._task = task if optimizer is None else replace(task, optimizer=optimizer)
         self._initial: Any = None
@@ -40,22 +40,22 @@ class ServerModel:
         return self.snapshot if self._is_plain else self.snapshot.params
 
     @property
-    def whole(self) -> Any:
+    def full_params(self) -> Any:
         """The model to evaluate."""
-        return self._sharing.joined(self.params, self._initial)
+        return self._sharing.merge_params(self.params, self._initial)
 
     async def start(self) -> None:
         """Initialize the model."""
         state = await self._node.compute(self._task.init, 0, None)
         if self._sharing.local:
             self._initial = state.params
-            state = await self._node.compute(self._task.start, self._sharing.shared(state.params))
+            state = await self._node.compute(self._task.start, self._sharing.shared_params(state.params))
         self.snapshot = state.params if self._is_plain else state
 
-    async def move(self, change: PyTree) -> None:
+    async def apply_update(self, change: PyTree) -> None:
         """Apply the clients' combined update."""
         if self._is_plain:
-            self.snapshot = await self._node.compute(MOVE, self.snapshot, change)
+            self.snapshot = await self._node.compute(ADD_CHANGE, self.snapshot, change)
         else:
             gradient = await self._node.compute(self._task.weighted_sum, [-1.0], [change])
             self.snapshot = await self._node.compute(self._task.apply, self.snapshot, gradient)
@@ -84,7 +84,7 @@ def fed_adam(
         tau: adaptivity; smaller values are more adaptive.
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
-    return Optimizer(learning_rate, _adaptive(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g), schedule)
+    return Optimizer(learning_rate, _adaptive_transform(b1, tau, lambda v, g: b2 * v + (1 - b2) * g * g), schedule)
 
 
 @register_optimizer("fed_yogi")
@@ -110,13 +110,13 @@ def fed_yogi(
         schedule: how the learning rate changes over the steps; null for a constant rate.
     """
 
-    def follow(v: Any, g: Any) -> Any:
+    def update_v(v: Any, g: Any) -> Any:
         return v - (1 - b2) * g * g * jnp.sign(v - g * g)
 
-    return Optimizer(learning_rate, _adaptive(b1, tau, follow), schedule)
+    return Optimizer(learning_rate, _adaptive_transform(b1, tau, update_v), schedule)
 
 
-def _adaptive(b1: float, tau: float, follow: Callable[[Any, Any], Any]) -> PerArray:
+def _adaptive_transform(b1: float, tau: float, update_v: Callable[[Any, Any], Any]) -> PerArray:
     """Return the transformation with `v <- update_v(v, g)`. optax's Adam and Yogi always apply bias correction."""
 
     def init(params: Params) -> Any:
@@ -124,11 +124,11 @@ def _adaptive(b1: float, tau: float, follow: Callable[[Any, Any], Any]) -> PerAr
 
     def update(updates: Any, state: Any, _params: Params = None) -> Any:
         means = jax.tree.map(lambda m, g: b1 * m + (1 - b1) * g, state[0], updates)
-        squares = jax.tree.map(follow, state[1], updates)
+        squares = jax.tree.map(update_v, state[1], updates)
         return jax.tree.map(lambda m, v: -m / (jnp.sqrt(v) + tau), means, squares), (means, squares)
 
     def make(arrays: Arrays) -> optax.GradientTransformation:
-        own = optax.GradientTransformation(init, update)
-        return optax.chain(arrays.decay(0.0), own) if arrays.sets("weight_decay") else own
+        transform = optax.GradientTransformation(init, update)
+        return optax.chain(arrays.decay(0.0), transform) if arrays.sets("weight_decay") else transform
 
     return in_float32(PerArray(make))

@@ -18,15 +18,15 @@ from psgdsim.base.settings import NonNegative, Positive, Settings
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.core.node import Kernel, Node
-from psgdsim.core.privacy import Budget
+from psgdsim.core.privacy import PrivacyBudget
 from psgdsim.core.task import Task
 from psgdsim.models.base import split_state
-from psgdsim.models.tuning import listed
-from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.models.tuning import format_names
+from psgdsim.strategies.common.attacks import AttackerGroup
 from psgdsim.strategies.common.ops import as_matrix, as_update
-from psgdsim.strategies.federated.client import Clients
-from psgdsim.strategies.federated.server import Rounds, RoundServer
-from psgdsim.strategies.federated.sharing import Sharing
+from psgdsim.strategies.federated.client import ClientSettings
+from psgdsim.strategies.federated.server import FedAvgServer, RoundSettings
+from psgdsim.strategies.federated.sharing import ParameterSharing
 
 Fraction = Annotated[float, Field(gt=0, lt=1)]
 
@@ -77,31 +77,33 @@ class Privacy(Settings):
             raise ValueError(f"expected either noise or epsilon; got {'neither' if self.noise is None else 'both'}")
         return self
 
-    def budget(self, sampling_rate: float) -> Budget:
+    def budget(self, sampling_rate: float) -> PrivacyBudget:
         """Return the privacy budget that the strategy declares in `Updates.privacy`."""
-        return Budget(sampling_rate, self.delta, self.noise, self.epsilon)
+        return PrivacyBudget(sampling_rate, self.delta, self.noise, self.epsilon)
 
 
-def check_state(task: Task, sharing: Sharing) -> None:
+def check_no_shared_state(task: Task, sharing: ParameterSharing) -> None:
     """Raise `ValueError` if the server would average a model's state, which noise can make invalid."""
     if not task.model.has_shared_state:
         return
     state = split_state(task.backward.shapes)[1]
-    if shared := [name for name in state if not sharing.local or name not in sharing.kept(task.backward.shapes)]:
+    if shared := [
+        name for name in state if not sharing.local or name not in sharing.local_params(task.backward.shapes)
+    ]:
         raise ValueError(
-            f"strategy.privacy: expected no shared running means; got {listed(shared, 2)}. Use group or layer "
+            f"strategy.privacy: expected no shared running means; got {format_names(shared, 2)}. Use group or layer "
             "normalisation, or keep them on the clients with local_parameters: [state]"
         )
 
 
-class _Sum(NamedTuple):
+class _ClippedSum(NamedTuple):
     """The sum of the clipped updates so far, as a vector of at least float32, and how many were within the bound."""
 
     vector: Any
     num_within: Any
 
 
-class _Mechanism(NamedTuple):
+class _GaussianMechanism(NamedTuple):
     """The parameters of a noisy mean; the clipping bound is constant if `rate` is 0."""
 
     num_expected: float
@@ -111,79 +113,87 @@ class _Mechanism(NamedTuple):
     rate: float = 0.0
 
     @classmethod
-    def of(cls, clip: float | AdaptiveClip, noise: float, num_expected: float) -> _Mechanism:
+    def from_settings(cls, clip: float | AdaptiveClip, noise: float, num_expected: float) -> _GaussianMechanism:
         if not isinstance(clip, AdaptiveClip):
             return cls(num_expected, noise)
         count_noise = max(num_expected / 20, noise) if noise else 0.0
-        of_updates = (noise**-2 - (2 * count_noise) ** -2) ** -0.5 if noise else 0.0
+        update_noise = (noise**-2 - (2 * count_noise) ** -2) ** -0.5 if noise else 0.0
         # A client counts 1 - quantile or -quantile, not 1/2 or -1/2 as in the paper: an absent one moves nothing.
         sensitivity = max(clip.quantile, 1 - clip.quantile)
-        return cls(num_expected, of_updates, 2 * sensitivity * count_noise, clip.quantile, clip.rate)
+        return cls(num_expected, update_noise, 2 * sensitivity * count_noise, clip.quantile, clip.rate)
 
 
-def _empty(like: PyTree) -> _Sum:
-    return _Sum(jnp.zeros_like(as_matrix([like])[0]), jnp.float32(0))
+def _empty_sum(like: PyTree) -> _ClippedSum:
+    return _ClippedSum(jnp.zeros_like(as_matrix([like])[0]), jnp.float32(0))
 
 
-def _add_clipped(total: _Sum, update: PyTree, bound: Any) -> _Sum:
+def _add_clipped(total: _ClippedSum, update: PyTree, bound: Any) -> _ClippedSum:
     vector = as_matrix([update])[0]
     norm = jnp.linalg.norm(vector)
     clipped = jnp.where(jnp.isfinite(norm), vector * jnp.minimum(1, bound / norm), 0)  # NaN has no bound
-    return _Sum(total.vector + clipped, total.num_within + (norm <= bound))
+    return _ClippedSum(total.vector + clipped, total.num_within + (norm <= bound))
 
 
-def _release(total: _Sum, num: int, bound: Any, like: PyTree, seed: Any, mechanism: _Mechanism) -> Any:
+def _noisy_mean(
+    total: _ClippedSum, num: int, bound: Any, like: PyTree, seed: Any, mechanism: _GaussianMechanism
+) -> Any:
     """Return the noisy mean of `num` updates, the next bound, and the number of updates that were clipped."""
     key, count_key = jax.random.split(jax.random.wrap_key_data(seed, impl="threefry2x32"))
     noisy = total.vector + mechanism.noise * bound * jax.random.normal(key, total.vector.shape, total.vector.dtype)
     excess = total.num_within - mechanism.quantile * num + mechanism.count_noise * jax.random.normal(count_key)
-    moved = bound * jnp.exp(-mechanism.rate * excess / mechanism.num_expected)
-    return as_update(noisy / mechanism.num_expected, like), moved, num - total.num_within
+    next_bound = bound * jnp.exp(-mechanism.rate * excess / mechanism.num_expected)
+    return as_update(noisy / mechanism.num_expected, like), next_bound, num - total.num_within
 
 
-_EMPTY: Final = Kernel("zeros", lazy_jit(_empty))
+_EMPTY_SUM: Final = Kernel("zeros", lazy_jit(_empty_sum))
 _ADD_CLIPPED: Final = Kernel("clip", lazy_jit(_add_clipped))
-_RELEASE: Final = Kernel("add_noise", lazy_jit(_release))
+_NOISY_MEAN: Final = Kernel("add_noise", lazy_jit(_noisy_mean))
 
 
-class PrivateServer(RoundServer):
+class PrivateServer(FedAvgServer):
     """The server of `fedavg` with `privacy`. It clips after decoding, because a codec may raise an update's norm."""
 
     def __init__(
-        self, node: Node, task: Task, clients: Clients, rounds: Rounds, attackers: Sequence[Attackers], privacy: Privacy
+        self,
+        node: Node,
+        task: Task,
+        clients: ClientSettings,
+        rounds: RoundSettings,
+        attackers: Sequence[AttackerGroup],
+        privacy: Privacy,
     ) -> None:
         super().__init__(node, task, clients, rounds, attackers)
         accountant = privacy.budget(clients.fraction).accountant(task.schedule.last_step, task.inherited.stages)
         # Budgets add up only if the noise and the clients are drawn anew, so the rounds of earlier runs count on.
-        self._num_earlier = sum(stage.rounds for stage in accountant.earlier)
+        self._earlier_rounds = sum(stage.rounds for stage in accountant.earlier)
         clip = privacy.clip
-        self._mechanism = _Mechanism.of(clip, accountant.noise, clients.fraction * node.world_size)
-        self._bound: Any = np.float32(clip.start if isinstance(clip, AdaptiveClip) else clip)
+        self._mechanism = _GaussianMechanism.from_settings(clip, accountant.noise, clients.fraction * node.world_size)
+        self._clip_bound: Any = np.float32(clip.start if isinstance(clip, AdaptiveClip) else clip)
 
     async def _restore(self) -> None:
-        self._snapshot, self._bound = await self._node.restore(self._saved())
+        self._snapshot, self._clip_bound = await self._node.restore(self._checkpoint_state())
 
-    def _saved(self) -> Any:
-        return self._snapshot, self._bound
+    def _checkpoint_state(self) -> Any:
+        return self._snapshot, self._clip_bound
 
-    def _choose(self, number: int) -> list[int]:
+    def _select_clients(self, number: int) -> list[int]:
         """Draw from all clients, so that the loss of one does not change the others' chances."""
-        chances = rng.stream(self._task.seed, "clients", self._num_earlier + number).random(self._node.world_size)
-        return [client for client in self._present() if chances[client] < self._clients.fraction]
+        chances = rng.stream(self._task.seed, "clients", self._earlier_rounds + number).random(self._node.world_size)
+        return [client for client in self._available_clients() if chances[client] < self._clients.fraction]
 
     def _num_needed(self, _num_drawn: int) -> int:
         return 0
 
-    async def _apply(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
+    async def _apply_updates(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
         node = self._node
         like = self._model.params
-        bound = self._bound
-        total = await node.compute(_EMPTY, like)
+        bound = self._clip_bound
+        total = await node.compute(_EMPTY_SUM, like)
         for update in updates:
             total = await node.compute(_ADD_CLIPPED, total, update, bound)
-        generator = rng.stream(self._task.seed, "privacy", self._num_earlier + number)
+        generator = rng.stream(self._task.seed, "privacy", self._earlier_rounds + number)
         seed = generator.integers(2**32, size=2, dtype=np.uint32)
         arguments = total, len(senders), bound, like, seed, self._mechanism
-        change, self._bound, num_clipped = await node.compute(_RELEASE, *arguments)
+        change, self._clip_bound, num_clipped = await node.compute(_NOISY_MEAN, *arguments)
         node.record(clip=bound, clipped=num_clipped)
-        await self._model.move(change)
+        await self._model.apply_update(change)

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from psgdsim.base.errors import StrategyError, shown
+from psgdsim.base.errors import StrategyError, format_value
 from psgdsim.base.lazy import np
-from psgdsim.base.registry import Family
+from psgdsim.base.registry import PartRegistry
 from psgdsim.base.settings import Count
 
 
@@ -48,12 +48,12 @@ class ClientSelection:
         if not ranks or len({*ranks} & {*candidates.ranks}) < len(ranks):
             raise StrategyError(
                 f"strategy.selection, round {candidates.round}: expected one or more different ranks of "
-                f"{shown(list(candidates.ranks))}; got {shown(ranks)}"
+                f"{format_value(list(candidates.ranks))}; got {format_value(ranks)}"
             )
         return ranks
 
 
-client_selections = Family("client selection", product=ClientSelection)
+client_selections = PartRegistry("client selection", product=ClientSelection)
 register_client_selection = client_selections.register
 
 
@@ -67,7 +67,7 @@ def round_robin() -> ClientSelection:
 
     def choose(candidates: Candidates, num: int, _generator: np.random.Generator) -> list[int]:
         first = (candidates.round - 1) * num
-        return [candidates.ranks[place % len(candidates.ranks)] for place in range(first, first + num)]
+        return [candidates.ranks[index % len(candidates.ranks)] for index in range(first, first + num)]
 
     return ClientSelection(choose)
 

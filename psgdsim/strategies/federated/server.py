@@ -17,11 +17,11 @@ from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.data.blocks.stream_order import StreamOrder
 from psgdsim.strategies.common.aggregation import Aggregation
-from psgdsim.strategies.common.aggregator import Aggregator
-from psgdsim.strategies.common.attacks import Attackers
-from psgdsim.strategies.common.ops import MOVE, ZEROS
-from psgdsim.strategies.common.workers import Workers
-from psgdsim.strategies.federated.client import MODEL, Call, Clients
+from psgdsim.strategies.common.aggregator import UpdateAggregator
+from psgdsim.strategies.common.attacks import AttackerGroup
+from psgdsim.strategies.common.ops import ADD_CHANGE, ZEROS
+from psgdsim.strategies.common.workers import WorkerRoster
+from psgdsim.strategies.federated.client import MODEL_TAG, ClientSettings, TrainRequest
 from psgdsim.strategies.federated.fedopt import ServerModel
 from psgdsim.strategies.federated.selection import Candidates, ClientSelection
 
@@ -29,11 +29,11 @@ from psgdsim.strategies.federated.selection import Candidates, ClientSelection
 class FederatedServer(ABC):
     """The base class of federated servers."""
 
-    def __init__(self, node: Node, task: Task, clients: Clients, optimizer: Optimizer | None) -> None:
+    def __init__(self, node: Node, task: Task, clients: ClientSettings, optimizer: Optimizer | None) -> None:
         self._node, self._task, self._clients = node, task, clients
         self._model = ServerModel(node, task, optimizer, clients.sharing)
-        self._aggregator = Aggregator(node, task, None, ())
-        self._workers = Workers(node, task, clients.tolerated, lambda error: self._forget(error.peer))
+        self._aggregator = UpdateAggregator(node, task, None, ())
+        self._workers = WorkerRoster(node, task, clients.tolerated, lambda error: self._on_client_lost(error.peer))
         self._dropped = 0
         self._without_batch = {i for i, sizes in enumerate(clients.batch_sizes(task, node.world_size)) if not sizes}
         blocks = task.blocks(node.world_size)
@@ -48,17 +48,17 @@ class FederatedServer(ABC):
         await self._workers.start(model.params)
         await self._restore()
         for number in itertools.count(task.first_step):
-            node.record(clients=await self._round(number), dropped=self._dropped)
-            if not await node.checkpoint(number, [model.whole], self._saved()):
+            node.record(clients=await self._run_round(number), dropped=self._dropped)
+            if not await node.checkpoint(number, [model.full_params], self._checkpoint_state()):
                 break
-        await self._dismiss(number + 1)
+        await self._stop_clients(number + 1)
 
     async def _restore(self) -> None:
-        """Continue from the result of `_saved`, in a resumed run."""
+        """Continue from the result of `_checkpoint_state`, in a resumed run."""
         self._snapshot = await self._aggregator.restore(self._snapshot, self._model.params)
 
-    def _saved(self) -> Any:
-        return self._aggregator.saved(self._snapshot)
+    def _checkpoint_state(self) -> Any:
+        return self._aggregator.checkpoint_state(self._snapshot)
 
     @property
     def _snapshot(self) -> Any:
@@ -73,42 +73,42 @@ class FederatedServer(ABC):
         self._model.snapshot = saved
 
     @abstractmethod
-    async def _round(self, number: int) -> int:
+    async def _run_round(self, number: int) -> int:
         """Update the model once; return the number of client updates used."""
 
     @abstractmethod
-    def _forget(self, client: int) -> None:
+    def _on_client_lost(self, client: int) -> None:
         """Record that a client and its state are lost."""
 
-    async def _dismiss(self, number: int) -> None:
+    async def _stop_clients(self, number: int) -> None:
         """Tell all clients to stop. If messages may arrive late, receive until every client has left."""
-        await self._node.gather(*[self._call(client, None, number) for client in self._workers.present])
+        await self._node.gather(*[self._send_request(client, None, number) for client in self._workers.present])
         if self._clients.sends_leave:
             await self._workers.drain(
-                lambda client: self._node.spawn(self._call(client, None, number)), on_late=self._count_received
+                lambda client: self._node.spawn(self._send_request(client, None, number)), on_late=self._count_received
             )
 
     def _count_received(self, reply: Message) -> None:  # noqa: B027
         """Count the work in a reply, if clients do not learn whether their updates were used."""
 
-    def _present(self) -> list[int]:
+    def _available_clients(self) -> list[int]:
         """Return the clients that have a batch and are not known to be lost; raise the last loss if there are none."""
         present = [client for client in self._workers.present if client not in self._without_batch]
         if not present and self._workers.last_loss is not None:
             raise self._workers.last_loss
         return present
 
-    def _draw(self, clients: Sequence[int], num: int, *stream: int) -> list[int]:
+    def _sample_clients(self, clients: Sequence[int], num: int, *stream: int) -> list[int]:
         """Sample `num` of these clients, or all if there are fewer, in ascending order."""
         generator = rng.stream(self._task.seed, "clients", *stream)
         return sorted(int(client) for client in generator.choice(clients, min(num, len(clients)), replace=False))
 
-    async def _call(self, client: int, *call: Any) -> None:
+    async def _send_request(self, client: int, *call: Any) -> None:
         if self._streams is not None and call[0] is not None:
-            whole = Call(*call)._replace(position=self._positions[client])
-            self._positions[client] += self._clients.num_batches(self._task.seed, self._streams, client, whole.serial)
-            call = tuple(whole)
-        await self._workers.send(client, call, tag=MODEL)
+            request = TrainRequest(*call)._replace(position=self._positions[client])
+            self._positions[client] += self._clients.num_batches(self._task.seed, self._streams, client, request.serial)
+            call = tuple(request)
+        await self._workers.send(client, call, tag=MODEL_TAG)
 
     async def _receive(self, timeout: float | None) -> Message | None:
         """Return the next message, or None on a timeout or the loss of a client."""
@@ -125,7 +125,7 @@ class FederatedServer(ABC):
 
 
 @dataclass(frozen=True)
-class Rounds:
+class RoundSettings:
     """The settings of a `fedavg` round.
 
     Args:
@@ -151,7 +151,7 @@ class Rounds:
         return max(1, math.ceil(round(self.quorum * num_drawn, 9)))
 
 
-class RoundServer(FederatedServer):
+class FedAvgServer(FederatedServer):
     """The server of `fedavg`: all clients of a round begin with the same model.
 
     Its control variate must always be the sample-weighted mean of the clients', or training would converge to a
@@ -159,12 +159,12 @@ class RoundServer(FederatedServer):
     """
 
     def __init__(
-        self, node: Node, task: Task, clients: Clients, rounds: Rounds, attackers: Sequence[Attackers]
+        self, node: Node, task: Task, clients: ClientSettings, rounds: RoundSettings, attackers: Sequence[AttackerGroup]
     ) -> None:
         super().__init__(node, task, clients, rounds.optimizer)
         self._rounds = rounds
         self._may_drop = clients.may_be_late or clients.may_be_lost or rounds.drops_stragglers
-        self._aggregator = Aggregator(node, task, rounds.aggregation, attackers)
+        self._aggregator = UpdateAggregator(node, task, rounds.aggregation, attackers)
         self._losses: dict[int, float] = {}
         blocks = task.blocks(node.world_size)
         self._rows = [len(blocks.shard(client)) for client in range(node.world_size)]
@@ -172,21 +172,21 @@ class RoundServer(FederatedServer):
         self._controls: dict[int, Any] = {}  # per client, to subtract if the client is lost
         self._control_changes: list[tuple[int, float, Any]] = []  # client, sign and change
 
-    async def _round(self, number: int) -> int:
+    async def _run_round(self, number: int) -> int:
         node, rounds = self._node, self._rounds
-        drawn = self._choose(number)
+        drawn = self._select_clients(number)
         control = [await self._update_control()] if rounds.has_controls else []
         for client in drawn:
-            node.spawn(self._call(client, self._model.params, number, *control))
+            node.spawn(self._send_request(client, self._model.params, number, *control))
         needed = self._num_needed(len(drawn))
-        updates = dict(sorted((await self._collect(set(drawn), needed, number)).items()))
+        updates = dict(sorted((await self._collect_updates(set(drawn), needed, number)).items()))
         if len(updates) < needed:
             return 0
         used = [client for client in updates if not self._is_dropped(client, number)]
         self._dropped += len(updates) - len(used)
         self._count_used(used, number)
-        sent = await self._aggregator.attacked(used, [updates[client] for client in used], number)
-        await self._apply(used, sent, number)
+        sent = await self._aggregator.apply_attacks(used, [updates[client] for client in used], number)
+        await self._apply_updates(used, sent, number)
         return len(used)
 
     def _count_received(self, reply: Message) -> None:
@@ -203,18 +203,18 @@ class RoundServer(FederatedServer):
         """Return the number of updates that a round waits for beyond its timeout; with fewer it changes nothing."""
         return self._rounds.num_needed(num_drawn)
 
-    async def _apply(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
+    async def _apply_updates(self, senders: Sequence[int], updates: Sequence[PyTree], number: int) -> None:
         """Move the model by the updates of a round, if there are any."""
         if senders:
             rows = [self._rows[client] for client in senders]
-            await self._model.move(await self._aggregator.combined(rows, updates, number))
+            await self._model.apply_update(await self._aggregator.combine(rows, updates, number))
 
-    def _choose(self, number: int) -> list[int]:
+    def _select_clients(self, number: int) -> list[int]:
         """Return the clients of a round, in ascending order."""
         num, selection = self._clients.num_active(self._node.world_size), self._rounds.selection
         if selection is None:
-            return self._draw(self._present(), num, number)
-        candidates = Candidates(number, self._present(), self._rows, self._losses)
+            return self._sample_clients(self._available_clients(), num, number)
+        candidates = Candidates(number, self._available_clients(), self._rows, self._losses)
         return selection.chosen(candidates, num, rng.stream(self._task.seed, "clients", number))
 
     def _is_dropped(self, client: int, number: int) -> bool:
@@ -222,7 +222,7 @@ class RoundServer(FederatedServer):
         clients = self._clients
         return self._rounds.drops_stragglers and clients.work_done(self._task.seed, client, number) < clients.full_work
 
-    async def _collect(self, awaited: set[int], needed: int, number: int) -> dict[int, Any]:
+    async def _collect_updates(self, awaited: set[int], needed: int, number: int) -> dict[int, Any]:
         """Return the updates of a round by client. `awaited` holds the clients that have not replied."""
         node, timeout = self._node, self._rounds.timeout
         deadline = math.inf if timeout is None else node.now + timeout
@@ -233,7 +233,7 @@ class RoundServer(FederatedServer):
                 version, update = message.payload[0], await self._decode(message)
                 self._count_received(message)
                 if self._rounds.has_controls:
-                    await self._hear_control(message.src, message.payload[2])
+                    await self._record_control_change(message.src, message.payload[2])
                 if self._clients.sends_loss:
                     self._losses[message.src] = float(await node.read(message.payload[-1]))
                 if version == number:
@@ -244,14 +244,14 @@ class RoundServer(FederatedServer):
             awaited -= self._workers.lost
         return updates
 
-    async def _hear_control(self, client: int, change: PyTree) -> None:
+    async def _record_control_change(self, client: int, change: PyTree) -> None:
         """Record a change in a client's control variate, whether or not its update is used."""
         self._control_changes.append((client, 1.0, change))
         if self._clients.may_be_lost:
             known = self._controls.get(client)
-            self._controls[client] = change if known is None else await self._node.compute(MOVE, known, change)
+            self._controls[client] = change if known is None else await self._node.compute(ADD_CHANGE, known, change)
 
-    def _forget(self, client: int) -> None:
+    def _on_client_lost(self, client: int) -> None:
         if client in self._controls:
             self._control_changes.append((client, -1.0, self._controls.pop(client)))
 
@@ -260,7 +260,7 @@ class RoundServer(FederatedServer):
         if self._control is None:
             self._control = await self._node.compute(ZEROS, self._model.params)
         all_rows = sum(self._rows) - sum(self._rows[client] for client in self._without_batch)
-        for client, sign, change in sorted(self._control_changes, key=lambda each: each[0]):
+        for client, sign, change in sorted(self._control_changes, key=lambda entry: entry[0]):
             weights = [1.0, sign * self._rows[client] / all_rows]
             self._control = await self._node.compute(self._task.weighted_sum, weights, [self._control, change])
         self._control_changes.clear()

@@ -17,15 +17,15 @@ from psgdsim.core.node import Job, Kernel, Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Updates
-from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.gossip.graphs import MixingGraph, Neighbours
 
 BipartiteName = Literal["ring", "complete", "custom"]
 
-OFFER: Final = "offer"
+OFFER_TAG: Final = "offer"
 """The tag of an active rank's parameters. The payload is None once the rank has finished its steps."""
 
-MEAN: Final = "mean"
+MEAN_TAG: Final = "mean"
 """The tag of the reply: the mean of the active and the passive rank's parameters."""
 
 
@@ -68,7 +68,7 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
 
     @functools.cache
     def sides(world_size: int) -> list[bool]:
-        return _sides(partners(world_size), graph)
+        return _bipartition(partners(world_size), graph)
 
     def check(world_size: int, codec: Codec) -> None:
         sides(world_size)
@@ -76,7 +76,7 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
             raise ValueError("codec: ad_psgd sends parameters, as they are, not gradients; expected codec 'identity'")
 
     async def worker(node: Node, task: Task) -> None:
-        kind = Active if sides(node.world_size)[node.rank] else Passive
+        kind = ActiveGossipWorker if sides(node.world_size)[node.rank] else PassiveGossipWorker
         await kind(node, task, partners(node.world_size)[node.rank]).run()
 
     return Strategy(
@@ -88,7 +88,7 @@ def ad_psgd(graph: BipartiteName = "ring", edges: list[tuple[Rank, Rank]] | None
     )
 
 
-def _sides(graph: Neighbours, kind: BipartiteName) -> list[bool]:
+def _bipartition(graph: Neighbours, kind: BipartiteName) -> list[bool]:
     """Return, for each rank of a connected graph, whether it is on the same side of it as rank 0.
 
     Raises:
@@ -112,7 +112,7 @@ def _sides(graph: Neighbours, kind: BipartiteName) -> list[bool]:
     return [sides[rank] for rank in range(len(graph))]
 
 
-class _Gossiper:
+class _GossipWorker:
     """A rank that steps at its own pace, and averages with its `partners`."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
@@ -126,7 +126,7 @@ class _Gossiper:
         blocks = task.blocks(node.world_size)
         self.state = await node.compute(task.init, 0, None)
         self.state = await node.restore(self.state)
-        self._begin()
+        self._start_jobs()
         for step in task.steps():
             before = self._num_averages
             loss, gradient = await self._compute(blocks.ids(step, node.rank), step)
@@ -136,18 +136,18 @@ class _Gossiper:
                 break
         await self._end()
 
-    def _begin(self) -> None:
+    def _start_jobs(self) -> None:
         """Start background jobs."""
 
     async def _compute(self, ids: Array, step: int) -> Any:
         """Return the loss and the gradient of a step."""
-        return await own_gradient(self._node, self._task, self.state.params, ids, step)
+        return await local_gradient(self._node, self._task, self.state.params, ids, step)
 
     async def _apply(self, gradient: Params) -> None:
         """Apply a gradient to the model."""
         self.state = await self._node.compute(self._task.apply, self.state, gradient)
 
-    def _move(self, mean: Any) -> None:
+    def _adopt_mean(self, mean: Any) -> None:
         """Replace the parameters with a pairwise mean."""
         self.state = self.state._replace(params=mean)
         self._num_averages += 1
@@ -157,7 +157,7 @@ class _Gossiper:
         raise NotImplementedError
 
 
-class Active(_Gossiper):
+class ActiveGossipWorker(_GossipWorker):
     """A rank that averages with a random passive partner, if it has any, while it computes a gradient."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
@@ -170,68 +170,68 @@ class Active(_Gossiper):
         if not self._partners:
             return await super()._compute(ids, step)
         partner = self._partners[int(self._generator.integers(len(self._partners)))]
-        _, found = await self._node.gather(self._average(partner), super()._compute(ids, step))
-        return found
+        _, result = await self._node.gather(self._average(partner), super()._compute(ids, step))
+        return result
 
     async def _average(self, partner: int) -> None:
         """Average with a partner. Nothing else changes the model until the reply arrives."""
-        await self._node.send(partner, self.state.params, tag=OFFER)
-        self._move((await self._node.recv(partner, tag=MEAN)).payload)
+        await self._node.send(partner, self.state.params, tag=OFFER_TAG)
+        self._adopt_mean((await self._node.recv(partner, tag=MEAN_TAG)).payload)
         self._node.record(partner=partner)
 
     async def _end(self) -> None:
-        await self._node.gather(*(self._node.send(partner, None, tag=OFFER) for partner in self._partners))
+        await self._node.gather(*(self._node.send(partner, None, tag=OFFER_TAG) for partner in self._partners))
 
 
-class Passive(_Gossiper):
+class PassiveGossipWorker(_GossipWorker):
     """A rank that answers averaging requests, even while it computes and after its last step."""
 
     def __init__(self, node: Node, task: Task, partners: tuple[int, ...]) -> None:
         super().__init__(node, task, partners)
-        self._turn: Job | None = None
+        self._last_update: Job | None = None
 
-    def _begin(self) -> None:
-        self._listener = self._node.spawn(self._listen())
+    def _start_jobs(self) -> None:
+        self._listener = self._node.spawn(self._serve_offers())
 
-    async def _listen(self) -> None:
+    async def _serve_offers(self) -> None:
         """Answer active ranks one at a time until all have finished."""
-        left = len(self._partners)
-        while left:
-            message = await self._node.recv(tag=OFFER)
+        num_running = len(self._partners)
+        while num_running:
+            message = await self._node.recv(tag=OFFER_TAG)
             if message.payload is None:
-                left -= 1
+                num_running -= 1
                 continue
-            mean = await self._in_turn(self._average, message)
-            await self._node.send(message.src, mean, tag=MEAN)
+            mean = await self._run_serialized(self._average, message)
+            await self._node.send(message.src, mean, tag=MEAN_TAG)
 
     async def _average(self, offer: Message) -> Any:
         """Average with an active rank's parameters and return the mean."""
-        mean = await self._node.compute(HALFWAY, self.state.params, offer.payload)
-        self._move(mean)
+        mean = await self._node.compute(PAIR_MEAN, self.state.params, offer.payload)
+        self._adopt_mean(mean)
         return mean
 
     async def _apply(self, gradient: Params) -> None:
-        await self._in_turn(super()._apply, gradient)
+        await self._run_serialized(super()._apply, gradient)
 
-    async def _in_turn(self, change: Callable[[Any], Coroutine[Any, Any, Any]], argument: Any) -> Any:
+    async def _run_serialized(self, change: Callable[[Any], Coroutine[Any, Any, Any]], argument: Any) -> Any:
         """Serialize updates to the model, because each one reads the result of the previous one."""
-        previous = self._turn
+        previous = self._last_update
 
         async def wait_and_change() -> Any:
             if previous is not None:
                 await previous.wait()
             return await change(argument)
 
-        self._turn = self._node.spawn(wait_and_change())
-        return await self._turn.wait()
+        self._last_update = self._node.spawn(wait_and_change())
+        return await self._last_update.wait()
 
     async def _end(self) -> None:
         await self._listener.wait()
 
 
-def _halfway(params: Params, others: Any) -> Any:
-    return jax.tree.map(lambda own, other: (own + other) / 2, params, others)
+def _pair_mean(params: Params, others: Any) -> Any:
+    return jax.tree.map(lambda local, remote: (local + remote) / 2, params, others)
 
 
-HALFWAY: Final = Kernel("halfway", lazy_jit(_halfway), is_concurrent=True)
+PAIR_MEAN: Final = Kernel("halfway", lazy_jit(_pair_mean), is_concurrent=True)
 """The mean of two models. It runs concurrently with the gradient computation."""

@@ -15,10 +15,10 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Steps, Updates
-from psgdsim.strategies.common.gradients import own_gradient
-from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
+from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.gossip.d_psgd import Extent, Mix
+from psgdsim.strategies.gossip.d_psgd import MixTiming, TorusExtent
 from psgdsim.strategies.gossip.graphs import GraphName, MixingGraph
 
 
@@ -27,9 +27,9 @@ from psgdsim.strategies.gossip.graphs import GraphName, MixingGraph
 def choco_sgd(
     consensus_rate: Share = 0.2,
     graph: GraphName = "ring",
-    mix: Mix = "after_step",
+    mix: MixTiming = "after_step",
     *,
-    dims: Annotated[list[Extent], Field(min_length=1, max_length=8)] | None = None,
+    dims: Annotated[list[TorusExtent], Field(min_length=1, max_length=8)] | None = None,
     degree: Annotated[int, Field(ge=2)] | None = None,
     graph_seed: Annotated[int, Field(ge=0)] = 0,
     edges: list[tuple[Rank, Rank]] | None = None,
@@ -69,17 +69,17 @@ def choco_sgd(
 
     async def worker(node: Node, task: Task) -> None:
         blocks, state = task.blocks(node.world_size), await node.compute(task.init, 0, None)
-        copies = _Copies(node, task, mixing(node.world_size)[node.rank])
+        copies = _PublicCopies(node, task, mixing(node.world_size)[node.rank])
         await copies.start(state.params)
         state, copies.snapshot = await node.restore((state, copies.snapshot))
         for step in task.steps():
-            beside = [copies.exchange(state.params, step)] if mix == "with_step" else []
-            own = own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
-            *_, (loss, gradient) = await node.gather(*beside, own)
+            exchanges = [copies.exchange(state.params, step)] if mix == "with_step" else []
+            computing = local_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            *_, (loss, gradient) = await node.gather(*exchanges, computing)
             state = await node.compute(task.apply, state, gradient)
             if mix == "after_step":
                 await copies.exchange(state.params, step)
-            state = state._replace(params=await copies.mixed(state.params, consensus_rate))
+            state = state._replace(params=await copies.consensus_step(state.params, consensus_rate))
             node.record(loss=loss)
             if not await node.checkpoint(step, [state.params], (state, copies.snapshot)):
                 return
@@ -94,10 +94,10 @@ def choco_sgd(
     )
 
 
-class _Copies(Stateful):
+class _PublicCopies(Stateful):
     """The public copies of a rank's parameters and of its neighbours', given its row of the mixing matrix."""
 
-    kept = saved_as(copies="_copies", encoder="_encoder", decoders="_decoders")
+    saved_attributes = saved_as(copies="_copies", encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
         self._node, self._task = node, task
@@ -112,19 +112,19 @@ class _Copies(Stateful):
         """Exchange encoded differences, which move each copy towards the parameters it tracks."""
         node, task, others, tag = self._node, self._task, list(self._weights), f"difference {step}"
         difference = await node.compute(DIFFERENCE, params, self._copies[node.rank])
-        own, self._encoder = await node.compute(task.encode, difference, self._encoder, node.rank, step)
+        sent, self._encoder = await node.compute(task.encode, difference, self._encoder, node.rank, step)
         _, *messages = await node.gather(
-            node.multicast(others, own, tag=tag), *(node.recv(src, tag=tag) for src in others)
+            node.multicast(others, sent, tag=tag), *(node.recv(src, tag=tag) for src in others)
         )
-        for src, payload in [(node.rank, own), *((message.src, message.payload) for message in messages)]:
+        for src, payload in [(node.rank, sent), *((message.src, message.payload) for message in messages)]:
             change, self._decoders[src] = await node.compute(
                 task.decode, payload, self._decoders[src], self._copies[src]
             )
-            self._copies[src] = await node.compute(MOVE, self._copies[src], change)
+            self._copies[src] = await node.compute(ADD_CHANGE, self._copies[src], change)
 
-    async def mixed(self, params: Params, rate: float) -> Any:
+    async def consensus_step(self, params: Params, rate: float) -> Any:
         """Return the parameters after a consensus step on the differences between the neighbours' copies and ours."""
-        node, own = self._node, self._copies[self._node.rank]
-        gaps = [await node.compute(DIFFERENCE, self._copies[rank], own) for rank in self._weights]
+        node, local_copy = self._node, self._copies[self._node.rank]
+        gaps = [await node.compute(DIFFERENCE, self._copies[rank], local_copy) for rank in self._weights]
         weights = [rate * weight for weight in self._weights.values()]
         return await node.compute(self._task.weighted_sum, [*weights, 1.0], [*gaps, params])

@@ -22,25 +22,32 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Needs, Recovery, Steps, Updates
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
-from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as, unequal
-from psgdsim.strategies.gossip.graphs import DirectedName, GraphName, Mixing, MixingGraph, directed, reverse
-from psgdsim.strategies.other_names import OF_GOSSIP
+from psgdsim.strategies.common.state import Stateful, describe_mismatch, saved_as
+from psgdsim.strategies.gossip.graphs import (
+    DirectedName,
+    GraphName,
+    MixingGraph,
+    MixingWeights,
+    directed_graphs,
+    reverse_graph,
+)
+from psgdsim.strategies.other_names import GOSSIP_ALIASES
 
-Extent = Annotated[int, Field(ge=1, le=100_000)]
-Mix = Literal["with_step", "after_step"]
+TorusExtent = Annotated[int, Field(ge=1, le=100_000)]
+MixTiming = Literal["with_step", "after_step"]
 
 
 # --- D-PSGD -------------------------------------------------------------------------------------------------------
 
 
 @register_strategy("d_psgd")
-@also_called("gossip gossip_sgd decentralized decentralised decentralized_sgd dsgd", OF_GOSSIP)
+@also_called("gossip gossip_sgd decentralized decentralised decentralized_sgd dsgd", GOSSIP_ALIASES)
 def d_psgd(
     graph: GraphName = "ring",
-    mix: Mix = "with_step",
-    dims: Annotated[list[Extent], Field(min_length=1, max_length=8)] | None = None,
+    mix: MixTiming = "with_step",
+    dims: Annotated[list[TorusExtent], Field(min_length=1, max_length=8)] | None = None,
     degree: Annotated[int, Field(ge=2)] | None = None,
     graph_seed: Annotated[int, Field(ge=0)] = 0,
     edges: list[tuple[Rank, Rank]] | None = None,
@@ -82,7 +89,7 @@ def d_psgd(
     mixing_graph = MixingGraph(graph, dims, degree, graph_seed, edges, weights)
 
     @functools.cache
-    def mixing(world_size: int) -> Mixing:
+    def mixing(world_size: int) -> MixingWeights:
         try:
             return mixing_graph.mixing(world_size)
         except ValueError:  # only after a loss, because `check` has passed
@@ -94,16 +101,16 @@ def d_psgd(
     async def worker(node: Node, task: Task) -> None:
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
-        mixer = _Mixer(node, task, mixing(node.world_size)[node.rank])
+        mixer = _NeighbourMixer(node, task, mixing(node.world_size)[node.rank])
         await mixer.start(state.params)
         state, mixer.snapshot = await node.restore((state, mixer.snapshot))
         for step in task.steps():
-            own = own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            computing = local_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             if mix == "with_step":
-                mixed, (loss, gradient) = await node.gather(mixer(state.params, step), own)
+                mixed, (loss, gradient) = await node.gather(mixer(state.params, step), computing)
                 state = await node.compute(task.apply, state._replace(params=mixed), gradient)
             else:
-                loss, gradient = await own
+                loss, gradient = await computing
                 state = await node.compute(task.apply, state, gradient)
                 state = state._replace(params=await mixer(state.params, step))
             node.record(loss=loss)
@@ -116,48 +123,53 @@ def d_psgd(
         models=Models(is_replicated=False, averages_state=mix == "after_step"),
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
-        recovery=Recovery(invariant=_unequal_decoders),
+        recovery=Recovery(invariant=_decoder_mismatch),
         needs=Needs(idle_keys=mixing_graph.idle_keys),
     )
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET), keeps_feedback=True)
 
 
-def _unequal_decoders(states: Sequence[Any]) -> str | None:
+def _decoder_mismatch(states: Sequence[Any]) -> str | None:
     """Return a flaw unless all neighbours of a rank decode its messages alike; otherwise the mean would drift."""
     decoders = [mixer["decoders"] for _, mixer in states]
-    flaws = (unequal("decoders", (each[src] for each in decoders if src in each)) for src in range(len(states)))
+    flaws = (
+        describe_mismatch("decoders", (by_src[src] for by_src in decoders if src in by_src))
+        for src in range(len(states))
+    )
     return next(filter(None, flaws), None)
 
 
-class _Mixer(Stateful):
+class _NeighbourMixer(Stateful):
     """Average the parameters of a rank with those of its neighbours, given its row of the mixing matrix."""
 
-    kept = saved_as(encoder="_encoder", decoders="_decoders")
+    saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
     def __init__(self, node: Node, task: Task, row: dict[int, float]) -> None:
-        self._node, self._task, self._row = node, task, row
-        self._others = [rank for rank in row if rank != node.rank]
+        self._node, self._task, self._weights = node, task, row
+        self._neighbours = [rank for rank in row if rank != node.rank]
 
     async def start(self, params: Params) -> None:
         self._encoder = await self._node.compute(self._task.init_codec, params)
-        self._decoders = dict.fromkeys(self._others, self._encoder)
+        self._decoders = dict.fromkeys(self._neighbours, self._encoder)
 
     async def __call__(self, params: Params, step: int) -> Any:
         node, task, tag = self._node, self._task, f"params {step}"
         payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
-        receives = [node.recv(src, tag=tag) for src in self._others]
-        _, *messages = await node.gather(node.multicast(self._others, payload, tag=tag), *receives)
+        receives = [node.recv(src, tag=tag) for src in self._neighbours]
+        _, *messages = await node.gather(node.multicast(self._neighbours, payload, tag=tag), *receives)
         models = {node.rank: params}
         for message in messages:
             src, decoder = message.src, self._decoders[message.src]
             models[src], self._decoders[src] = await node.compute(task.decode, message.payload, decoder, params)
-        return await node.compute(task.weighted_sum, list(self._row.values()), [models[rank] for rank in self._row])
+        return await node.compute(
+            task.weighted_sum, list(self._weights.values()), [models[rank] for rank in self._weights]
+        )
 
 
 # --- SGP ----------------------------------------------------------------------------------------------------------
 
 
-def _one() -> Any:
+def _unit_weight() -> Any:
     return jnp.float32(1)
 
 
@@ -165,14 +177,14 @@ def _divide(params: Params, weight: Any) -> Any:
     return jax.tree.map(lambda leaf: (leaf / weight).astype(leaf.dtype), params)
 
 
-ONE: Final = Kernel("one", lazy_jit(_one))
+UNIT_WEIGHT: Final = Kernel("one", lazy_jit(_unit_weight))
 DIVIDE: Final = Kernel("divide", lazy_jit(_divide))
 
-WEIGHT_DRIFT: Final = 1e-2
+WEIGHT_TOLERANCE: Final = 1e-2
 """The tolerance for the sum of the weights: a rounded share such as 1/3 moves it by 3e-8 in every step."""
 
 
-class _Peers(NamedTuple):
+class _StepPeers(NamedTuple):
     """The destinations and sources of each rank in one step."""
 
     dsts: list[tuple[int, ...]]
@@ -216,21 +228,21 @@ def sgp(
     """
 
     @functools.cache
-    def cycle(world_size: int) -> list[_Peers]:
+    def cycle(world_size: int) -> list[_StepPeers]:
         try:
-            graphs = directed(graph, world_size, edges)
+            graphs = directed_graphs(graph, world_size, edges)
         except ValueError:  # only after a loss, because `check` has passed
-            graphs = directed("ring", world_size)
-        return [_Peers(each, reverse(each)) for each in graphs]
+            graphs = directed_graphs("ring", world_size)
+        return [_StepPeers(dsts, reverse_graph(dsts)) for dsts in graphs]
 
     def check(world_size: int, _codec: Codec) -> None:
-        directed(graph, world_size, edges)
+        directed_graphs(graph, world_size, edges)
 
     async def worker(node: Node, task: Task) -> None:
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
-        weight, estimate = await node.compute(ONE), state.params
-        push = _Push(node, task, cycle(node.world_size), tau)
+        weight, estimate = await node.compute(UNIT_WEIGHT), state.params
+        push = _PushSum(node, task, cycle(node.world_size), tau)
         await push.start(state.params)
         state, weight, estimate, push.snapshot, *in_flight = await node.restore(
             (state, weight, estimate, push.snapshot)
@@ -238,7 +250,7 @@ def sgp(
         for share, step in in_flight:
             push.send(share, step)
         for step in task.steps():
-            loss, gradient = await own_gradient(node, task, estimate, blocks.ids(step, node.rank), step)
+            loss, gradient = await local_gradient(node, task, estimate, blocks.ids(step, node.rank), step)
             state = await node.compute(task.apply, state, gradient)
             params, weight = await push(state.params, weight, step)
             state = state._replace(params=params)
@@ -254,7 +266,7 @@ def sgp(
         models=Models(is_replicated=False),
         updates=Updates(is_weighted=False, sends_models=True),
         steps=Steps(depends_on_time=False),
-        recovery=Recovery(invariant=functools.partial(_lost_weight, cycle)),
+        recovery=Recovery(invariant=functools.partial(_weight_mismatch, cycle)),
     )
     wrap = functools.partial(elastic, strategy, on_peer_loss, min_workers, keeps_feedback=True)
     present, former = wrap(shared=_with_unit_weight), wrap(shared=lambda state: (*state[:3], RESET))
@@ -270,18 +282,18 @@ def _with_unit_weight(saved: Any) -> Any:
     return (estimate, *rest), RESET, estimate, RESET
 
 
-def _lost_weight(cycle: Callable[[int], list[_Peers]], states: Sequence[Any]) -> str | None:
+def _weight_mismatch(cycle: Callable[[int], list[_StepPeers]], states: Sequence[Any]) -> str | None:
     """Return a flaw unless the weights, with those in flight, add up to the number of members."""
     peers, total = cycle(len(states)), 0.0
     for rank, (_, weight, _, _, *in_flight) in enumerate(states):
         total += float(weight)
         for (_, sent), step in in_flight:
-            total += float(sent) * (1 - _share(peers[(step - 1) % len(peers)].dsts[rank]))
-    is_kept = math.isclose(total, len(states), rel_tol=WEIGHT_DRIFT)
+            total += float(sent) * (1 - _push_share(peers[(step - 1) % len(peers)].dsts[rank]))
+    is_kept = math.isclose(total, len(states), rel_tol=WEIGHT_TOLERANCE)
     return None if is_kept else f"the push weights of {len(states)} members add up to {total:.4g}"
 
 
-class _Push(Stateful):
+class _PushSum(Stateful):
     """Sends shares of a rank's parameters and weight, and accumulates the shares it receives.
 
     Args:
@@ -292,9 +304,9 @@ class _Push(Stateful):
         in_flight: the shares that no rank has used yet, each with its step. A resumed run sends them again.
     """
 
-    kept = saved_as(encoder="_encoder", decoders="_decoders")
+    saved_attributes = saved_as(encoder="_encoder", decoders="_decoders")
 
-    def __init__(self, node: Node, task: Task, cycle: list[_Peers], tau: int) -> None:
+    def __init__(self, node: Node, task: Task, cycle: list[_StepPeers], tau: int) -> None:
         self._node, self._task, self._cycle, self._tau = node, task, cycle, tau
         self._sends: deque[Job] = deque()
         self.in_flight: deque[tuple[Any, int]] = deque(maxlen=tau)
@@ -308,7 +320,7 @@ class _Push(Stateful):
         dsts = self._peers(step).dsts[node.rank]
         payload, self._encoder = await node.compute(task.uplink.whole.encode, params, self._encoder, node.rank, step)
         self.send((payload, weight), step)
-        shares, pairs = [_share(dsts)], [(params, weight)]
+        shares, pairs = [_push_share(dsts)], [(params, weight)]
         if len(self._sends) > self._tau:
             their_shares, their_pairs = await self._receive(step - self._tau, params)
             await self._sends.popleft().wait()
@@ -328,7 +340,7 @@ class _Push(Stateful):
             await self._await_shares(late)
         await self._node.gather(*(job.wait() for job in self._sends))
 
-    def _peers(self, step: int) -> _Peers:
+    def _peers(self, step: int) -> _StepPeers:
         return self._cycle[(step - 1) % len(self._cycle)]
 
     async def _await_shares(self, step: int) -> list[Any]:
@@ -343,11 +355,11 @@ class _Push(Stateful):
             payload, weight = message.payload
             decoder = self._decoders[message.src]
             params, self._decoders[message.src] = await self._node.compute(self._task.decode, payload, decoder, like)
-            shares.append(_share(self._peers(step).dsts[message.src]))
+            shares.append(_push_share(self._peers(step).dsts[message.src]))
             pairs.append((params, weight))
         return shares, pairs
 
 
-def _share(dsts: Sequence[int]) -> float:
+def _push_share(dsts: Sequence[int]) -> float:
     """Return the fraction that a rank keeps, which equals the fraction each receiver gets."""
     return 1 / (1 + len(dsts))

@@ -19,7 +19,7 @@ Edge = tuple[int, int]
 """Two ranks; in a directed graph, from the first to the second."""
 Neighbours = list[tuple[int, ...]]
 """The neighbours of each rank, ascending, excluding itself. In a directed graph, the ranks it sends to."""
-Mixing = list[dict[int, float]]
+MixingWeights = list[dict[int, float]]
 """For each rank the weights of its own value and its neighbours', by rank, ascending; each row adds up to 1."""
 
 MAX_DRAWS: Final = 1000
@@ -28,7 +28,7 @@ MAX_DRAWS: Final = 1000
 TOLERANCE: Final = 1e-9
 """The tolerance by which a sum of given weights may differ from 1."""
 
-_SETTINGS: Final = {"torus": "dims", "random_regular": "degree", "custom": "edges"}
+_REQUIRED_SETTINGS: Final = {"torus": "dims", "random_regular": "degree", "custom": "edges"}
 """The setting that each kind of graph requires and no other kind accepts."""
 
 
@@ -55,8 +55,8 @@ class MixingGraph:
 
     def __post_init__(self) -> None:
         """Validate the settings that do not depend on the number of ranks."""
-        for user, name in _SETTINGS.items():
-            _check_setting(self.kind, user, name, getattr(self, name))
+        for owner_kind, name in _REQUIRED_SETTINGS.items():
+            _check_setting(self.kind, owner_kind, name, getattr(self, name))
         if self.weights is not None and len(self.weights) != len(self.edges or ()):
             raise ValueError(f"weights: expected one per edge, {len(self.edges or ())}; got {len(self.weights)}")
 
@@ -72,20 +72,20 @@ class MixingGraph:
             ValueError: no such graph exists for this world size, or it is not connected.
         """
         if self.kind == "random_regular":
-            return self._draw(world_size)
+            return self._draw_regular_graph(world_size)
         if self.kind == "torus":
             edges = _torus_edges(self.dims or (), world_size)
         elif self.kind == "custom":
-            edges = _checked([(min(edge), max(edge)) for edge in self.edges or ()], world_size)
+            edges = _check_edges([(min(edge), max(edge)) for edge in self.edges or ()], world_size)
         else:
-            edges = _circulant_edges(_offsets(self.kind, world_size), world_size)
-        graph = _adjacent(_both_ways(edges), world_size)
-        missing = set(range(world_size)) - _reached(graph)
+            edges = _circulant_edges(_circulant_offsets(self.kind, world_size), world_size)
+        graph = _adjacency(_symmetric_edges(edges), world_size)
+        missing = set(range(world_size)) - _reachable_ranks(graph)
         if missing:
             raise ValueError(f"edges: expected a connected graph; rank {min(missing)} cannot be reached from rank 0")
         return graph
 
-    def mixing(self, world_size: int) -> Mixing:
+    def mixing(self, world_size: int) -> MixingWeights:
         """Return the weights of each rank; as a matrix they are symmetric and doubly stochastic.
 
         Raises:
@@ -93,8 +93,8 @@ class MixingGraph:
         """
         graph = self.neighbours(world_size)
         if self.weights is None:
-            return metropolis(graph)
-        rows: Mixing = [{} for _ in range(world_size)]
+            return metropolis_weights(graph)
+        rows: MixingWeights = [{} for _ in range(world_size)]
         for (a, b), weight in zip(self.edges or (), self.weights, strict=True):
             rows[a][b] = rows[b][a] = weight
         for rank, row in enumerate(rows):
@@ -106,7 +106,7 @@ class MixingGraph:
         check_doubly_stochastic(rows)
         return rows
 
-    def _draw(self, world_size: int) -> Neighbours:
+    def _draw_regular_graph(self, world_size: int) -> Neighbours:
         import networkx
 
         degree = self.degree or 0
@@ -118,15 +118,15 @@ class MixingGraph:
         for draw in range(MAX_DRAWS):
             seed = rng.derive(self.seed, "mixing graph", draw) % 2**32
             edges = networkx.random_regular_graph(degree, world_size, seed=seed).edges()
-            graph = _adjacent(_both_ways(edges), world_size)
-            if len(_reached(graph)) == world_size:
+            graph = _adjacency(_symmetric_edges(edges), world_size)
+            if len(_reachable_ranks(graph)) == world_size:
                 return graph
         raise ValueError(
             f"degree: no connected graph in {MAX_DRAWS} draws; expected a degree of at least 3, got {degree}"
         )
 
 
-def metropolis(graph: Neighbours) -> Mixing:
+def metropolis_weights(graph: Neighbours) -> MixingWeights:
     """Return Metropolis weights: 1 / (1 + the larger degree) for each edge, and the remainder for the rank itself.
 
     Source: Xiao, Boyd and Kim, JPDC 67(1), 2007.
@@ -141,7 +141,7 @@ def metropolis(graph: Neighbours) -> Mixing:
     return rows
 
 
-def check_doubly_stochastic(rows: Mixing) -> None:
+def check_doubly_stochastic(rows: MixingWeights) -> None:
     """Raise unless all weights are at least 0 and those of each row and of each column add up to 1.
 
     Raises:
@@ -163,49 +163,49 @@ def check_doubly_stochastic(rows: Mixing) -> None:
 # --- directed graphs ----------------------------------------------------------------------------------------------
 
 
-def directed(kind: DirectedName, world_size: int, edges: Sequence[Edge] | None = None) -> list[Neighbours]:
+def directed_graphs(kind: DirectedName, world_size: int, edges: Sequence[Edge] | None = None) -> list[Neighbours]:
     """Return the cycle of directed graphs for the settings of `sgp`, of which step k uses (k - 1) modulo their number.
 
     Raises:
         ValueError: edges are missing, not needed, or some rank cannot be reached from some other.
 
     Example:
-        >>> directed("one_peer_exponential", 4)
+        >>> directed_graphs("one_peer_exponential", 4)
         [[(1,), (2,), (3,), (0,)], [(2,), (3,), (0,), (1,)]]
     """
     _check_setting(kind, "custom", "edges", edges)
     if edges is not None:
-        graph = _adjacent(_checked(list(edges), world_size), world_size)
-        missing = set(range(world_size)) - (_reached(graph) & _reached(reverse(graph)))
+        graph = _adjacency(_check_edges(list(edges), world_size), world_size)
+        missing = set(range(world_size)) - (_reachable_ranks(graph) & _reachable_ranks(reverse_graph(graph)))
         if missing:
             raise ValueError(
                 f"edges: expected a path between any two ranks; none from 0 to {min(missing)}, or none back"
             )
         return [graph]
     if kind == "one_peer_exponential":
-        steps = [[offset] for offset in _offsets("exponential", world_size)] or [[]]
+        steps = [[offset] for offset in _circulant_offsets("exponential", world_size)] or [[]]
     else:
-        steps = [_offsets(kind, world_size)]
-    return [_adjacent(_circulant_edges(offsets, world_size), world_size) for offsets in steps]
+        steps = [_circulant_offsets(kind, world_size)]
+    return [_adjacency(_circulant_edges(offsets, world_size), world_size) for offsets in steps]
 
 
-def reverse(graph: Neighbours) -> Neighbours:
+def reverse_graph(graph: Neighbours) -> Neighbours:
     """Return the ranks that send to each rank."""
-    return _adjacent(((dst, src) for src, dsts in enumerate(graph) for dst in dsts), len(graph))
+    return _adjacency(((dst, src) for src, dsts in enumerate(graph) for dst in dsts), len(graph))
 
 
 # --- parts of both ------------------------------------------------------------------------------------------------
 
 
-def _check_setting(kind: str, user: str, name: str, value: object) -> None:
+def _check_setting(kind: str, owner_kind: str, name: str, value: object) -> None:
     """Raise `ValueError` unless a setting is given exactly if the graph is the kind that uses it."""
-    if kind == user and value is None:
-        raise ValueError(f"graph: graph {user!r} needs {name}; got none")
-    if kind != user and value is not None:
-        raise ValueError(f"{name}: only graph {user!r} has {name}; got graph {kind!r}")
+    if kind == owner_kind and value is None:
+        raise ValueError(f"graph: graph {owner_kind!r} needs {name}; got none")
+    if kind != owner_kind and value is not None:
+        raise ValueError(f"{name}: only graph {owner_kind!r} has {name}; got graph {kind!r}")
 
 
-def _offsets(kind: str, world_size: int) -> list[int]:
+def _circulant_offsets(kind: str, world_size: int) -> list[int]:
     """Return the offsets from a rank to its receivers in a circulant graph."""
     if kind == "ring":
         return [1] if world_size > 1 else []
@@ -222,16 +222,16 @@ def _torus_edges(dims: Sequence[int], world_size: int) -> list[Edge]:
     """Return the edges of a torus, with ranks numbered in row-major order."""
     if math.prod(dims) != world_size:
         raise ValueError(f"dims: expected a product of world_size, {world_size}; got {math.prod(dims)}")
-    ranks = {place: rank for rank, place in enumerate(itertools.product(*map(range, dims)))}
+    ranks = {coords: rank for rank, coords in enumerate(itertools.product(*map(range, dims)))}
     edges = []
-    for place, rank in ranks.items():
+    for coords, rank in ranks.items():
         for axis, size in enumerate(dims):
-            other = (*place[:axis], (place[axis] + 1) % size, *place[axis + 1 :])
+            other = (*coords[:axis], (coords[axis] + 1) % size, *coords[axis + 1 :])
             edges.append((rank, ranks[other]))
     return [(a, b) for a, b in edges if a != b]
 
 
-def _checked(edges: list[Edge], world_size: int) -> list[Edge]:
+def _check_edges(edges: list[Edge], world_size: int) -> list[Edge]:
     """Return the edges after checking that each is unique and joins two distinct, existing ranks."""
     for i, (a, b) in enumerate(edges):
         if a == b or max(a, b) >= world_size or (a, b) in edges[:i]:
@@ -242,18 +242,18 @@ def _checked(edges: list[Edge], world_size: int) -> list[Edge]:
     return edges
 
 
-def _both_ways(edges: Iterable[Edge]) -> list[Edge]:
-    return [each for a, b in edges for each in ((a, b), (b, a))]
+def _symmetric_edges(edges: Iterable[Edge]) -> list[Edge]:
+    return [edge for a, b in edges for edge in ((a, b), (b, a))]
 
 
-def _adjacent(edges: Iterable[Edge], world_size: int) -> Neighbours:
+def _adjacency(edges: Iterable[Edge], world_size: int) -> Neighbours:
     heads: list[set[int]] = [set() for _ in range(world_size)]
     for tail, head in edges:
         heads[tail].add(head)
-    return [tuple(sorted(each)) for each in heads]
+    return [tuple(sorted(ranks)) for ranks in heads]
 
 
-def _reached(graph: Neighbours) -> set[int]:
+def _reachable_ranks(graph: Neighbours) -> set[int]:
     """Return the ranks reachable from rank 0."""
     reached, queue = {0}, [0]
     while queue:

@@ -13,13 +13,20 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
-from psgdsim.strategies.common.peer_loss import FailOrDrop, Tolerated, tolerated_by
+from psgdsim.strategies.common.peer_loss import FailOrDrop, ToleratedErrors, tolerated_errors
 from psgdsim.strategies.lazy.server import LazyServer
-from psgdsim.strategies.lazy.worker import SIZE, WAY, History, LazyWorker, Pace, lazy_strategy
+from psgdsim.strategies.lazy.worker import (
+    SQUARED_DISTANCE,
+    SQUARED_NORM,
+    HistoryLength,
+    LazyWorker,
+    SkipRule,
+    lazy_strategy,
+)
 
 Trigger = Literal["worker", "server"]
 
-XI: Final[dict[Trigger, float]] = {"worker": 0.1, "server": 1.0}
+DEFAULT_XI: Final[dict[Trigger, float]] = {"worker": 0.1, "server": 1.0}
 """The defaults of xi: 1 / D and 10 / D, with the paper's D = 10."""
 
 
@@ -27,7 +34,7 @@ XI: Final[dict[Trigger, float]] = {"worker": 0.1, "server": 1.0}
 def lag(
     trigger: Trigger = "worker",
     xi: NonNegative | None = None,
-    history: History = 10,
+    history: HistoryLength = 10,
     smoothness: Positive | tuple[Positive, ...] | None = None,
     on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
@@ -78,8 +85,8 @@ def lag(
                 f"smoothness: expected one number or {world_size} of them (world_size); got {len(smoothness)}"
             )
 
-    tolerated = tolerated_by(on_peer_loss)
-    rule = functools.partial(Pace, xi=XI[trigger] if xi is None else xi, history=history)
+    tolerated = tolerated_errors(on_peer_loss)
+    rule = functools.partial(SkipRule, xi=DEFAULT_XI[trigger] if xi is None else xi, history=history)
 
     async def worker(node: Node, task: Task) -> None:
         await LazyWorker(node, task, rule(node, task) if trigger == "worker" else None, tolerated).run()
@@ -88,57 +95,57 @@ def lag(
         if trigger == "worker":
             await LazyServer(node, task, tolerated).run()
         else:
-            await _AskingServer(node, task, tolerated, rule(node, task), smoothness).run()
+            await _LagPsServer(node, task, tolerated, rule(node, task), smoothness).run()
 
     return lazy_strategy("lag", worker, server, check, tolerated, Updates(has_feedback=True))
 
 
-class _AskingServer(LazyServer):
+class _LagPsServer(LazyServer):
     """The server of LAG-PS: it calls only those workers whose gradients may have changed enough."""
 
     def __init__(
         self,
         node: Node,
         task: Task,
-        tolerated: Tolerated,
-        pace: Pace,
+        tolerated: ToleratedErrors,
+        skip_rule: SkipRule,
         smoothness: float | tuple[float, ...] | None,
     ) -> None:
         super().__init__(node, task, tolerated)
-        self._pace = pace
-        each = smoothness if isinstance(smoothness, tuple) else [smoothness or 0.0] * node.world_size
+        self._skip_rule = skip_rule
+        per_worker = smoothness if isinstance(smoothness, tuple) else [smoothness or 0.0] * node.world_size
         self._is_estimating = smoothness is None
-        self._smoothness = list(each)
+        self._smoothness = list(per_worker)
         self._shares = [num / task.global_rows for num in self._rows]
-        self._read: list[Any] = [None] * node.world_size  # the parameters last sent to each worker
-        self._ways: dict[int, float] = {}  # squared distances from those to the current parameters
+        self._sent_params: list[Any] = [None] * node.world_size  # the parameters last sent to each worker
+        self._sq_distances: dict[int, float] = {}  # squared distances from those to the current parameters
 
-    async def _choose(self, params: Params, step: int) -> Sequence[int]:
-        await self._pace.follow(params, step)
-        known = [worker for worker, read in enumerate(self._read) if read is not None]
-        ways = [await self._node.compute(WAY, params, self._read[worker]) for worker in known]
-        self._ways = dict(zip(known, map(float, await self._node.read(ways)), strict=True))
-        asked = [worker for worker in sorted(self._there) if self._may_matter(worker)]
+    async def _select_workers(self, params: Params, step: int) -> Sequence[int]:
+        await self._skip_rule.record_params(params, step)
+        known = [worker for worker, sent in enumerate(self._sent_params) if sent is not None]
+        distances = [await self._node.compute(SQUARED_DISTANCE, params, self._sent_params[worker]) for worker in known]
+        self._sq_distances = dict(zip(known, map(float, await self._node.read(distances)), strict=True))
+        asked = [worker for worker in sorted(self._active_workers) if self._may_have_changed(worker)]
         for worker in asked:
-            self._read[worker] = params
+            self._sent_params[worker] = params
         return asked
 
-    def _may_matter(self, worker: int) -> bool:
+    def _may_have_changed(self, worker: int) -> bool:
         """Whether a worker's gradient may have changed enough. True if there is no estimate yet."""
         smoothness = self._smoothness[worker]
-        if worker not in self._ways or not smoothness:
+        if worker not in self._sq_distances or not smoothness:
             return True
-        return not self._pace.is_small((self._shares[worker] * smoothness) ** 2 * self._ways[worker])
+        return not self._skip_rule.is_small((self._shares[worker] * smoothness) ** 2 * self._sq_distances[worker])
 
     async def _decode(self, payload: Payload, worker: int) -> Any:
         """Decode a change, and update the smoothness estimate of the worker's loss."""
         change = await super()._decode(payload, worker)
-        if self._is_estimating and self._ways.get(worker):
-            size = float(await self._node.read(await self._node.compute(SIZE, change)))
-            self._smoothness[worker] = max(self._smoothness[worker], (size / self._ways[worker]) ** 0.5)
+        if self._is_estimating and self._sq_distances.get(worker):
+            size = float(await self._node.read(await self._node.compute(SQUARED_NORM, change)))
+            self._smoothness[worker] = max(self._smoothness[worker], (size / self._sq_distances[worker]) ** 0.5)
         return change
 
-    def _forget(self, worker: int) -> None:
+    def _remove_worker(self, worker: int) -> None:
         """Also forget the parameters last sent. Keep the smoothness, because the worker's data is unchanged."""
-        super()._forget(worker)
-        self._read[worker] = None
+        super()._remove_worker(worker)
+        self._sent_params[worker] = None

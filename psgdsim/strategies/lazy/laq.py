@@ -17,17 +17,17 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
-from psgdsim.strategies.common.ops import MOVE
-from psgdsim.strategies.common.peer_loss import FailOrDrop, Tolerated, tolerated_by
+from psgdsim.strategies.common.ops import ADD_CHANGE
+from psgdsim.strategies.common.peer_loss import FailOrDrop, ToleratedErrors, tolerated_errors
 from psgdsim.strategies.lazy.server import LazyServer
-from psgdsim.strategies.lazy.worker import History, LazyWorker, Pace, lazy_strategy, size
+from psgdsim.strategies.lazy.worker import HistoryLength, LazyWorker, SkipRule, lazy_strategy, squared_norm
 
 
 @register_strategy("laq")
 def laq(
     bits: Annotated[int, Field(ge=1, le=16)] = 4,
     xi: NonNegative = 0.08,
-    history: History = 10,
+    history: HistoryLength = 10,
     max_staleness: Count = 100,
     on_peer_loss: FailOrDrop = "fail",
 ) -> Strategy:
@@ -59,62 +59,64 @@ def laq(
         max_staleness: a worker that has not sent for this many steps sends in the next one.
         on_peer_loss: as in `lag`.
     """
-    tolerated = tolerated_by(on_peer_loss)
+    tolerated = tolerated_errors(on_peer_loss)
 
     def check(_world_size: int, codec: Codec) -> None:
         if not codec.is_identity:
             raise ValueError("codec: laq rounds gradients by itself, to `bits` bits; expected codec 'identity'")
 
     async def worker(node: Node, task: Task) -> None:
-        pace = Pace(node, task, xi=xi, history=history)
-        await _Worker(node, task, pace, tolerated, bits, max_staleness).run()
+        skip_rule = SkipRule(node, task, xi=xi, history=history)
+        await _LaqWorker(node, task, skip_rule, tolerated, bits, max_staleness).run()
 
     async def server(node: Node, task: Task) -> None:
-        await _Server(node, task, tolerated, bits).run()
+        await _LaqServer(node, task, tolerated, bits).run()
 
     return lazy_strategy("laq", worker, server, check, tolerated, Updates(is_encoded=False))
 
 
-class _Worker(LazyWorker):
+class _LaqWorker(LazyWorker):
     """The program of a worker."""
 
-    def __init__(self, node: Node, task: Task, pace: Pace, tolerated: Tolerated, bits: int, max_staleness: int) -> None:
-        super().__init__(node, task, pace, tolerated)
-        self._limits = pace
+    def __init__(
+        self, node: Node, task: Task, skip_rule: SkipRule, tolerated: ToleratedErrors, bits: int, max_staleness: int
+    ) -> None:
+        super().__init__(node, task, skip_rule, tolerated)
+        self._threshold = skip_rule
         self._bits, self._max_staleness = bits, max_staleness
         self._error = 0.0  # the squared quantization error of the last message
 
-    async def _change(self, gradient: Params, step: int) -> Any:
+    async def _encode_change(self, gradient: Params, step: int) -> Any:
         node = self._node
         gradient = await node.compute(self._task.uplink.guard, gradient, node.rank, step)
-        payload = await node.compute(to_grid(self._bits), gradient, self._held)
-        rounded = await node.compute(from_grid(self._bits), payload, self._held)
-        measured = await node.compute(MEASURE, gradient, self._held, self._share, rounded)
+        payload = await node.compute(to_grid_kernel(self._bits), gradient, self._server_copy)
+        rounded = await node.compute(from_grid_kernel(self._bits), payload, self._server_copy)
+        measured = await node.compute(CHANGE_AND_ERROR_NORMS, gradient, self._server_copy, self._share, rounded)
         length, error = map(float, await node.read(measured))
-        may_wait = self._has_sent and step - self._sent <= self._max_staleness
-        if may_wait and self._limits.is_small(length - 3 * (error + self._error)):
+        may_wait = self._has_sent and step - self._last_upload <= self._max_staleness
+        if may_wait and self._threshold.is_small(length - 3 * (error + self._error)):
             return None
         self._error = error
-        self._held = await node.compute(MOVE, self._held, rounded)
+        self._server_copy = await node.compute(ADD_CHANGE, self._server_copy, rounded)
         return payload
 
 
-class _Server(LazyServer):
+class _LaqServer(LazyServer):
     """The program of the server."""
 
-    def __init__(self, node: Node, task: Task, tolerated: Tolerated, bits: int) -> None:
+    def __init__(self, node: Node, task: Task, tolerated: ToleratedErrors, bits: int) -> None:
         super().__init__(node, task, tolerated)
         self._bits = bits
 
     async def _decode(self, payload: Payload, worker: int) -> Any:
-        return await self._node.compute(from_grid(self._bits), payload, self._held[worker])
+        return await self._node.compute(from_grid_kernel(self._bits), payload, self._gradients[worker])
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
 @functools.cache
-def to_grid(bits: int) -> Kernel:
+def to_grid_kernel(bits: int) -> Kernel:
     """Return `(gradient, held) -> payload`: the change of a gradient, rounded to a grid of 2**bits points."""
 
     def function(gradient: Params, held: Any) -> dict[str, Any]:
@@ -124,7 +126,7 @@ def to_grid(bits: int) -> Kernel:
 
 
 @functools.cache
-def from_grid(bits: int) -> Kernel:
+def from_grid_kernel(bits: int) -> Kernel:
     """Return `(payload, like) -> tree`, which converts grid points back to numbers."""
 
     def function(payload: dict[str, Any], like: PyTree) -> Any:
@@ -134,9 +136,9 @@ def from_grid(bits: int) -> Kernel:
     return Kernel("from_grid", lazy_jit(function), "codec")
 
 
-def _measure(gradient: Params, held: Any, share: Any, rounded: Any) -> tuple[Any, Any]:
+def _change_and_error_norms(gradient: Params, held: Any, share: Any, rounded: Any) -> tuple[Any, Any]:
     error = jax.tree.map(lambda g, h, q: g - h - q, gradient, held, rounded)
-    return share * share * size(rounded), share * share * size(error)
+    return share * share * squared_norm(rounded), share * share * squared_norm(error)
 
 
-MEASURE: Final = Kernel("measure", lazy_jit(_measure))
+CHANGE_AND_ERROR_NORMS: Final = Kernel("measure", lazy_jit(_change_and_error_norms))

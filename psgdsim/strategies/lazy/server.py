@@ -11,10 +11,10 @@ from psgdsim.base.errors import RecvTimeout
 from psgdsim.base.types import Params, Payload
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.ops import MOVE, ZEROS
-from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.common.workers import Workers
-from psgdsim.strategies.lazy.worker import BEGIN, MODEL, WELCOME
+from psgdsim.strategies.common.ops import ADD_CHANGE, ZEROS
+from psgdsim.strategies.common.peer_loss import ToleratedErrors
+from psgdsim.strategies.common.workers import WorkerRoster
+from psgdsim.strategies.lazy.worker import BEGIN, MODEL_TAG, WELCOME_TAG
 
 
 class LazyServer:
@@ -23,14 +23,14 @@ class LazyServer:
     In a resumed run, neither the server nor the workers have stored gradients, so every worker first sends a full one.
     """
 
-    def __init__(self, node: Node, task: Task, tolerated: Tolerated) -> None:
+    def __init__(self, node: Node, task: Task, tolerated: ToleratedErrors) -> None:
         self._node, self._task, self._tolerated = node, task, tolerated
         self._rows = task.rows(node.world_size)
-        self._there = set[int]() if tolerated else set(range(node.world_size))  # the available workers
+        self._active_workers = set[int]() if tolerated else set(range(node.world_size))  # the available workers
         self._awaited: set[int] = set()
-        self._held: dict[int, Any] = {}  # the last gradient of each worker that has answered
-        self._called: int | None = task.first_step - 1  # the last step, None when the run is over
-        self._workers = Workers(node, task, tolerated, lambda error: self._forget(error.peer))
+        self._gradients: dict[int, Any] = {}  # the last gradient of each worker that has answered
+        self._last_called_step: int | None = task.first_step - 1  # the last step, None when the run is over
+        self._workers = WorkerRoster(node, task, tolerated, lambda error: self._remove_worker(error.peer))
 
     async def run(self) -> None:
         """Update the model until the run ends, then stop the workers."""
@@ -39,64 +39,68 @@ class LazyServer:
         self._zeros = await node.compute(ZEROS, state.params)
         await self._workers.start(state.params)
         if self._tolerated:
-            await self._collect(range(node.world_size))
+            await self._collect_replies(range(node.world_size))
         for step in itertools.count(task.first_step):
-            asked = await self._choose(state.params, step)
-            self._called = step
-            await self._call(asked, state.params, step)
-            node.record(uploads=await self._collect(asked))
-            if self._held:  # empty if all contributors are lost and the others have just rejoined
-                state = await node.compute(task.apply, state, await self._mean())
+            asked = await self._select_workers(state.params, step)
+            self._last_called_step = step
+            await self._send_model(asked, state.params, step)
+            node.record(uploads=await self._collect_replies(asked))
+            if self._gradients:  # empty if all contributors are lost and the others have just rejoined
+                state = await node.compute(task.apply, state, await self._mean_gradient())
             if not await node.checkpoint(step, [state.params], state):
                 break
-        await self._dismiss(step + 1)
+        await self._stop_workers(step + 1)
 
-    async def _choose(self, _params: Params, _step: int) -> Sequence[int]:
+    async def _select_workers(self, _params: Params, _step: int) -> Sequence[int]:
         """Return the workers that are called in a step."""
-        return sorted(self._there)
+        return sorted(self._active_workers)
 
-    async def _call(self, workers: Sequence[int], params: Params, step: int) -> None:
-        await self._node.gather(*[self._workers.send(worker, (params, step), tag=MODEL) for worker in workers])
+    async def _send_model(self, workers: Sequence[int], params: Params, step: int) -> None:
+        await self._node.gather(*[self._workers.send(worker, (params, step), tag=MODEL_TAG) for worker in workers])
 
-    async def _collect(self, asked: Sequence[int]) -> int:
+    async def _collect_replies(self, asked: Sequence[int]) -> int:
         """Wait until each of these workers has replied or is lost; return the number of uploads."""
         self._awaited, num_uploads = set(asked), 0
         if not asked and self._tolerated:
-            await self._look()
+            await self._poll_membership()
         while self._awaited:
             message = await self._receive()
             if message is None:
                 continue
             worker = message.src
             self._awaited.discard(worker)
-            held = self._held.setdefault(worker, self._zeros)
+            stored = self._gradients.setdefault(worker, self._zeros)
             if message.payload is not None:
                 num_uploads += 1
-                self._held[worker] = await self._node.compute(MOVE, held, await self._decode(message.payload, worker))
-        if self._workers.last_loss is not None and not self._there:
+                self._gradients[worker] = await self._node.compute(
+                    ADD_CHANGE, stored, await self._decode(message.payload, worker)
+                )
+        if self._workers.last_loss is not None and not self._active_workers:
             raise self._workers.last_loss
         return num_uploads
 
     async def _decode(self, payload: Payload, worker: int) -> Any:
-        return await self._workers.decode(worker, payload, self._held[worker])
+        return await self._workers.decode(worker, payload, self._gradients[worker])
 
-    async def _mean(self) -> Any:
+    async def _mean_gradient(self) -> Any:
         """Return the mean gradient of the workers that have one, weighted by sample count."""
-        workers = sorted(self._held)
+        workers = sorted(self._gradients)
         rows = [self._rows[worker] for worker in workers]
-        shares = [each / sum(rows) for each in rows]
-        return await self._node.compute(self._task.weighted_sum, shares, [self._held[worker] for worker in workers])
+        shares = [num / sum(rows) for num in rows]
+        return await self._node.compute(
+            self._task.weighted_sum, shares, [self._gradients[worker] for worker in workers]
+        )
 
-    async def _dismiss(self, step: int) -> None:
+    async def _stop_workers(self, step: int) -> None:
         """Tell all workers to stop. If workers may be lost, receive until all have stopped."""
-        self._called = None
-        await self._call(sorted(self._there), None, step)
-        while self._tolerated and self._there:
+        self._last_called_step = None
+        await self._send_model(sorted(self._active_workers), None, step)
+        while self._tolerated and self._active_workers:
             await self._receive()
 
     # --- membership ---------------------------------------------------------------------------------------------------
 
-    async def _look(self) -> None:
+    async def _poll_membership(self) -> None:
         """Process pending losses and joins in a step that calls no worker."""
         with contextlib.suppress(RecvTimeout):
             while True:
@@ -107,15 +111,15 @@ class LazyServer:
         message = await self._workers.receive(timeout)
         if message is None or not isinstance(message.payload, str):
             return message
-        self._forget(message.src)
+        self._remove_worker(message.src)
         if message.payload == BEGIN:
-            self._there.add(message.src)
-            self._node.spawn(self._workers.send(message.src, self._called, tag=WELCOME))
+            self._active_workers.add(message.src)
+            self._node.spawn(self._workers.send(message.src, self._last_called_step, tag=WELCOME_TAG))
         return None
 
-    def _forget(self, worker: int) -> None:
+    def _remove_worker(self, worker: int) -> None:
         """Remove a worker and discard its gradient and codec state."""
-        self._there.discard(worker)
+        self._active_workers.discard(worker)
         self._awaited.discard(worker)
-        self._held.pop(worker, None)
-        self._workers.reset(worker)
+        self._gradients.pop(worker, None)
+        self._workers.reset_decoder(worker)

@@ -24,18 +24,18 @@ from psgdsim.strategies.common.async_protocol import (
     HELLO,
     MODEL,
     WELCOME,
-    Member,
+    LocalTrainer,
+    ServerConnection,
     StepCounts,
-    Trainer,
-    dismiss,
     next_message,
-    post,
+    post_message,
+    stop_workers,
 )
 from psgdsim.strategies.common.ops import DIFFERENCE, ZEROS
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
+from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_errors
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import Workers, driven_by_server
+from psgdsim.strategies.common.workers import WorkerRoster, single_server_strategy
 
 
 @register_strategy("async_diloco")
@@ -81,7 +81,7 @@ def async_diloco(
         momentum_share: c, at most 1 / n.
         on_peer_loss: `fail`, losing a worker ends the run; `drop`, the others continue, and it may rejoin.
     """
-    tolerated = tolerated_by(on_peer_loss)
+    tolerated = tolerated_errors(on_peer_loss)
 
     def check(world_size: int, _codec: Codec) -> None:
         if momentum_share > 1 / (delay := momentum_delay or world_size):
@@ -89,12 +89,12 @@ def async_diloco(
 
     async def server(node: Node, task: Task) -> None:
         model = DelayedNesterov(outer_learning_rate, outer_momentum, momentum_delay or node.world_size, momentum_share)
-        workers = Workers(node, task, tolerated)
-        pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=dynamic_period)
-        await AsyncServer(node, task, workers, model, pace, grace).run()
+        workers = WorkerRoster(node, task, tolerated)
+        lengths = RoundLengths(int(min(period, task.schedule.last_step)), is_dynamic=dynamic_period)
+        await AsyncDilocoServer(node, task, workers, model, lengths, grace).run()
 
-    return driven_by_server(
-        _work,
+    return single_server_strategy(
+        _run_worker,
         server,
         check,
         tolerated,
@@ -103,43 +103,43 @@ def async_diloco(
     )
 
 
-async def _work(node: Node, task: Task) -> None:
-    member = Member(node)
-    if (answer := await member.join()) is None:
+async def _run_worker(node: Node, task: Task) -> None:
+    connection = ServerConnection(node)
+    if (answer := await connection.join()) is None:
         return
     _, params, step, *_ = answer
-    trainer, encoder = Trainer(node, task, step), await node.compute(task.init_codec, params)
+    trainer, encoder = LocalTrainer(node, task, step), await node.compute(task.init_codec, params)
     while answer is not None:
         _, params, _, steps, progress, staleness = answer
         after, seconds = await trainer.train(params, steps, progress, staleness)
         change = await node.compute(DIFFERENCE, after, params)
         payload, encoder = await node.compute(task.encode, change, encoder, node.rank, trainer.step)
-        await member.post(CHANGE, payload, steps, seconds).wait()
-        answer = await member.receive(MODEL)
+        await connection.post(CHANGE, payload, steps, seconds).wait()
+        answer = await connection.receive(MODEL)
 
 
 @dataclass
-class Pace:
+class RoundLengths:
     """The number of local steps that each worker takes per round.
 
     Args:
         period: the steps of the fastest worker.
         is_dynamic: whether slower workers take fewer steps.
-        rounded: rounds a worker's share of the period to whole steps.
-        seconds: each worker's time per step in its last round.
+        rounding: rounds a worker's share of the period to whole steps.
+        step_seconds: each worker's time per step in its last round.
     """
 
     period: int
     is_dynamic: bool
-    rounded: Callable[[float], int] = math.floor
-    seconds: dict[int, float] = field(default_factory=dict)
+    rounding: Callable[[float], int] = math.floor
+    step_seconds: dict[int, float] = field(default_factory=dict)
 
     def steps(self, worker: int) -> int:
         """Return the steps of a worker's next round."""
-        if not self.is_dynamic or not self.seconds.get(worker):
+        if not self.is_dynamic or not self.step_seconds.get(worker):
             return self.period
-        share = self.period * min(self.seconds.values()) / self.seconds[worker]
-        return max(1, self.rounded(round(share, 4)))  # ignore rounding noise in the clock
+        share = self.period * min(self.step_seconds.values()) / self.step_seconds[worker]
+        return max(1, self.rounding(round(share, 4)))  # ignore rounding noise in the clock
 
 
 @dataclass
@@ -151,9 +151,9 @@ class DelayedNesterov(Stateful):
         version: the number of updates applied.
     """
 
-    kept = saved_as(params="params", version="version", buffers="_buffers")
+    saved_attributes = saved_as(params="params", version="version", buffers="_buffers")
 
-    rate: float
+    learning_rate: float
     momentum: float
     delay: int
     share: float = 0.0
@@ -170,22 +170,28 @@ class DelayedNesterov(Stateful):
         self.version += 1
         is_due = self.version % self.delay == 0
         share = 1 - self.share * (self.delay - 1) if is_due else self.share
-        settings = self.rate, self.momentum, 1 / self.delay, share, is_due
-        self.params, self._buffers = await node.compute(DELAYED, self.params, self._buffers, change, *settings)
+        settings = self.learning_rate, self.momentum, 1 / self.delay, share, is_due
+        self.params, self._buffers = await node.compute(DELAYED_NESTEROV, self.params, self._buffers, change, *settings)
 
 
-class AsyncServer(Stateful):
+class AsyncDilocoServer(Stateful):
     """The program of the server, whose replies wait up to `grace` seconds for more updates."""
 
-    kept = saved_as(workers="_counts", model="_model")
+    saved_attributes = saved_as(workers="_counts", model="_model")
 
     def __init__(
-        self, node: Node, task: Task, workers: Workers, model: DelayedNesterov, pace: Pace, grace: float | None
+        self,
+        node: Node,
+        task: Task,
+        workers: WorkerRoster,
+        model: DelayedNesterov,
+        lengths: RoundLengths,
+        grace: float | None,
     ) -> None:
         self._node, self._task = node, task
         self._workers = workers
         self._model = model
-        self._pace = pace
+        self._round_lengths = lengths
         self._grace = grace
         self._counts = StepCounts(node, task, workers.ranks)
         self._versions: dict[int, int] = {}  # the model version last sent to each member
@@ -199,11 +205,11 @@ class AsyncServer(Stateful):
         waiting: dict[int, int] = {}
         while await self._counts.end_steps(model.params, self.snapshot, version=model.version):
             for member, staleness in waiting.items():
-                self._answer(member, MODEL, staleness)
-            waiting = await self._collect()
-        await dismiss(node, self._workers)
+                self._send_model(member, MODEL, staleness)
+            waiting = await self._collect_updates()
+        await stop_workers(node, self._workers)
 
-    async def _collect(self) -> dict[int, int]:
+    async def _collect_updates(self) -> dict[int, int]:
         """Apply the next update and any within the grace period; return each sender's staleness."""
         waiting: dict[int, int] = {}
         deadline = None
@@ -214,27 +220,29 @@ class AsyncServer(Stateful):
             if kind == CHANGE:
                 waiting[member] = self._model.version - self._versions[member]
                 deadline = self._node.now + (self._grace or 0.0) if deadline is None else deadline
-                await self._take(member, *content)
+                await self._apply_update(member, *content)
             else:  # the member was lost or has restarted
                 waiting.pop(member, None)
-                self._pace.seconds.pop(member, None)
+                self._round_lengths.step_seconds.pop(member, None)
             if kind == HELLO:
-                self._answer(member, WELCOME, 0)
+                self._send_model(member, WELCOME, 0)
         return waiting
 
-    async def _take(self, member: int, payload: Payload, steps: int, seconds: float) -> None:
+    async def _apply_update(self, member: int, payload: Payload, steps: int, seconds: float) -> None:
         change = await self._workers.decode(member, payload, self._model.params)
         await self._model.apply(self._node, change)
         self._counts.steps[member] += steps
-        self._pace.seconds[member] = seconds
+        self._round_lengths.step_seconds[member] = seconds
 
-    def _answer(self, member: int, kind: int, staleness: int) -> None:
-        counts, steps = self._counts, self._pace.steps(member)
+    def _send_model(self, member: int, kind: int, staleness: int) -> None:
+        counts, steps = self._counts, self._round_lengths.steps(member)
         self._versions[member] = self._model.version
-        post(self._node, member, kind, self._model.params, counts.steps[member], steps, counts.progress, staleness)
+        post_message(
+            self._node, member, kind, self._model.params, counts.steps[member], steps, counts.progress, staleness
+        )
 
 
-def _delayed(
+def _delayed_nesterov(
     params: Params, buffers: Any, change: PyTree, rate: Any, mu: Any, weight: Any, share: Any, is_due: Any
 ) -> Any:
     momentum, mean = buffers
@@ -244,5 +252,5 @@ def _delayed(
     return params, (momentum, jax.tree.map(lambda total: jnp.where(is_due, 0, total), mean))
 
 
-DELAYED: Final = Kernel("delayed_nesterov", lazy_jit(_delayed), is_concurrent=True)
+DELAYED_NESTEROV: Final = Kernel("delayed_nesterov", lazy_jit(_delayed_nesterov), is_concurrent=True)
 """Concurrent, so that a regional server in `halos` does not wait for the worker on the same rank."""

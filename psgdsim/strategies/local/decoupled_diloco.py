@@ -29,20 +29,20 @@ from psgdsim.strategies.common.async_protocol import (
     MODEL,
     STEP,
     WELCOME,
-    Member,
+    LocalTrainer,
+    ServerConnection,
     StepCounts,
-    Trainer,
-    dismiss,
     next_message,
-    post,
+    post_message,
+    stop_workers,
 )
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_by
+from psgdsim.strategies.common.peer_loss import FailOrDrop, tolerated_errors
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import Workers, driven_by_server
-from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, outer_rule
-from psgdsim.strategies.local.streaming_diloco import deal
+from psgdsim.strategies.common.workers import WorkerRoster, single_server_strategy
+from psgdsim.strategies.local.outer_optimizers import OuterOptimizer, choose_outer_optimizer, momentum_optimizer
+from psgdsim.strategies.local.streaming_diloco import balance_bins
 
 
 @register_strategy("decoupled_diloco")
@@ -100,9 +100,11 @@ def decoupled_diloco(
         raise ValueError(f"fragments: expected at most one fragment per step of a period, {period}; got {fragments}")
     if max_lead is not None and max_lead < period // fragments:
         raise ValueError(f"max_lead: expected at least period / fragments, {period // fragments}; got {max_lead}")
-    outer = outer_rule(outer_optimizer, momentum_rule(outer_learning_rate, outer_momentum), default_rate=0.4)
-    plan = _Plan(period, fragments, quorum, grace, merge == "radial", outer, max_lead or 4 * period)
-    tolerated = tolerated_by(on_peer_loss)
+    outer = choose_outer_optimizer(
+        outer_optimizer, momentum_optimizer(outer_learning_rate, outer_momentum), default_rate=0.4
+    )
+    settings = _DecoupledSettings(period, fragments, quorum, grace, merge == "radial", outer, max_lead or 4 * period)
+    tolerated = tolerated_errors(on_peer_loss)
 
     def check(world_size: int, codec: Codec) -> None:
         if quorum > world_size:
@@ -111,19 +113,19 @@ def decoupled_diloco(
             raise ValueError("codec: expected one that does not look at single arrays, as a fragment has only some")
 
     async def worker(node: Node, task: Task) -> None:
-        await _Learner(node, task, plan).run()
+        await _DecoupledWorker(node, task, settings).run()
 
     async def server(node: Node, task: Task) -> None:
-        await _Syncer(node, task, plan, Workers(node, task, tolerated)).run()
+        await _DecoupledServer(node, task, settings, WorkerRoster(node, task, tolerated)).run()
 
     updates = Updates(is_encoded=False, fragments=fragments)
-    return driven_by_server(
+    return single_server_strategy(
         worker, server, check, tolerated, steps=Steps(period=period, has_own_optimizer=True), updates=updates
     )
 
 
 @dataclass(frozen=True)
-class _Plan:
+class _DecoupledSettings:
     """The settings of the strategy."""
 
     period: int
@@ -131,35 +133,37 @@ class _Plan:
     quorum: int
     grace: float | None
     is_radial: bool
-    outer: OuterRule
+    outer: OuterOptimizer
     max_lead: int
 
 
-class _Fragmented(Stateful):
+class _FragmentedParams(Stateful):
     """A model's `params`, read and written by fragment.
 
     Attributes:
-        num: the number of fragments, at most one per array.
+        num_fragments: the number of fragments, at most one per array.
         layouts: the layout of each fragment.
         codings: the codec's kernels for each fragment.
     """
 
-    kept = saved_as(params="params")
+    saved_attributes = saved_as(params="params")
 
     def __init__(self, task: Task, params: Params, num: int) -> None:
-        self._places = deal([leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in jax.tree.leaves(params)], num)
-        self.params, self.num = params, len(self._places)
-        self.layouts = [task.model.layout.of_list(params, places) for places in self._places]
+        self._leaf_indices = balance_bins(
+            [leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in jax.tree.leaves(params)], num
+        )
+        self.params, self.num_fragments = params, len(self._leaf_indices)
+        self.layouts = [task.model.layout.of_list(params, indices) for indices in self._leaf_indices]
         self.codings = [task.coding(task.codec, UPLINK, layout) for layout in self.layouts]
 
     def __getitem__(self, fragment: int) -> list[Any]:
         leaves = jax.tree.leaves(self.params)
-        return [leaves[place] for place in self._places[fragment]]
+        return [leaves[index] for index in self._leaf_indices[fragment]]
 
     def __setitem__(self, fragment: int, arrays: list[Any]) -> None:
         leaves, structure = jax.tree.flatten(self.params)
-        for place, array in zip(self._places[fragment], arrays, strict=True):
-            leaves[place] = array
+        for index, array in zip(self._leaf_indices[fragment], arrays, strict=True):
+            leaves[index] = array
         self.params = jax.tree.unflatten(structure, leaves)
 
     async def codec_states(self, node: Node) -> list[Any]:
@@ -167,64 +171,66 @@ class _Fragmented(Stateful):
         return [await node.compute(coding.init, self[fragment]) for fragment, coding in enumerate(self.codings)]
 
 
-class _Learner:
+class _DecoupledWorker:
     """The program of a worker."""
 
-    def __init__(self, node: Node, task: Task, plan: _Plan) -> None:
+    def __init__(self, node: Node, task: Task, settings: _DecoupledSettings) -> None:
         self._node = node
         self._task = task
-        self._plan = plan
-        self._member = Member(node)
-        self._call: int | None = None  # the number of the merge that waits for this worker
+        self._settings = settings
+        self._connection = ServerConnection(node)
+        self._pending_merge: int | None = None  # the number of the merge that waits for this worker
 
     async def run(self) -> None:
         """Train until the server ends the run."""
         node, task = self._node, self._task
-        if (welcome := await self._member.join()) is None:
+        if (welcome := await self._connection.join()) is None:
             return
         _, params, step, self._progress = welcome
-        self._own, self._shared = (_Fragmented(task, params, self._plan.fragments) for _ in range(2))
-        self._encoders = await self._own.codec_states(node)
-        self._ages = [0] * self._own.num  # steps since each fragment was received
-        trainer = Trainer(node, task, step)
-        while await self._listen():
-            self._own.params, self._seconds = await trainer.train(self._own.params, 1, self._progress + min(self._ages))
+        self._local, self._shared = (_FragmentedParams(task, params, self._settings.fragments) for _ in range(2))
+        self._encoders = await self._local.codec_states(node)
+        self._ages = [0] * self._local.num_fragments  # steps since each fragment was received
+        trainer = LocalTrainer(node, task, step)
+        while await self._handle_messages():
+            self._local.params, self._seconds = await trainer.train(
+                self._local.params, 1, self._progress + min(self._ages)
+            )
             self._ages = [age + 1 for age in self._ages]
-            self._member.post(STEP)
+            self._connection.post(STEP)
 
-    async def _listen(self) -> bool:
+    async def _handle_messages(self) -> bool:
         """Handle the server messages received during a step; return whether the run continues."""
         while True:
-            must_wait = min(self._ages) >= min(self._plan.max_lead, self._task.schedule.last_step)
+            must_wait = min(self._ages) >= min(self._settings.max_lead, self._task.schedule.last_step)
             if must_wait:
-                await self._answer()
+                await self._send_fragment()
             try:
-                message = await self._member.receive(CALL, MODEL, timeout=None if must_wait else 0.0)
+                message = await self._connection.receive(CALL, MODEL, timeout=None if must_wait else 0.0)
             except RecvTimeout:
-                await self._answer()
+                await self._send_fragment()
                 return True
             if message is None:
                 return False
             if message[0] == CALL:
-                _, self._call = message
+                _, self._pending_merge = message
             else:
                 _, fragment, arrays, self._progress = message
-                self._own[fragment] = self._shared[fragment] = arrays
-                self._ages[fragment], self._call = 0, None
+                self._local[fragment] = self._shared[fragment] = arrays
+                self._ages[fragment], self._pending_merge = 0, None
 
-    async def _answer(self) -> None:
+    async def _send_fragment(self) -> None:
         """Send the requested fragment, once it has changed."""
-        if self._call is None or not self._ages[fragment := self._call % self._own.num]:
+        if self._pending_merge is None or not self._ages[fragment := self._pending_merge % self._local.num_fragments]:
             return
         node = self._node
-        number, self._call = self._call, None
-        change = await node.compute(DIFFERENCE, self._own[fragment], self._shared[fragment])
-        encode = self._own.codings[fragment].encode, change, self._encoders[fragment], node.rank, number + 1
+        number, self._pending_merge = self._pending_merge, None
+        change = await node.compute(DIFFERENCE, self._local[fragment], self._shared[fragment])
+        encode = self._local.codings[fragment].encode, change, self._encoders[fragment], node.rank, number + 1
         payload, self._encoders[fragment] = await node.compute(*encode)
-        self._member.post(CHANGE, number, payload, self._ages[fragment], self._seconds)
+        self._connection.post(CHANGE, number, payload, self._ages[fragment], self._seconds)
 
 
-class _Answer(NamedTuple):
+class _FragmentUpdate(NamedTuple):
     """A worker's change of a fragment, its weight, and how long the worker's last step took [s]."""
 
     change: PyTree
@@ -232,66 +238,70 @@ class _Answer(NamedTuple):
     seconds: float
 
 
-class _Syncer(Stateful):
+class _DecoupledServer(Stateful):
     """The program of the server."""
 
-    kept = saved_as(workers="_counts", model="_model", momenta="_momenta", number="_number", dropped="_dropped")
+    saved_attributes = saved_as(
+        workers="_counts", model="_model", momenta="_momenta", number="_number", dropped="_dropped"
+    )
 
-    def __init__(self, node: Node, task: Task, plan: _Plan, workers: Workers) -> None:
+    def __init__(self, node: Node, task: Task, settings: _DecoupledSettings, workers: WorkerRoster) -> None:
         self._node = node
         self._task = task
-        self._plan = plan
+        self._settings = settings
         self._workers = workers
         self._counts = StepCounts(node, task, workers.ranks)
         self._number = self._dropped = 0
         self._steps: Counter[int] = Counter()  # by worker, since the last call
-        self._called: set[int] = set()
-        self._answers: dict[int, _Answer] = {}
+        self._awaited: set[int] = set()
+        self._updates: dict[int, _FragmentUpdate] = {}
         self._decoders: dict[int, list[Any]] = {}
 
     async def run(self) -> None:
         """Merge fragments until the run ends."""
         node, task = self._node, self._task
-        plan = self._plan
+        settings = self._settings
         workers = self._workers
-        model = self._model = _Fragmented(task, (await node.compute(task.init, 0, None)).params, plan.fragments)
-        self._momenta = [await plan.outer.start(node, model[fragment]) for fragment in range(model.num)]
-        self._fresh = await model.codec_states(node)
+        model = self._model = _FragmentedParams(
+            task, (await node.compute(task.init, 0, None)).params, settings.fragments
+        )
+        self._momenta = [await settings.outer.start(node, model[fragment]) for fragment in range(model.num_fragments)]
+        self._initial_decoders = await model.codec_states(node)
         self.snapshot = await node.restore(self.snapshot)
-        gap = min(plan.period // model.num, plan.max_lead, task.schedule.last_step)
+        gap = min(settings.period // model.num_fragments, settings.max_lead, task.schedule.last_step)
         while True:
-            while sum(steps >= gap for steps in self._steps.values()) < min(plan.quorum, workers.num_present):
+            while sum(steps >= gap for steps in self._steps.values()) < min(settings.quorum, workers.num_present):
                 await self._handle_next()
-            await self._collect(gap)
-            fragment = self._number % model.num
-            if self._answers:
-                step = model[fragment], self._momenta[fragment], await self._merged(), model.layouts[fragment]
-                model[fragment], self._momenta[fragment] = await plan.outer.apply(node, *step)
+            await self._collect_updates(gap)
+            fragment = self._number % model.num_fragments
+            if self._updates:
+                step = model[fragment], self._momenta[fragment], await self._merge_updates(), model.layouts[fragment]
+                model[fragment], self._momenta[fragment] = await settings.outer.apply(node, *step)
             self._number += 1
-            values = {"merged": len(self._answers), "dropped": self._dropped}
+            values = {"merged": len(self._updates), "dropped": self._dropped}
             if not await self._counts.end_steps(model.params, self.snapshot, **values):
                 break
             for worker in sorted(workers.joined):
-                post(node, worker, MODEL, fragment, model[fragment], self._counts.progress)
-        await dismiss(node, workers)
+                post_message(node, worker, MODEL, fragment, model[fragment], self._counts.progress)
+        await stop_workers(node, workers)
 
-    async def _collect(self, gap: float) -> None:
+    async def _collect_updates(self, gap: float) -> None:
         """Request a fragment, then wait for the quorum and the grace period. The next is due after `gap` steps."""
         node = self._node
-        grace = self._plan.grace
+        grace = self._settings.grace
         begin = node.now
-        self._called = set(self._workers.joined)
-        self._answers = {}
+        self._awaited = set(self._workers.joined)
+        self._updates = {}
         self._steps = Counter()
-        for worker in sorted(self._called):
-            post(node, worker, CALL, self._number)
-        while self._called and len(self._answers) < self._plan.quorum:
+        for worker in sorted(self._awaited):
+            post_message(node, worker, CALL, self._number)
+        while self._awaited and len(self._updates) < self._settings.quorum:
             await self._handle_next()
         if grace is None:
-            seconds = max((answer.seconds for answer in self._answers.values()), default=0.0)
+            seconds = max((update.seconds for update in self._updates.values()), default=0.0)
             grace = (begin + gap * seconds - node.now) / 2
         deadline = node.now + grace
-        while self._called and await self._handle_next(deadline):
+        while self._awaited and await self._handle_next(deadline):
             pass
 
     async def _handle_next(self, deadline: float | None = None) -> bool:
@@ -304,39 +314,41 @@ class _Syncer(Stateful):
             counts.steps[worker] += 1
             self._steps[worker] += 1
         elif kind == CHANGE:
-            await self._take(worker, *content)
+            await self._decode_update(worker, *content)
         else:  # the worker was lost or has restarted
-            self._called.discard(worker)
+            self._awaited.discard(worker)
             del self._steps[worker]
         if kind == HELLO:
-            self._decoders[worker] = list(self._fresh)
-            post(self._node, worker, WELCOME, self._model.params, counts.steps[worker], counts.progress)
+            self._decoders[worker] = list(self._initial_decoders)
+            post_message(self._node, worker, WELCOME, self._model.params, counts.steps[worker], counts.progress)
         return True
 
-    async def _take(self, worker: int, number: int, payload: Payload, steps: int, seconds: float) -> None:
+    async def _decode_update(self, worker: int, number: int, payload: Payload, steps: int, seconds: float) -> None:
         """Decode an update, even a late one, because the worker's codec state already counts it as sent."""
         node = self._node
-        fragment = number % self._model.num
+        fragment = number % self._model.num_fragments
         decoders = self._decoders[worker]
         decode = self._model.codings[fragment].decode, payload, decoders[fragment], self._model[fragment]
         change, decoders[fragment] = await node.compute(*decode)
         if number == self._number:
-            self._answers[worker] = _Answer(change, steps * self._task.rows(node.world_size)[worker] ** 2, seconds)
-            self._called.discard(worker)
+            self._updates[worker] = _FragmentUpdate(
+                change, steps * self._task.rows(node.world_size)[worker] ** 2, seconds
+            )
+            self._awaited.discard(worker)
         else:
             self._dropped += 1
 
-    async def _merged(self) -> Any:
-        node, answers = self._node, [self._answers[worker] for worker in sorted(self._answers)]
-        total = sum(answer.weight for answer in answers)
-        shares, changes = [answer.weight / total for answer in answers], [answer.change for answer in answers]
-        if not self._plan.is_radial:
+    async def _merge_updates(self) -> Any:
+        node, updates = self._node, [self._updates[worker] for worker in sorted(self._updates)]
+        total = sum(update.weight for update in updates)
+        shares, changes = [update.weight / total for update in updates], [update.change for update in updates]
+        if not self._settings.is_radial:
             return await node.compute(self._task.weighted_sum, shares, changes)
-        polar = [await node.compute(POLAR, change) for change in changes]
+        polar = [await node.compute(TO_POLAR, change) for change in changes]
         return await node.compute(FROM_POLAR, *await node.compute(self._task.weighted_sum, shares, polar))
 
 
-def _polar(arrays: list[Any]) -> tuple[list[Any], list[Any]]:
+def _to_polar(arrays: list[Any]) -> tuple[list[Any], list[Any]]:
     """Return the norm and the direction of each array. The direction of a zero array is zero."""
     lengths = [jnp.linalg.norm(array.ravel().astype(jnp.float32)) for array in arrays]
     pairs = zip(arrays, lengths, strict=True)
@@ -344,8 +356,8 @@ def _polar(arrays: list[Any]) -> tuple[list[Any], list[Any]]:
 
 
 def _from_polar(lengths: list[Any], directions: list[Any]) -> list[Any]:
-    return [(length * unit).astype(unit.dtype) for length, unit in zip(lengths, _polar(directions)[1], strict=True)]
+    return [(length * unit).astype(unit.dtype) for length, unit in zip(lengths, _to_polar(directions)[1], strict=True)]
 
 
-POLAR: Final = Kernel("polar", lazy_jit(_polar))
+TO_POLAR: Final = Kernel("polar", lazy_jit(_to_polar))
 FROM_POLAR: Final = Kernel("from_polar", lazy_jit(_from_polar))

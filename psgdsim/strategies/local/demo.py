@@ -19,40 +19,42 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Needs, Shard, Steps, Updates
 from psgdsim.strategies.common.elastic import MinWorkers
-from psgdsim.strategies.common.gradients import own_gradient
-from psgdsim.strategies.common.ops import factor_kernel
+from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.ops import lr_factor_kernel
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.uncoded_means import without_codec
-from psgdsim.strategies.local.chunked_top_k import TopOfChunks
-from psgdsim.strategies.local.islands import on_islands
-from psgdsim.strategies.local.local_sgd import Rounds, Synced
+from psgdsim.strategies.common.uncoded_means import require_identity_codec
+from psgdsim.strategies.local.chunked_top_k import ChunkedTopK
+from psgdsim.strategies.local.islands import with_islands
+from psgdsim.strategies.local.local_sgd import LocalRounds, SyncedState
 from psgdsim.strategies.symmetric import Symmetric
 
-Chunk = Annotated[int, Field(ge=1, le=4096)]
+ChunkSide = Annotated[int, Field(ge=1, le=4096)]
 Decay = Annotated[float, Field(ge=0, le=1)]
 Bits = Annotated[int, Field(ge=1, le=8)]
 
-MAX_VALUES: Final = 2**30
+MAX_ARRAY_SIZE: Final = 2**30
 """The maximum size of one array, because indices and their code use 32-bit integers."""
 
-_CHECK: Final = without_codec("this strategy compresses by itself; its `bits` quantises what it sends")
+_CHECK_NO_CODEC: Final = require_identity_codec(
+    "this strategy compresses by itself; its `bits` quantises what it sends"
+)
 
 
 def _check_sizes(task: Task, _world_size: int) -> None:
     for name, leaf in trees.named_leaves(task.backward.shapes):
-        if leaf.size > MAX_VALUES:
-            raise ValueError(f"model: expected arrays of at most {MAX_VALUES} values; got {leaf.size} in {name}")
+        if leaf.size > MAX_ARRAY_SIZE:
+            raise ValueError(f"model: expected arrays of at most {MAX_ARRAY_SIZE} values; got {leaf.size} in {name}")
 
 
-def _needs(*, sends_all: bool) -> Needs:
+def _declare_needs(*, sends_all: bool) -> Needs:
     reason = "when each chunk is sent whole and in float32, because nothing remains"
     return Needs(matrices=True, idle_keys={"decay": reason} if sends_all else {})
 
 
 @register_strategy("demo")
-def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | None = None) -> Strategy:
+def demo(k: Count = 32, chunk: ChunkSide = 64, decay: Decay = 0.999, bits: Bits | None = None) -> Strategy:
     """Exchange only the strongest frequencies of each worker's momentum: DeMo.
 
     In every step `m_i <- beta m_i + g_i`; under a schedule, g_i is multiplied by its factor. Each array of m_i is cut
@@ -75,7 +77,7 @@ def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | No
         decay: beta.
         bits: bits per coefficient, as in `sparse_loco`; null for float32.
     """
-    averaging = _Sparse(TopOfChunks(chunk, k=k, has_dct=True, bits=bits), decay)
+    averaging = _SparseAveraging(ChunkedTopK(chunk, k=k, has_dct=True, bits=bits), decay)
 
     async def worker(node: Node, task: Task) -> None:
         blocks, schedule = task.blocks(node.world_size), task.optimizer.schedule
@@ -83,8 +85,8 @@ def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | No
         average = await averaging.start(node, task, state.params)
         state, average.snapshot = await node.restore((state, average.snapshot))
         for step in task.steps():
-            loss, gradient = await own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
-            factor = 1.0 if schedule is None else await node.compute(factor_kernel(schedule), step)
+            loss, gradient = await local_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            factor = 1.0 if schedule is None else await node.compute(lr_factor_kernel(schedule), step)
             signs = await node.compute(SIGNS, await average(gradient, step, factor))
             state = await node.compute(task.apply, state, signs)
             node.record(loss=loss)
@@ -93,11 +95,11 @@ def demo(k: Count = 32, chunk: Chunk = 64, decay: Decay = 0.999, bits: Bits | No
 
     return Strategy(
         Symmetric(worker),
-        _CHECK,
+        _CHECK_NO_CODEC,
         check_task=_check_sizes,
         updates=Updates(takes_signed_steps=True, is_encoded=False),
         steps=Steps(depends_on_time=False, has_own_optimizer=True),
-        needs=_needs(sends_all=k >= chunk**2 and bits is None),
+        needs=_declare_needs(sends_all=k >= chunk**2 and bits is None),
     )
 
 
@@ -107,7 +109,7 @@ def sparse_loco(
     density: Share = 0.03125,
     *,
     bits: Bits | None = 2,
-    chunk: Chunk = 64,
+    chunk: ChunkSide = 64,
     decay: Decay = 0.95,
     outer_learning_rate: Positive = 1.0,
     shard: Shard | None = None,
@@ -142,66 +144,66 @@ def sparse_loco(
         min_workers: as in `all_reduce`.
     """
 
-    async def step(node: Node, task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+    async def step(node: Node, task: Task, _state: TrainState, before: SyncedState, change: PyTree) -> SyncedState:
         params = await node.compute(task.weighted_sum, [1.0, outer_learning_rate], [before.model, change])
-        return Synced(params, params, None)
+        return SyncedState(params, params, None)
 
-    averaging = _Sparse(TopOfChunks(chunk, density=density, bits=bits), decay)
-    rounds = Rounds(period, "maintain", averaging)
+    averaging = _SparseAveraging(ChunkedTopK(chunk, density=density, bits=bits), decay)
+    rounds = LocalRounds(period, "maintain", averaging)
     strategy = Strategy(
         rounds.program(step),
-        _CHECK,
+        _CHECK_NO_CODEC,
         check_task=_check_sizes,
         steps=Steps(period=period, depends_on_time=False, has_own_optimizer=True),
-        needs=_needs(sends_all=(density == 1 or chunk == 1) and bits is None),
+        needs=_declare_needs(sends_all=(density == 1 or chunk == 1) and bits is None),
         updates=Updates(is_encoded=False),
     )
-    return rounds.elastic(on_islands(strategy, shard), on_peer_loss, min_workers, _with_own_residual)
+    return rounds.make_elastic(with_islands(strategy, shard), on_peer_loss, min_workers, _keep_residual)
 
 
-def _with_own_residual(initial: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
-    return initial | {"average": own["average"]}
+def _keep_residual(initial: dict[str, Any], previous: dict[str, Any]) -> dict[str, Any]:
+    return initial | {"average": previous["average"]}
 
 
 @dataclass(frozen=True)
-class _Sparse:
+class _SparseAveraging:
     """Settings for sparse averaging: the compressor, and the decay of the residual."""
 
-    top: TopOfChunks
+    compressor: ChunkedTopK
     decay: float
 
-    async def start(self, node: Node, task: Task, like: PyTree, *, name: str = "momentum") -> _SparseMean:
+    async def start(self, node: Node, task: Task, like: PyTree, *, name: str = "momentum") -> _SparseAverager:
         """Create the averager."""
-        return _SparseMean(node, task, self, like, name)
+        return _SparseAverager(node, task, self, like, name)
 
 
-class _SparseMean(Stateful):
+class _SparseAverager(Stateful):
     """Averages the components that the workers extract from their residuals."""
 
-    kept = saved_as(residual="_residual")
+    saved_attributes = saved_as(residual="_residual")
 
-    def __init__(self, node: Node, task: Task, sparse: _Sparse, like: PyTree, name: str) -> None:
+    def __init__(self, node: Node, task: Task, sparse: _SparseAveraging, like: PyTree, name: str) -> None:
         self._node, self._decay, self._name = node, sparse.decay, name
         self._rows = list(task.rows(node.world_size))
-        self._extract, self._merge = _kernels(replace(sparse.top, layout=task.model.layout))
+        self._extract, self._merge = _compressor_kernels(replace(sparse.compressor, layout=task.model.layout))
         self._like = like  # the same on all ranks, so that a simulation merges once for all of them
         self._residual: Any = None
 
     async def __call__(self, own: PyTree, step: int, factor: Any = 1.0) -> Any:
         node = self._node
-        residual = await node.compute(FIRST_RESIDUAL, own) if self._residual is None else self._residual
+        residual = await node.compute(ZERO_RESIDUAL, own) if self._residual is None else self._residual
         message, self._residual = await node.compute(self._extract, residual, own, self._decay, factor)
         messages = await collectives.all_gather(node, message, tag=f"{self._name} {step}")
         return await node.compute(self._merge, messages, self._rows, self._like)
 
 
 @functools.lru_cache(maxsize=16)
-def _kernels(top: TopOfChunks) -> tuple[Kernel, Kernel]:
-    extract = Kernel("extract", lazy_jit(top.extract), "codec")
-    return extract, Kernel("merge", lazy_jit(top.merge), "codec", is_reduction=True)
+def _compressor_kernels(compressor: ChunkedTopK) -> tuple[Kernel, Kernel]:
+    extract = Kernel("extract", lazy_jit(compressor.extract), "codec")
+    return extract, Kernel("merge", lazy_jit(compressor.merge), "codec", is_reduction=True)
 
 
-def _first_residual(like: PyTree) -> Any:
+def _zero_residual(like: PyTree) -> Any:
     # Always float32, because bfloat16 rounds a decay of 0.999 to 1.
     return jax.tree.map(lambda leaf: jax.numpy.zeros(leaf.shape, "float32"), like)
 
@@ -210,5 +212,5 @@ def _signs(tree: PyTree) -> Any:
     return jax.tree.map(jax.numpy.sign, tree)
 
 
-FIRST_RESIDUAL: Final = Kernel("zeros", lazy_jit(_first_residual))
+ZERO_RESIDUAL: Final = Kernel("zeros", lazy_jit(_zero_residual))
 SIGNS: Final = Kernel("signs", lazy_jit(_signs))

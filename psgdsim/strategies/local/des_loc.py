@@ -10,17 +10,17 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Shard, Steps, Updates
-from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import world_mean
-from psgdsim.strategies.local.islands import on_islands
-from psgdsim.strategies.local.local_sgd import Rounds, take_mean
+from psgdsim.strategies.local.islands import with_islands
+from psgdsim.strategies.local.local_sgd import LocalRounds, mean_outer_step
 
-FIRST: Final = ("mu", "trace")
-SECOND: Final = ("nu", "v", "v_row", "v_col")
+FIRST_MOMENT_FIELDS: Final = ("mu", "trace")
+SECOND_MOMENT_FIELDS: Final = ("nu", "v", "v_row", "v_col")
 """The field names of the moments in optax states."""
 
 
@@ -30,7 +30,7 @@ def des_loc(
     first_moment_period: Period | None = None,
     second_moment_period: Period | None = None,
     *,
-    algorithm: Algorithm = "auto",
+    algorithm: AllReduceAlgorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
     channels: Channels | None = None,
@@ -68,28 +68,31 @@ def des_loc(
         on_peer_loss: as in `all_reduce`. A step that averages a moment has a vote too.
         min_workers: as in `all_reduce`.
     """
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
-    periods = {FIRST: first_moment_period or 3 * period, SECOND: second_moment_period or 6 * period}
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
+    periods = {
+        FIRST_MOMENT_FIELDS: first_moment_period or 3 * period,
+        SECOND_MOMENT_FIELDS: second_moment_period or 6 * period,
+    }
 
     async def inner(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
         loss, state = await local_step(node, task, state, ids, step)
         names = {name for moment, steps in periods.items() if step % steps == 0 for name in moment}
-        due = _fields(state.opt_state, names) if names else {}
+        due = _arrays_in_fields(state.opt_state, names) if names else {}
         if not due:
             return loss, state
         means = await world_mean(node, task, list(due.values()), reducer, tag=f"moments {step}")
         by_path = dict(zip(due, means, strict=True))
         return loss, state._replace(opt_state=jax.tree_util.tree_map_with_path(by_path.get, state.opt_state))
 
-    rounds = Rounds(period, "maintain", reducer, inner=inner, inner_periods=tuple(periods.values()))
-    program = rounds.program(take_mean)
-    strategy = reducer.strategy(
+    rounds = LocalRounds(period, "maintain", reducer, inner=inner, inner_periods=tuple(periods.values()))
+    program = rounds.program(mean_outer_step)
+    strategy = reducer.make_strategy(
         program, steps=Steps(period=period), models=Models(averages_state=True), updates=Updates(is_encoded=False)
     )
-    return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
+    return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
-def _fields(opt_state: Any, names: set[str]) -> dict[Any, Any]:
+def _arrays_in_fields(opt_state: Any, names: set[str]) -> dict[Any, Any]:
     """Return the arrays in fields with these names, keyed by path."""
     pairs = jax.tree_util.tree_leaves_with_path(opt_state)
     return {path: leaf for path, leaf in pairs if any(getattr(key, "name", None) in names for key in path)}

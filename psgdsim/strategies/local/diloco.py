@@ -13,16 +13,16 @@ from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Recovery, Shard, Steps
-from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers
-from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
 from psgdsim.strategies.common.uncoded_means import group_mean
-from psgdsim.strategies.local.islands import on_islands
-from psgdsim.strategies.local.local_sgd import InnerStep, Rounds
-from psgdsim.strategies.local.outer_optimizers import momentum_rule, outer_rule
+from psgdsim.strategies.local.islands import with_islands
+from psgdsim.strategies.local.local_sgd import InnerStep, LocalRounds
+from psgdsim.strategies.local.outer_optimizers import choose_outer_optimizer, momentum_optimizer
 
 
 @register_strategy("diloco")
@@ -35,7 +35,7 @@ def diloco(
     nesterov: bool = True,
     outer_optimizer: Optimizer | None = None,
     replicas: GroupSize = 1,
-    algorithm: Algorithm = "auto",
+    algorithm: AllReduceAlgorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
     channels: Channels | None = None,
@@ -76,32 +76,32 @@ def diloco(
         on_peer_loss: as in `all_reduce`. With `replicas` or `shard`, a lost rank takes its whole island out.
         min_workers: as in `all_reduce`.
     """
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
-    momentum = momentum_rule(outer_learning_rate, outer_momentum, is_nesterov=nesterov)
-    outer = outer_rule(outer_optimizer, momentum, default_rate=0.7)
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
+    momentum = momentum_optimizer(outer_learning_rate, outer_momentum, is_nesterov=nesterov)
+    outer = choose_outer_optimizer(outer_optimizer, momentum, default_rate=0.7)
 
     def check(world_size: int, codec: Codec) -> None:
         reducer.check(world_size, codec)
         if shard is None and world_size % replicas:
             raise ValueError(f"replicas: expected a divisor of world_size ({world_size}); got {replicas}")
 
-    inner = local_step if replicas == 1 or shard else _step_of_replicas(replicas)
-    rounds = Rounds(period, "maintain", reducer, inner=inner)
-    strategy = reducer.strategy(
+    inner = local_step if replicas == 1 or shard else _replicated_step(replicas)
+    rounds = LocalRounds(period, "maintain", reducer, inner=inner)
+    strategy = reducer.make_strategy(
         rounds.program(outer.step),
         steps=Steps(period=period, has_own_optimizer=True),
         check=check,
         models=Models(averages_state=True),
         recovery=Recovery(group=replicas),
     )
-    return rounds.elastic(on_islands(strategy, shard, reducer.chunk, replicas), on_peer_loss, min_workers)
+    return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk, replicas), on_peer_loss, min_workers)
 
 
-def _step_of_replicas(replicas: int) -> InnerStep:
+def _replicated_step(replicas: int) -> InnerStep:
     """Return the local step of a worker that consists of `replicas` ranks."""
 
     async def inner(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
-        loss, gradient = await own_gradient(node, task, state.params, ids, step)
+        loss, gradient = await local_gradient(node, task, state.params, ids, step)
         first = node.rank - node.rank % replicas
         ranks = range(first, min(first + replicas, node.world_size))  # a returning rank warms up alone
         mean = await group_mean(node, task, gradient, ranks, tag=f"gradient {step}")

@@ -14,17 +14,17 @@ from psgdsim.base.types import Params, PyTree
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.base import Strategy, in_micro_batches, register_strategy
+from psgdsim.strategies.base import Strategy, register_strategy, with_micro_batches
 from psgdsim.strategies.capabilities import Steps, Updates
-from psgdsim.strategies.common.async_protocol import CHANGE, DOWN, MODEL, Member, Trainer
+from psgdsim.strategies.common.async_protocol import CHANGE, MODEL, PULL_TAG, LocalTrainer, ServerConnection
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.workers import PUSH, Workers, driven_by_server
-from psgdsim.strategies.local.async_diloco import AsyncServer, DelayedNesterov, Pace
+from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster, single_server_strategy
+from psgdsim.strategies.local.async_diloco import AsyncDilocoServer, DelayedNesterov, RoundLengths
 from psgdsim.strategies.local.streaming_diloco import MIX
 
-MERGE: Final = replace(MIX, is_concurrent=True)
-MOVED: Final = replace(DIFFERENCE, is_concurrent=True)
+CONCURRENT_MIX: Final = replace(MIX, is_concurrent=True)
+CONCURRENT_DIFFERENCE: Final = replace(DIFFERENCE, is_concurrent=True)
 """A regional server's kernels do not wait for the worker on the same rank."""
 
 
@@ -77,7 +77,7 @@ def halos(
         max_lead: a region blocks on the global server's reply after this many further updates.
         micro_batches: micro-batches per batch, which other strategies call `accumulation`.
     """
-    plan = _Plan(accumulation, merge_weight, max_lead, dynamic_period)
+    settings = _RegionSettings(accumulation, merge_weight, max_lead, dynamic_period)
     local = local_learning_rate * local_momentum_delay, local_momentum, local_momentum_delay
     central = global_learning_rate * global_momentum_delay, global_momentum, global_momentum_delay
 
@@ -89,35 +89,35 @@ def halos(
         first = node.rank - node.rank % region_size
         if node.rank == first:
             ranks = range(first, min(first + region_size, node.world_size))
-            await _Region(node, task, ranks, plan, DelayedNesterov(*local)).run()
+            await _RegionServer(node, task, ranks, settings, DelayedNesterov(*local)).run()
             return
-        trainer = Trainer(node, task, task.first_step - 1)
-        while (order := (await node.recv(first, tag=DOWN)).payload) is not None:
-            await node.send(first, await _round(node, trainer, *order), tag=PUSH)
+        trainer = LocalTrainer(node, task, task.first_step - 1)
+        while (request := (await node.recv(first, tag=PULL_TAG)).payload) is not None:
+            await node.send(first, await _train_round(node, trainer, *request), tag=PUSH_TAG)
 
     async def server(node: Node, task: Task) -> None:
-        regions = Workers(node, task, ranks=range(0, node.world_size, region_size))
-        pace = Pace(int(min(period, task.schedule.last_step)), is_dynamic=False)
-        await AsyncServer(node, task, regions, DelayedNesterov(*central), pace, None).run()
+        regions = WorkerRoster(node, task, ranks=range(0, node.world_size, region_size))
+        lengths = RoundLengths(int(min(period, task.schedule.last_step)), is_dynamic=False)
+        await AsyncDilocoServer(node, task, regions, DelayedNesterov(*central), lengths, None).run()
 
-    strategy = driven_by_server(
+    strategy = single_server_strategy(
         worker,
         server,
         check,
         steps=Steps(period=period, between_steps=None, has_own_optimizer=True),
         updates=Updates(is_encoded=False),
     )
-    return in_micro_batches(strategy, micro_batches, "micro_batches")
+    return with_micro_batches(strategy, micro_batches, "micro_batches")
 
 
-async def _round(node: Node, trainer: Trainer, params: Params, *order: int) -> tuple[Any, float]:
+async def _train_round(node: Node, trainer: LocalTrainer, params: Params, *request: int) -> tuple[Any, float]:
     """Return the change that a worker's local steps make, and the time per step [s]."""
-    after, seconds = await trainer.train(params, *order)
+    after, seconds = await trainer.train(params, *request)
     return await node.compute(DIFFERENCE, after, params), seconds
 
 
 @dataclass(frozen=True)
-class _Plan:
+class _RegionSettings:
     """The settings of a region."""
 
     accumulation: int
@@ -126,64 +126,64 @@ class _Plan:
     is_dynamic: bool
 
 
-class _Region:
+class _RegionServer:
     """The program of a region's first rank: its server, and one of its workers."""
 
-    def __init__(self, node: Node, task: Task, ranks: range, plan: _Plan, model: DelayedNesterov) -> None:
+    def __init__(self, node: Node, task: Task, ranks: range, settings: _RegionSettings, model: DelayedNesterov) -> None:
         self._node, self._task = node, task
         self._ranks = ranks
-        self._plan = plan
+        self._settings = settings
         self._model = model
-        self._member, self._trainer = Member(node), Trainer(node, task, task.first_step - 1)
-        self._changes = 0  # since the last merge
+        self._connection, self._trainer = ServerConnection(node), LocalTrainer(node, task, task.first_step - 1)
+        self._num_updates = 0  # since the last merge
         self._progress = 0  # the run's step count in the global server's last reply
         self._steps = 0  # local steps not counted in that reply
-        self._turn: Job | None = None
+        self._last_update: Job | None = None
         self._exchange: Job | None = None
 
     async def run(self) -> None:
         """Serve the workers until the global server ends the run."""
-        node, welcome = self._node, await self._member.join()
+        node, welcome = self._node, await self._connection.join()
         self._is_over = welcome is None
         if welcome is not None:
-            _, self._merged, _, period, self._progress, _ = welcome
-            self._pace = Pace(period, self._plan.is_dynamic, math.ceil)
-            self._encoder = await node.compute(self._task.init_codec, self._merged)
-            await self._model.start(node, self._merged)
+            _, self._merged_params, _, period, self._progress, _ = welcome
+            self._round_lengths = RoundLengths(period, self._settings.is_dynamic, math.ceil)
+            self._encoder = await node.compute(self._task.init_codec, self._merged_params)
+            await self._model.start(node, self._merged_params)
         await node.gather(*(self._serve(rank) for rank in self._ranks))
 
     async def _serve(self, rank: int) -> None:
         """Assign rounds to one worker until the run ends."""
         node, model = self._node, self._model
-        plan = self._plan
+        settings = self._settings
         staleness = 0
         while not self._is_over:
-            steps, version = self._pace.steps(rank), model.version
-            order = model.params, steps, self._step, staleness
-            change, self._pace.seconds[rank] = await self._ask(rank, order)
+            steps, version = self._round_lengths.steps(rank), model.version
+            request = model.params, steps, self._estimated_step, staleness
+            change, self._round_lengths.step_seconds[rank] = await self._request_round(rank, request)
             staleness = model.version - version
-            await self._in_turn(self._take, change, steps)
-            if self._exchange is not None and self._has_made(plan.accumulation + plan.max_lead):
+            await self._run_serialized(self._apply_update, change, steps)
+            if self._exchange is not None and self._has_applied(settings.accumulation + settings.max_lead):
                 await self._exchange.wait()
         if rank != node.rank:
-            await node.send(rank, None, tag=DOWN)
+            await node.send(rank, None, tag=PULL_TAG)
 
-    async def _ask(self, rank: int, order: tuple[Any, ...]) -> Any:
+    async def _request_round(self, rank: int, request: tuple[Any, ...]) -> Any:
         if rank == self._node.rank:
-            return await _round(self._node, self._trainer, *order)
-        await self._node.send(rank, order, tag=DOWN)
-        return (await self._node.recv(rank, tag=PUSH)).payload
+            return await _train_round(self._node, self._trainer, *request)
+        await self._node.send(rank, request, tag=PULL_TAG)
+        return (await self._node.recv(rank, tag=PUSH_TAG)).payload
 
     @property
-    def _step(self) -> int:
+    def _estimated_step(self) -> int:
         """The estimated step of the run, assuming that all regions are as fast as this one."""
         return self._progress + self._steps // len(self._ranks)
 
-    def _has_made(self, changes: int) -> bool:
+    def _has_applied(self, changes: int) -> bool:
         """Whether `changes` updates were applied since the last merge, or the region has reached the last step."""
-        return self._changes >= changes or self._step >= self._task.schedule.last_step
+        return self._num_updates >= changes or self._estimated_step >= self._task.schedule.last_step
 
-    async def _in_turn(self, update: Callable[..., Awaitable[None]], *arguments: Any) -> None:
+    async def _run_serialized(self, update: Callable[..., Awaitable[None]], *arguments: Any) -> None:
         """Update the model after all earlier updates finish. Concurrent updates would overwrite each other."""
 
         async def after(earlier: Job | None) -> None:
@@ -191,33 +191,35 @@ class _Region:
                 await earlier.wait()
             await update(*arguments)
 
-        self._turn = self._node.spawn(after(self._turn))
-        await self._turn.wait()
+        self._last_update = self._node.spawn(after(self._last_update))
+        await self._last_update.wait()
 
-    async def _take(self, change: PyTree, steps: int) -> None:
+    async def _apply_update(self, change: PyTree, steps: int) -> None:
         await self._model.apply(self._node, change)
-        self._changes += 1
+        self._num_updates += 1
         self._steps += steps
-        if self._exchange is None and self._has_made(self._plan.accumulation):
-            self._exchange = self._node.spawn(self._report(self._model.params, self._steps))
+        if self._exchange is None and self._has_applied(self._settings.accumulation):
+            self._exchange = self._node.spawn(self._sync_with_global(self._model.params, self._steps))
 
-    async def _report(self, params: Params, steps: int) -> None:
+    async def _sync_with_global(self, params: Params, steps: int) -> None:
         """Send the model change since the last merge to the global server, and merge its reply."""
         node = self._node
-        payload = await node.compute(MOVED, params, self._merged)
+        payload = await node.compute(CONCURRENT_DIFFERENCE, params, self._merged_params)
         if self._task.uplink.has_guard:  # even a no-op encoding would queue for the rank's CPU
             encode = self._task.encode, payload, self._encoder, node.rank, self._model.version
             payload, self._encoder = await node.compute(*encode)
-        self._member.post(CHANGE, payload, steps, 0.0)
-        if (answer := await self._member.receive(MODEL)) is None:
+        self._connection.post(CHANGE, payload, steps, 0.0)
+        if (answer := await self._connection.receive(MODEL)) is None:
             self._is_over = True
         else:
-            await self._in_turn(self._merge, answer, steps)
+            await self._run_serialized(self._merge, answer, steps)
 
     async def _merge(self, answer: tuple[Any, ...], steps: int) -> None:
         _, params, _, _, progress, _ = answer
-        self._merged = await self._node.compute(MERGE, params, self._model.params, self._plan.merge_weight)
-        self._model.params, self._progress = self._merged, progress
-        self._changes = 0
+        self._merged_params = await self._node.compute(
+            CONCURRENT_MIX, params, self._model.params, self._settings.merge_weight
+        )
+        self._model.params, self._progress = self._merged_params, progress
+        self._num_updates = 0
         self._steps -= steps
         self._exchange = None

@@ -19,15 +19,15 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines, Shard
-from psgdsim.strategies.common.members import Members
-from psgdsim.strategies.common.summable_payloads import Coder, SummableCodec, beside
-from psgdsim.strategies.symmetric import marked_like
-from psgdsim.strategies.sync.sharded import ShardedGradient, Sharding
+from psgdsim.strategies.common.members import SubgroupNode
+from psgdsim.strategies.common.summable_payloads import MeanCoder, SummingCoder, background_runner
+from psgdsim.strategies.symmetric import inherit_symmetry
+from psgdsim.strategies.sync.sharded import ShardedGradient, ShardingConfig
 
 _IDENTITY: Final = identity()
 
 
-def on_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = None, replicas: int = 1) -> Strategy:
+def with_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = None, replicas: int = 1) -> Strategy:
     """Return a strategy whose workers are islands of `shard.group` ranks, or of `replicas` if that is more than 1.
 
     Raises:
@@ -40,10 +40,10 @@ def on_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = No
     group = shard.group or replicas
     if replicas > 1 and replicas % group:
         raise ValueError(f"shard.group: expected a divisor of replicas ({replicas}); got {group}")
-    sharding = Sharding(Shard(stage=shard.stage, group=group), chunk)
+    sharding = ShardingConfig(Shard(stage=shard.stage, group=group), chunk)
 
     async def worker(node: Node, task: Task) -> None:
-        island = _Island(node, task, sharding, max(group, replicas))
+        island = _IslandNode(node, task, sharding, max(group, replicas))
         await strategy.worker(island, cast(Task, _IslandTask(task, node, group)))
 
     def check(world_size: int, codec: Codec) -> None:
@@ -53,7 +53,7 @@ def on_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = No
 
     return replace(
         strategy,
-        worker=marked_like(strategy.worker, worker),
+        worker=inherit_symmetry(strategy.worker, worker),
         check=check,
         choose=lambda world_size, codec: strategy.choose(world_size // group, codec),
         models=replace(strategy.models, shard=sharding.shard),
@@ -63,15 +63,15 @@ def on_islands(strategy: Strategy, shard: Shard | None, chunk: float | None = No
     )
 
 
-class _Island(Members):
+class _IslandNode(SubgroupNode):
     """A node whose world is the ranks with the same shard; gradients come from its island of `size` ranks."""
 
-    def __init__(self, node: Node, task: Task, sharding: Sharding, size: int) -> None:
+    def __init__(self, node: Node, task: Task, sharding: ShardingConfig, size: int) -> None:
         super().__init__(node, sharding.peers(node, range(node.world_size)))
         self.fuses_steps = False
         self._task, self._sharding, self._steps = task, sharding, itertools.count(task.first_step)
         first = node.rank - node.rank % size
-        self._island = range(first, min(first + size, node.world_size))  # a returning rank warms up alone
+        self._island_ranks = range(first, min(first + size, node.world_size))  # a returning rank warms up alone
         self._sharded: ShardedGradient | None = None
 
     async def compute(self, kernel: Kernel, *arguments: Any) -> Any:
@@ -84,19 +84,21 @@ class _Island(Members):
     async def _init(self, *arguments: Any) -> Any:
         node, task = self._node.unpaired, self._task
         state = await self._sharding.init(node, task, *arguments)
-        if not self._sharding.divides(task):
-            self._coder = self._uncoded(Members(node, self._island), self._island)
+        if not self._sharding.divides_model(task):
+            self._coder = self._identity_coder(SubgroupNode(node, self._island_ranks), self._island_ranks)
             await self._coder.start(state.params)
         else:
-            peers = self._sharding.peers(node, self._island)
-            self._sharded = ShardedGradient(node, task, self._sharding, peers, lambda each: self._uncoded(each, peers))
+            peers = self._sharding.peers(node, self._island_ranks)
+            self._sharded = ShardedGradient(
+                node, task, self._sharding, peers, lambda peer_node: self._identity_coder(peer_node, peers)
+            )
             await self._sharded.start(state.params)
         return state
 
-    def _uncoded(self, members: Node, ranks: range) -> Coder:
+    def _identity_coder(self, members: Node, ranks: range) -> MeanCoder:
         task, rows = self._task, self._task.rows(self._node.world_size)
         ring = RingInChunks(self._sharding.chunk or math.inf)
-        return SummableCodec(members, task, task.coding(_IDENTITY, "island"), [rows[rank] for rank in ranks], ring)
+        return SummingCoder(members, task, task.coding(_IDENTITY, "island"), [rows[rank] for rank in ranks], ring)
 
     async def _gradients(self, models: list[Params], blocks: list[Array], *draws: Any) -> tuple[list[Any], list[Any]]:
         node, step = self._node.unpaired, next(self._steps)
@@ -104,7 +106,7 @@ class _Island(Members):
             loss, gradient = await self._sharded(models[0], blocks[0], step)
             return [loss], [gradient]
         losses, [gradient] = await node.compute(self._task.gradients, models, blocks, *draws)
-        coded, run = await self._coder.encode(gradient, step), beside(Members(node, self._island))
+        coded, run = await self._coder.encode(gradient, step), background_runner(SubgroupNode(node, self._island_ranks))
         return losses, [await self._coder.decode(await self._coder.exchange(coded, f"island {step}", run))]
 
 

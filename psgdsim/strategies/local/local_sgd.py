@@ -18,22 +18,22 @@ from psgdsim.core.task import Task, TrainState
 from psgdsim.models.base import split_state
 from psgdsim.strategies.base import Program, Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Shard, Steps
-from psgdsim.strategies.common.averaging import Algorithm, Averager, Reducer
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Averager, Reducer
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
-from psgdsim.strategies.common.gradients import own_gradient
+from psgdsim.strategies.common.gradients import local_gradient
 from psgdsim.strategies.common.local_step import local_step
-from psgdsim.strategies.common.ops import DIFFERENCE, MOVE, add_change
+from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE, add_change
 from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as, unequal
-from psgdsim.strategies.local.islands import on_islands
+from psgdsim.strategies.common.state import Stateful, describe_mismatch, saved_as
+from psgdsim.strategies.local.islands import with_islands
 from psgdsim.strategies.symmetric import Symmetric
 
-Buffers = Literal["maintain", "reset", "average"]
+BufferPolicy = Literal["maintain", "reset", "average"]
 
 
-class Synced(NamedTuple):
+class SyncedState(NamedTuple):
     """The state that all workers share at the end of a round.
 
     Attributes:
@@ -47,7 +47,7 @@ class Synced(NamedTuple):
     outer_state: Any
 
 
-OuterStep = Callable[[Node, Task, TrainState, Synced, Any], Coroutine[Any, Any, Synced]]
+OuterStep = Callable[[Node, Task, TrainState, SyncedState, Any], Coroutine[Any, Any, SyncedState]]
 """`(node, task, state, before, change)` -> the shared state for the next round.
 
 `state` is the worker's state after its local steps, `before` is the shared state at the start of the round, and
@@ -58,7 +58,7 @@ InnerStep = Callable[[Node, Task, TrainState, Array, int], Coroutine[Any, Any, t
 """`(node, task, state, ids, step)` -> the loss, and a worker's state after a local step."""
 
 
-class Averaging(Protocol):
+class AveragerFactory(Protocol):
     """A method of averaging over all workers, such as a `Reducer`."""
 
     async def start(self, node: Node, task: Task, like: PyTree, /, *, name: str = ...) -> Averager:
@@ -66,7 +66,7 @@ class Averaging(Protocol):
 
 
 @dataclass(frozen=True)
-class Rounds:
+class LocalRounds:
     """The rounds of local SGD: their length, the local step, and the method of averaging.
 
     Args:
@@ -79,13 +79,13 @@ class Rounds:
     """
 
     period: int
-    buffers: Buffers
-    reducer: Averaging
+    buffers: BufferPolicy
+    reducer: AveragerFactory
     post_local: int = 0
     inner: InnerStep = local_step
     inner_periods: tuple[int, ...] = ()
 
-    def is_end(self, step: int, last_step: float) -> bool:
+    def ends_round(self, step: int, last_step: float) -> bool:
         """Whether a round ends with this step; the last one may be shorter."""
         return (step - self.post_local) % self.period == 0 or step == last_step
 
@@ -103,11 +103,11 @@ class Rounds:
         """Return the program of a worker, in which `outer` applies the mean change of a round."""
 
         async def worker(node: Node, task: Task) -> None:
-            await _Worker(node, task, self, outer).run()
+            await _LocalSgdWorker(node, task, self, outer).run()
 
         return Symmetric(worker)
 
-    def elastic(
+    def make_elastic(
         self,
         strategy: Strategy,
         on_peer_loss: OnPeerLoss,
@@ -119,13 +119,15 @@ class Rounds:
         def is_local(task: Task, step: int) -> bool:
             if any(step % period == 0 for period in self.inner_periods):
                 return False
-            return step > self.post_local and not self.is_end(step, task.schedule.last_step)
+            return step > self.post_local and not self.ends_round(step, task.schedule.last_step)
 
         def shared(state: Any) -> Any:
             return with_wire_keys(state | dict.fromkeys(("fresh_opt_state", "average", "average_gradients"), RESET))
 
         def invariant(states: Sequence[Any]) -> str | None:
-            return unequal("outer states or starts of the round", ((each["synced"], each["base"]) for each in states))
+            return describe_mismatch(
+                "outer states or starts of the round", ((state["synced"], state["base"]) for state in states)
+            )
 
         strategy = replace(strategy, recovery=replace(strategy.recovery, invariant=invariant))
         strategy = replace(strategy, steps=replace(strategy.steps, between_steps=self.between_steps))
@@ -138,10 +140,12 @@ class Rounds:
         )
 
 
-async def take_mean(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+async def mean_outer_step(
+    node: Node, _task: Task, _state: TrainState, before: SyncedState, change: PyTree
+) -> SyncedState:
     """Continue from the mean of the workers' models."""
-    params = await node.compute(MOVE, before.start, change)
-    return Synced(params, params, None)
+    params = await node.compute(ADD_CHANGE, before.start, change)
+    return SyncedState(params, params, None)
 
 
 @register_strategy("local_sgd")
@@ -151,8 +155,8 @@ async def take_mean(node: Node, _task: Task, _state: TrainState, before: Synced,
 def local_sgd(
     period: Period = 8,
     post_local: Annotated[int, Field(ge=0)] = 0,
-    buffers: Buffers = "maintain",
-    algorithm: Algorithm = "auto",
+    buffers: BufferPolicy = "maintain",
+    algorithm: AllReduceAlgorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
     *,
@@ -187,24 +191,24 @@ def local_sgd(
         on_peer_loss: as in `all_reduce`.
         min_workers: as in `all_reduce`.
     """
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
-    rounds = Rounds(period, buffers, reducer, post_local)
-    strategy = reducer.strategy(
-        rounds.program(take_mean),
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
+    rounds = LocalRounds(period, buffers, reducer, post_local)
+    strategy = reducer.make_strategy(
+        rounds.program(mean_outer_step),
         steps=Steps(period=period),
         engines=Engines(vectorized=reducer.is_vectorizable),
         models=Models(averages_state=True),
     )
-    return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
+    return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
 # --- the worker ---------------------------------------------------------------------------------------------------
 
 
-class _Worker(Stateful):
+class _LocalSgdWorker(Stateful):
     """The program of a worker."""
 
-    kept = saved_as(
+    saved_attributes = saved_as(
         state="_state",
         synced="_synced",
         base="_base",
@@ -213,12 +217,12 @@ class _Worker(Stateful):
         average_gradients="_average_gradients",
     )
 
-    def __init__(self, node: Node, task: Task, rounds: Rounds, outer: OuterStep) -> None:
+    def __init__(self, node: Node, task: Task, rounds: LocalRounds, outer: OuterStep) -> None:
         self._node, self._task = node, task
         self._rounds = rounds
         self._outer = outer
         self._blocks = task.blocks(node.world_size)
-        self._own = None if task.model.own_round is None else OwnRounds(node, task)
+        self._own_rounds = None if task.model.own_round is None else OwnRounds(node, task)
 
     async def run(self) -> None:
         """Train until the run ends."""
@@ -230,7 +234,7 @@ class _Worker(Stateful):
         await self._begin_rounds()
         self.snapshot = await node.restore(self.snapshot)
         for step in task.steps():
-            await (self._step(step) if self._own is None else self._own_step(self._own, step))
+            await (self._step(step) if self._own_rounds is None else self._own_round_step(self._own_rounds, step))
             if not await node.checkpoint(step, [self._synced.model], self.snapshot):
                 return
 
@@ -239,65 +243,65 @@ class _Worker(Stateful):
         rounds = self._rounds
         ids = self._blocks.ids(step, node.rank)
         if step <= rounds.post_local:
-            loss, gradient = await own_gradient(node, task, self._state.params, ids, step)
-            await self._step_together(gradient, step)
+            loss, gradient = await local_gradient(node, task, self._state.params, ids, step)
+            await self._synchronous_step(gradient, step)
         else:
             loss, self._state = await rounds.inner(node, task, self._state, ids, step)
-            if rounds.is_end(step, task.schedule.last_step) or await node.is_last(step):
+            if rounds.ends_round(step, task.schedule.last_step) or await node.is_last(step):
                 await self._end_round(step)
         node.record(loss=loss)
 
-    async def _own_step(self, own: OwnRounds, step: int) -> None:
-        self._state, is_end = await own.step(self._state, step, self._rounds.period)
+    async def _own_round_step(self, own_rounds: OwnRounds, step: int) -> None:
+        self._state, is_end = await own_rounds.step(self._state, step, self._rounds.period)
         if is_end:
             await self._end_round(step)
 
-    async def _step_together(self, gradient: Params, step: int) -> None:
+    async def _synchronous_step(self, gradient: Params, step: int) -> None:
         """Make a step of synchronous SGD."""
         mean = await self._average_gradients(gradient, step)
         self._state = await self._node.compute(self._task.apply, self._state, mean)
-        self._synced = Synced(self._state.params, self._state.params, None)
+        self._synced = SyncedState(self._state.params, self._state.params, None)
         if step == self._rounds.post_local:
             await self._begin_rounds()
 
     async def _begin_rounds(self) -> None:
         """Start the first round from the current model, which is the same on all workers."""
-        self._synced = Synced(self._state.params, self._state.params, None)
-        self._base = await self._shared()
+        self._synced = SyncedState(self._state.params, self._state.params, None)
+        self._base = await self._values_to_average()
         self._average = await self._rounds.reducer.start(self._node, self._task, self._base, name="change")
 
     async def _end_round(self, step: int) -> None:
         """Average the workers' changes, apply the outer step, and start the next round."""
         node, buffers = self._node, self._rounds.buffers
-        own = await node.compute(DIFFERENCE, await self._shared(), self._base)
-        change, opt_state = await self._average(own, step), self._state.opt_state
-        if buffers == "reset" and (self._own is None or self._own.is_optimizer):
+        local_change = await node.compute(DIFFERENCE, await self._values_to_average(), self._base)
+        change, opt_state = await self._average(local_change, step), self._state.opt_state
+        if buffers == "reset" and (self._own_rounds is None or self._own_rounds.is_optimizer):
             opt_state = self._fresh
         elif buffers == "average":
-            change, moved = change
-            means = await node.compute(MOVE, self._base[1], moved)
+            change, moment_change = change
+            means = await node.compute(ADD_CHANGE, self._base[1], moment_change)
             opt_state = await node.compute(WITH_FLOATS, opt_state, means)
         self._synced = await self._outer_step(change)
         self._state = self._state._replace(params=self._synced.start, opt_state=opt_state)
-        self._base = await self._shared()
+        self._base = await self._values_to_average()
 
-    async def _outer_step(self, change: PyTree) -> Synced:
+    async def _outer_step(self, change: PyTree) -> SyncedState:
         """Run the outer step. Model state is only averaged, because momentum could make variances negative."""
         node, task = self._node, self._task
         before = self._synced
         if not task.model.has_shared_state:
             return await self._outer(node, task, self._state, before, change)
-        start, model, moved = await node.compute(WITHOUT_STATE, before.start, before.model, change)
-        after = await self._outer(node, task, self._state, Synced(start, model, before.outer_state), moved)
+        start, model, param_change = await node.compute(WITHOUT_STATE, before.start, before.model, change)
+        after = await self._outer(node, task, self._state, SyncedState(start, model, before.outer_state), param_change)
         start, model = await node.compute(WITH_MEAN_STATE, before.start, change, after.start, after.model)
-        return Synced(start, model, after.outer_state)
+        return SyncedState(start, model, after.outer_state)
 
-    async def _shared(self) -> Any:
+    async def _values_to_average(self) -> Any:
         """Return the values to average."""
         state = self._state
         if self._rounds.buffers != "average":
             return state.params
-        return state.params, await self._node.compute(FLOATS, state.opt_state)
+        return state.params, await self._node.compute(FLOAT_LEAVES, state.opt_state)
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
@@ -307,7 +311,7 @@ def _is_float(leaf: Array) -> bool:
     return bool(jnp.issubdtype(leaf.dtype, jnp.floating))
 
 
-def _floats(tree: PyTree) -> list[Any]:
+def _float_leaves(tree: PyTree) -> list[Any]:
     return [leaf for leaf in jax.tree.leaves(tree) if _is_float(leaf)]
 
 
@@ -327,5 +331,5 @@ def _with_mean_state(before: Any, change: PyTree, *trees: Any) -> list[Any]:
 
 WITHOUT_STATE = Kernel("without_state", lazy_jit(_without_state))
 WITH_MEAN_STATE = Kernel("with_mean_state", lazy_jit(_with_mean_state))
-FLOATS = Kernel("floats", lazy_jit(_floats))
+FLOAT_LEAVES = Kernel("floats", lazy_jit(_float_leaves))
 WITH_FLOATS = Kernel("with_floats", lazy_jit(_with_floats))

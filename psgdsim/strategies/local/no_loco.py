@@ -13,7 +13,7 @@ from psgdsim.base.lazy import jax
 from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Payload
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.fast_paths import Exchange
+from psgdsim.core.fast_paths import CollectiveSpec
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.core.wrapped_node import WrappedNode
@@ -25,8 +25,8 @@ from psgdsim.strategies.common.ops import ZEROS, add_change
 from psgdsim.strategies.common.own_rounds import OwnRounds
 from psgdsim.strategies.common.parameters import Period
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.uncoded_means import group_mean, without_codec
-from psgdsim.strategies.local.islands import on_islands
+from psgdsim.strategies.common.uncoded_means import group_mean, require_identity_codec
+from psgdsim.strategies.local.islands import with_islands
 
 
 @register_strategy("no_loco")
@@ -70,20 +70,22 @@ def no_loco(
     outer = outer_learning_rate, outer_momentum
 
     async def worker(node: Node, task: Task) -> None:
-        advance = partial(_step, node, task) if task.model.own_round is None else OwnRounds(node, task).step
+        advance = partial(_take_local_step, node, task) if task.model.own_round is None else OwnRounds(node, task).step
         state = await node.compute(task.init, 0, None)
         state, slow, momentum = await node.restore((state, state.params, await node.compute(ZEROS, state.params)))
         for step in task.steps():
             state, is_end = await advance(state, step, period)
             if is_end:
-                [group] = (each for each in groups(task.seed, step, node.world_size, group_size) if node.rank in each)
-                mean = await group_mean(_Gossiping(node), task, state.params, group, tag=f"model {step}")
-                slow, momentum = await node.compute(PULL, slow, momentum, mean, *outer)
+                [group] = (
+                    ranks for ranks in random_groups(task.seed, step, node.world_size, group_size) if node.rank in ranks
+                )
+                mean = await group_mean(_GossipNode(node), task, state.params, group, tag=f"model {step}")
+                slow, momentum = await node.compute(OUTER_STEP, slow, momentum, mean, *outer)
                 state = state._replace(params=slow)
             if not await node.checkpoint(step, [slow], (state, slow, momentum)):
                 return
 
-    check = without_codec("whole models are sent, to changing partners")
+    check = require_identity_codec("whole models are sent, to changing partners")
     strategy = Strategy(
         worker,
         check,
@@ -91,37 +93,39 @@ def no_loco(
         updates=Updates(is_encoded=False),
         steps=Steps(depends_on_time=False, period=period, between_steps=None, has_own_optimizer=True),
     )
-    return elastic(on_islands(strategy, shard), on_peer_loss, min_workers, is_local=lambda _, step: step % period > 0)
+    return elastic(with_islands(strategy, shard), on_peer_loss, min_workers, is_local=lambda _, step: step % period > 0)
 
 
-async def _step(node: Node, task: Task, state: TrainState, step: int, period: int) -> tuple[TrainState, bool]:
+async def _take_local_step(
+    node: Node, task: Task, state: TrainState, step: int, period: int
+) -> tuple[TrainState, bool]:
     """Return the state after a local step, and whether the step ends a round."""
     loss, state = await local_step(node, task, state, task.blocks(node.world_size).ids(step, node.rank), step)
     node.record(loss=loss)
     return state, step % period == 0 or step == task.schedule.last_step or await node.is_last(step)
 
 
-class _Gossiping(WrappedNode):
+class _GossipNode(WrappedNode):
     """A node whose collectives are marked as gossip."""
 
-    def shortcut(self, exchange: Exchange, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
+    def shortcut(self, exchange: CollectiveSpec, value: Payload, tag: str, /) -> Coroutine[Any, Any, Any] | None:
         return self._node.shortcut(exchange._replace(is_gossip=True), value, tag)
 
 
-def groups(seed: int, step: int, world_size: int, size: int) -> list[list[int]]:
+def random_groups(seed: int, step: int, world_size: int, size: int) -> list[list[int]]:
     """Return the groups of the round that ends with a step.
 
     Example:
-        >>> [len(group) for group in groups(seed=1, step=50, world_size=5, size=2)]
+        >>> [len(group) for group in random_groups(seed=1, step=50, world_size=5, size=2)]
         [3, 2]
     """
     order, num = rng.stream(seed, "groups", step).permutation(world_size), max(1, world_size // size)
     return [sorted(order[first::num].tolist()) for first in range(num)]
 
 
-def _pull(slow: Any, momentum: Any, mean: Any, rate: Any, kept: Any) -> tuple[Any, Any]:
-    momentum = jax.tree.map(lambda delta, theta, phi: kept * delta + rate * (theta - phi), momentum, mean, slow)
+def _outer_step(slow: Any, momentum: Any, mean: Any, rate: Any, decay: Any) -> tuple[Any, Any]:
+    momentum = jax.tree.map(lambda delta, theta, phi: decay * delta + rate * (theta - phi), momentum, mean, slow)
     return add_change(slow, momentum), momentum
 
 
-PULL = Kernel("pull", lazy_jit(_pull))
+OUTER_STEP = Kernel("pull", lazy_jit(_outer_step))

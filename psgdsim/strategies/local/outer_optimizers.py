@@ -12,19 +12,19 @@ from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import Decay, Positive
 from psgdsim.base.types import Params, PyTree
-from psgdsim.base.xla.jit import jit_of, lazy_jit
+from psgdsim.base.xla.jit import cached_jit, lazy_jit
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Shard, Steps
-from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers
-from psgdsim.strategies.common.ops import ZEROS, factor_kernel
+from psgdsim.strategies.common.ops import ZEROS, lr_factor_kernel
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.local.islands import on_islands
-from psgdsim.strategies.local.local_sgd import Buffers, Rounds, Synced
+from psgdsim.strategies.local.islands import with_islands
+from psgdsim.strategies.local.local_sgd import BufferPolicy, LocalRounds, SyncedState
 
 
 @register_strategy("slow_mo")
@@ -40,8 +40,8 @@ def slow_mo(
     *,
     slow_learning_rate: Positive = 1.0,
     slow_momentum: Decay = 0.7,
-    buffers: Buffers = "reset",
-    algorithm: Algorithm = "auto",
+    buffers: BufferPolicy = "reset",
+    algorithm: AllReduceAlgorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
     channels: Channels | None = None,
@@ -80,22 +80,22 @@ def slow_mo(
         on_peer_loss: as in `all_reduce`.
         min_workers: as in `all_reduce`.
     """
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
 
-    async def step(node: Node, task: Task, state: TrainState, before: Synced, change: PyTree) -> Synced:
-        now, schedule = 1.0, task.optimizer.schedule
+    async def step(node: Node, task: Task, state: TrainState, before: SyncedState, change: PyTree) -> SyncedState:
+        factor, schedule = 1.0, task.optimizer.schedule
         if schedule is not None:
-            now = await node.compute(factor_kernel(schedule), state.step)
-        buffer, then = before.outer_state or (await node.compute(ZEROS, before.model), now)
-        settings = now, then, slow_learning_rate, slow_momentum
+            factor = await node.compute(lr_factor_kernel(schedule), state.step)
+        buffer, last_factor = before.outer_state or (await node.compute(ZEROS, before.model), factor)
+        settings = factor, last_factor, slow_learning_rate, slow_momentum
         params, buffer = await node.compute(SLOW_MOMENTUM, before.model, buffer, change, *settings)
-        return Synced(params, params, (buffer, now))
+        return SyncedState(params, params, (buffer, factor))
 
-    rounds = Rounds(period, buffers, reducer)
-    strategy = reducer.strategy(
+    rounds = LocalRounds(period, buffers, reducer)
+    strategy = reducer.make_strategy(
         rounds.program(step), steps=Steps(period=period, has_own_optimizer=True), models=Models(averages_state=True)
     )
-    return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
+    return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
 @register_strategy("bmuf")
@@ -105,8 +105,8 @@ def bmuf(
     block_learning_rate: Positive = 1.0,
     block_momentum: Decay | None = None,
     nesterov: bool = False,
-    buffers: Buffers = "maintain",
-    algorithm: Algorithm = "auto",
+    buffers: BufferPolicy = "maintain",
+    algorithm: AllReduceAlgorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
     channels: Channels | None = None,
@@ -141,76 +141,80 @@ def bmuf(
         on_peer_loss: as in `all_reduce`.
         min_workers: as in `all_reduce`.
     """
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
 
-    async def step(node: Node, _task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
+    async def step(node: Node, _task: Task, _state: TrainState, before: SyncedState, change: PyTree) -> SyncedState:
         momentum = 1 - 1 / node.world_size if block_momentum is None else block_momentum
         buffer = await node.compute(ZEROS, before.model) if before.outer_state is None else before.outer_state
         settings = block_learning_rate, momentum, momentum if nesterov else 0.0
-        return Synced(*await node.compute(BLOCK_MOMENTUM, before.model, buffer, change, *settings))
+        return SyncedState(*await node.compute(BLOCK_MOMENTUM, before.model, buffer, change, *settings))
 
-    rounds = Rounds(period, buffers, reducer)
-    strategy = reducer.strategy(
+    rounds = LocalRounds(period, buffers, reducer)
+    strategy = reducer.make_strategy(
         rounds.program(step), steps=Steps(period=period, has_own_optimizer=True), models=Models(averages_state=True)
     )
-    return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
+    return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
 @dataclass(frozen=True)
-class OuterRule:
+class OuterOptimizer:
     """An outer optimizer, for a model or a fragment of one.
 
     Args:
         kernel: given the arrays' layout, the kernel `(model, state, change, *settings) -> (model, state)`.
         settings: the kernel's trailing arguments.
-        fresh: `(model) -> state`, the initial state; None if the kernel creates it.
+        init_kernel: `(model) -> state`, the initial state; None if the kernel creates it.
     """
 
     kernel: Callable[[Layout], Kernel]
     settings: tuple[float, ...] = ()
-    fresh: Kernel | None = None
+    init_kernel: Kernel | None = None
 
     async def start(self, node: Node, model: Params) -> Any:
         """Return the initial optimizer state."""
-        return None if self.fresh is None else await node.compute(self.fresh, model)
+        return None if self.init_kernel is None else await node.compute(self.init_kernel, model)
 
     async def apply(self, node: Node, model: Params, outer_state: Any, change: PyTree, layout: Layout) -> Any:
         """Apply the workers' mean change; return the model and the optimizer state."""
         return await node.compute(self.kernel(layout), model, outer_state, change, *self.settings)
 
-    async def step(self, node: Node, task: Task, _state: TrainState, before: Synced, change: PyTree) -> Synced:
-        """The outer step for `Rounds`."""
+    async def step(
+        self, node: Node, task: Task, _state: TrainState, before: SyncedState, change: PyTree
+    ) -> SyncedState:
+        """The outer step for `LocalRounds`."""
         outer_state = await self.start(node, before.model) if before.outer_state is None else before.outer_state
         params, outer_state = await self.apply(node, before.model, outer_state, change, task.model.layout)
-        return Synced(params, params, outer_state)
+        return SyncedState(params, params, outer_state)
 
 
-def momentum_rule(rate: float, momentum: float, *, is_nesterov: bool = True) -> OuterRule:
+def momentum_optimizer(rate: float, momentum: float, *, is_nesterov: bool = True) -> OuterOptimizer:
     """Return the outer optimizer of DiLoCo: SGD with momentum."""
-    return OuterRule(_with_nesterov if is_nesterov else _with_heavy_ball, (rate, momentum), ZEROS)
+    return OuterOptimizer(_nesterov_kernel if is_nesterov else _heavy_ball_kernel, (rate, momentum), ZEROS)
 
 
-def _with_nesterov(_layout: Layout) -> Kernel:
+def _nesterov_kernel(_layout: Layout) -> Kernel:
     return NESTEROV
 
 
-def _with_heavy_ball(_layout: Layout) -> Kernel:
+def _heavy_ball_kernel(_layout: Layout) -> Kernel:
     return HEAVY_BALL
 
 
-def outer_rule(optimizer: Optimizer | None, momentum: OuterRule, *, default_rate: float) -> OuterRule:
+def choose_outer_optimizer(
+    optimizer: Optimizer | None, momentum: OuterOptimizer, *, default_rate: float
+) -> OuterOptimizer:
     """Return `optimizer` as an outer optimizer, or else `momentum`; raise if the user has configured both."""
     if optimizer is None:
         return momentum
-    if momentum != momentum_rule(default_rate, 0.9):
+    if momentum != momentum_optimizer(default_rate, 0.9):
         raise ValueError(
             "outer_optimizer: expected no outer_learning_rate or setting of the outer momentum beside it, as it has "
             "its own settings"
         )
-    return OuterRule(functools.cache(functools.partial(_outer_update, optimizer)))
+    return OuterOptimizer(functools.cache(functools.partial(_outer_update_kernel, optimizer)))
 
 
-def _outer_update(optimizer: Optimizer, layout: Layout) -> Kernel:
+def _outer_update_kernel(optimizer: Optimizer, layout: Layout) -> Kernel:
     def outer_update(model: Params, outer_state: Any, change: PyTree) -> tuple[Any, Any]:
         transform, schedule = optimizer.for_layout(layout), optimizer.schedule
         # The state is a flat list of arrays, because a checkpoint cannot restore optax's state classes.
@@ -221,28 +225,28 @@ def _outer_update(optimizer: Optimizer, layout: Layout) -> Kernel:
         model = jax.tree.map(lambda x, d: (x + rate * d).astype(x.dtype), model, direction)
         return model, jax.tree.leaves((number + 1, opt_state))
 
-    return Kernel("outer_update", jit_of(optimizer, outer_update, layout))
+    return Kernel("outer_update", cached_jit(optimizer, outer_update, layout))
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
 def _slow_momentum(
-    model: Params, buffer: Any, change: PyTree, now: Any, then: Any, alpha: Any, beta: Any
+    model: Params, buffer: Any, change: PyTree, factor: Any, last_factor: Any, alpha: Any, beta: Any
 ) -> tuple[Any, Any]:
     # Either learning rate may be 0. The lower bound makes 0 / 0 evaluate to 0.
-    highest = jnp.maximum(jnp.maximum(then, now / 2), SMALLEST)
-    kept = beta * now / highest
-    buffer = jax.tree.map(lambda v, c: (kept * v).astype(v.dtype) + c, buffer, change)
+    highest = jnp.maximum(jnp.maximum(last_factor, factor / 2), MIN_NORMAL_FLOAT32)
+    decay = beta * factor / highest
+    buffer = jax.tree.map(lambda v, c: (decay * v).astype(v.dtype) + c, buffer, change)
     return jax.tree.map(lambda x, v: x + alpha * v, model, buffer), buffer
 
 
 def _block_momentum(
-    model: Params, buffer: Any, change: PyTree, zeta: Any, eta: Any, ahead: Any
+    model: Params, buffer: Any, change: PyTree, zeta: Any, eta: Any, lookahead: Any
 ) -> tuple[Any, Any, Any]:
     buffer = jax.tree.map(lambda d, g: eta * d + zeta * g, buffer, change)
     model = jax.tree.map(lambda w, d: w + d, model, buffer)
-    return jax.tree.map(lambda w, d: w + ahead * d, model, buffer), model, buffer
+    return jax.tree.map(lambda w, d: w + lookahead * d, model, buffer), model, buffer
 
 
 def _heavy_ball(model: Params, buffer: Any, change: PyTree, rate: Any, momentum: Any) -> tuple[Any, Any]:
@@ -255,7 +259,7 @@ def _nesterov(model: Params, buffer: Any, change: PyTree, rate: Any, momentum: A
     return jax.tree.map(lambda x, b, c: x - rate * (momentum * b - c), model, buffer, change), buffer
 
 
-SMALLEST = 2.0**-126
+MIN_NORMAL_FLOAT32 = 2.0**-126
 """The smallest normal float32, which no hardware flushes to zero."""
 
 SLOW_MOMENTUM = Kernel("slow_momentum", lazy_jit(_slow_momentum))

@@ -12,21 +12,21 @@ from psgdsim.base.settings import Decay, Positive, Share
 from psgdsim.base.types import Array, Params
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
-from psgdsim.codecs.selection import random_places
+from psgdsim.codecs.selection import random_indices
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Models, Shard, Steps, Updates
-from psgdsim.strategies.common.averaging import Algorithm, Reducer
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer
 from psgdsim.strategies.common.elastic import MinWorkers, elastic
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.uncoded_means import without_codec, world_mean
-from psgdsim.strategies.local.demo import MAX_VALUES
-from psgdsim.strategies.local.islands import on_islands
-from psgdsim.strategies.local.local_sgd import Rounds
-from psgdsim.strategies.local.outer_optimizers import momentum_rule
+from psgdsim.strategies.common.uncoded_means import require_identity_codec, world_mean
+from psgdsim.strategies.local.demo import MAX_ARRAY_SIZE
+from psgdsim.strategies.local.islands import with_islands
+from psgdsim.strategies.local.local_sgd import LocalRounds
+from psgdsim.strategies.local.outer_optimizers import momentum_optimizer
 from psgdsim.strategies.symmetric import Symmetric
 
 
@@ -37,7 +37,7 @@ def sparta(
     *,
     outer_learning_rate: Positive = 0.7,
     outer_momentum: Decay = 0.9,
-    algorithm: Algorithm = "auto",
+    algorithm: AllReduceAlgorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
     channels: Channels | None = None,
@@ -73,28 +73,28 @@ def sparta(
         on_peer_loss: as in `all_reduce`. Every step has a vote.
         min_workers: as in `all_reduce`.
     """
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
     outer = outer_learning_rate, outer_momentum
 
     async def inner(node: Node, task: Task, state: TrainState, ids: Array, step: int) -> tuple[Any, TrainState]:
         loss, state = await local_step(node, task, state, ids, step)
-        places, values = await node.compute(draw_kernel(task.seed, density), state.params, step)
+        indices, values = await node.compute(draw_kernel(task.seed, density), state.params, step)
         means = await world_mean(node, task, values, reducer, tag=f"drawn {step}")
-        return loss, state._replace(params=await node.compute(PUT, state.params, places, means))
+        return loss, state._replace(params=await node.compute(SCATTER, state.params, indices, means))
 
     if period is not None:
-        rounds = Rounds(period, "maintain", reducer, inner=inner, inner_periods=(1,))
-        strategy = reducer.strategy(
-            rounds.program(momentum_rule(*outer).step),
+        rounds = LocalRounds(period, "maintain", reducer, inner=inner, inner_periods=(1,))
+        strategy = reducer.make_strategy(
+            rounds.program(momentum_optimizer(*outer).step),
             steps=Steps(period=period, has_own_optimizer=True),
             updates=Updates(is_encoded=False),
         )
-        return rounds.elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
+        return rounds.make_elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
     if outer != (0.7, 0.9):
         raise ValueError("expected a period beside outer_learning_rate or outer_momentum: local steps per outer step")
 
     def check(world_size: int, codec: Codec) -> None:
-        without_codec("without `period` only parameters are sent, as they are")(world_size, codec)
+        require_identity_codec("without `period` only parameters are sent, as they are")(world_size, codec)
         reducer.check(world_size, codec)
 
     async def worker(node: Node, task: Task) -> None:
@@ -105,10 +105,10 @@ def sparta(
             if not await node.checkpoint(step, [state.params], state):
                 return
 
-    strategy = reducer.strategy(
+    strategy = reducer.make_strategy(
         Symmetric(worker), check=check, models=Models(is_replicated=False), updates=Updates(is_encoded=False)
     )
-    return elastic(on_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
+    return elastic(with_islands(strategy, shard, reducer.chunk), on_peer_loss, min_workers)
 
 
 @functools.lru_cache(maxsize=16)
@@ -116,22 +116,22 @@ def draw_kernel(seed: int, density: float) -> Kernel:
     """Return `(params, step) -> (indices, values)`, each a list with a vector per piece of the parameters."""
 
     def draw(params: Params, step: Any) -> tuple[list[Any], list[Any]]:
-        key, vectors = jax.random.fold_in(rng.key(seed, "sparta"), step), list(itertools.chain(*_pieces(params)))
-        places = [random_places(key, vector.size, max(1, round(density * vector.size))) for vector in vectors]
-        return places, [vector[drawn] for vector, drawn in zip(vectors, places, strict=True)]
+        key, vectors = jax.random.fold_in(rng.key(seed, "sparta"), step), list(itertools.chain(*_param_vectors(params)))
+        indices = [random_indices(key, vector.size, max(1, round(density * vector.size))) for vector in vectors]
+        return indices, [vector[drawn] for vector, drawn in zip(vectors, indices, strict=True)]
 
     return Kernel("draw", lazy_jit(draw))
 
 
-def _pieces(params: Params) -> list[list[Any]]:
+def _param_vectors(params: Params) -> list[list[Any]]:
     """Return the parameters of each dtype as vectors short enough for 32-bit indices."""
-    return [jnp.array_split(vector, -(-vector.size // MAX_VALUES)) for vector in trees.vectors(params)]
+    return [jnp.array_split(vector, -(-vector.size // MAX_ARRAY_SIZE)) for vector in trees.to_vectors(params)]
 
 
-def _put(params: Params, places: list[Any], values: list[Any]) -> Any:
-    drawn, new = iter(places), iter(values)
-    changed = [[piece.at[next(drawn)].set(next(new)) for piece in pieces] for pieces in _pieces(params)]
+def _scatter(params: Params, indices: list[Any], values: list[Any]) -> Any:
+    drawn, new = iter(indices), iter(values)
+    changed = [[piece.at[next(drawn)].set(next(new)) for piece in pieces] for pieces in _param_vectors(params)]
     return trees.from_vectors([jnp.concatenate(pieces) for pieces in changed], params)
 
 
-PUT = Kernel("put", lazy_jit(_put))
+SCATTER = Kernel("put", lazy_jit(_scatter))

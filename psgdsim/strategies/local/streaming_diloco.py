@@ -22,18 +22,18 @@ from psgdsim.core.node import Kernel, Node
 from psgdsim.core.optimizers import Optimizer
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
-from psgdsim.strategies.capabilities import Recovery, Shard, Steps, Turns, Updates
-from psgdsim.strategies.common.averaging import Algorithm, Reducer, check_pieces
+from psgdsim.strategies.capabilities import Recovery, Shard, StaggeredExchanges, Steps, Updates
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer, check_accepts_pieces
 from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic
 from psgdsim.strategies.common.local_step import local_step
 from psgdsim.strategies.common.ops import DIFFERENCE
 from psgdsim.strategies.common.parameters import Channels, GroupSize, Period, RingChunk, Segments
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import Stateful, saved_as, unequal
-from psgdsim.strategies.local.islands import on_islands
-from psgdsim.strategies.local.outer_optimizers import OuterRule, momentum_rule, outer_rule
+from psgdsim.strategies.common.state import Stateful, describe_mismatch, saved_as
+from psgdsim.strategies.local.islands import with_islands
+from psgdsim.strategies.local.outer_optimizers import OuterOptimizer, choose_outer_optimizer, momentum_optimizer
 from psgdsim.strategies.symmetric import Symmetric
-from psgdsim.strategies.sync.overlap import Channel
+from psgdsim.strategies.sync.overlap import BackgroundAverager
 
 
 @register_strategy("streaming_diloco")
@@ -46,7 +46,7 @@ def streaming_diloco(
     outer_learning_rate: Positive = 0.4,
     outer_momentum: Decay = 0.9,
     outer_optimizer: Optimizer | None = None,
-    algorithm: Algorithm = "auto",
+    algorithm: AllReduceAlgorithm = "auto",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
     channels: Channels | None = None,
@@ -95,13 +95,15 @@ def streaming_diloco(
         raise ValueError(f"delay: expected less than the period, {period}; got {delay}")
     if fragments > period:
         raise ValueError(f"fragments: expected at most one per step of a period, {period}; got {fragments}")
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
-    outer = outer_rule(outer_optimizer, momentum_rule(outer_learning_rate, outer_momentum), default_rate=0.4)
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
+    outer = choose_outer_optimizer(
+        outer_optimizer, momentum_optimizer(outer_learning_rate, outer_momentum), default_rate=0.4
+    )
 
     async def worker(node: Node, task: Task) -> None:
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
-        model = _Fragments(node, task, _fitted(reducer, task.codec), outer, mixing)
+        model = _StreamingModel(node, task, _resolve_algorithm(reducer, task.codec), outer, mixing)
         await model.start(state.params, fragments)
         state, model.snapshot = await node.restore((state, model.snapshot))
         for step in task.steps():
@@ -110,33 +112,35 @@ def streaming_diloco(
             params = await model.end_step(state.params, step, period, delay, is_last=is_last)
             state = state._replace(params=params)
             node.record(loss=loss)
-            if not await node.checkpoint(step, [model.shared(params)], (state, model.snapshot)):
+            if not await node.checkpoint(step, [model.shared_params(params)], (state, model.snapshot)):
                 await model.finish()
                 return
 
     def is_local(task: Task, step: int) -> bool:
         num = min(fragments, len(task.backward.leaf_nbytes))
-        return all((step - _first_step(i, num, period) - delay) % period for i in range(num))
+        return all((step - _first_exchange_step(i, num, period) - delay) % period for i in range(num))
 
-    turns = Turns(delay, shortest=fragments * max(2, delay + 1))
-    strategy = reducer.strategy(
+    turns = StaggeredExchanges(delay, shortest=fragments * max(2, delay + 1))
+    strategy = reducer.make_strategy(
         Symmetric(worker),
-        check=partial(_check, reducer),
+        check=partial(_check_codec, reducer),
         steps=Steps(period=period, turns=turns if turns.shortest <= period else None, has_own_optimizer=True),
         updates=Updates(is_in_pieces=True, fragments=fragments),
         recovery=Recovery(invariant=_invariant),
-        choose=lambda _, codec: {"algorithm": _fitted(reducer, codec).algorithm},
+        choose=lambda _, codec: {"algorithm": _resolve_algorithm(reducer, codec).algorithm},
     )
-    strategy = on_islands(strategy, shard, reducer.chunk)
-    return elastic(strategy, on_peer_loss, min_workers, is_local=is_local, shared=_without_codecs, keeps_feedback=True)
+    strategy = with_islands(strategy, shard, reducer.chunk)
+    return elastic(
+        strategy, on_peer_loss, min_workers, is_local=is_local, shared=_reset_codec_states, keeps_feedback=True
+    )
 
 
-def _first_step(fragment: int, num: int, period: int) -> int:
+def _first_exchange_step(fragment: int, num: int, period: int) -> int:
     """Return the step at which the first exchange of one of `num` fragments begins."""
     return (fragment + 1) * period // num
 
 
-def _without_codecs(saved: Any) -> Any:
+def _reset_codec_states(saved: Any) -> Any:
     """Return a worker's state for a new view, in which the exchanges in flight begin again."""
     state, model = saved
     [fragments] = model.values()  # under either key, because this function also gets its own result
@@ -149,78 +153,78 @@ def _invariant(states: Sequence[Any]) -> str | None:
     models = [model["fragments"] for _, model in states]
     if len({tuple(part["channel"].get("step") for part in parts) for parts in models}) > 1:
         return "the members have different exchanges in flight"
-    return unequal("outer states", ([part["momentum"] for part in parts] for parts in models))
+    return describe_mismatch("outer states", ([part["momentum"] for part in parts] for parts in models))
 
 
-def _fitted(reducer: Reducer, codec: Codec) -> Reducer:
+def _resolve_algorithm(reducer: Reducer, codec: Codec) -> Reducer:
     """Resolve the algorithm `auto`: a fragment is gathered, unless it is summed in one round or has low rank."""
     if reducer.algorithm != "auto":
         return reducer
     return replace(reducer, algorithm="ring" if codec.is_summable or codec.is_structured else "broadcast")
 
 
-def _check(given: Reducer, world_size: int, codec: Codec) -> None:
-    check_pieces("codec", codec)
-    _fitted(given, codec).check(world_size, codec)
+def _check_codec(reducer: Reducer, world_size: int, codec: Codec) -> None:
+    check_accepts_pieces("codec", codec)
+    _resolve_algorithm(reducer, codec).check(world_size, codec)
 
 
 @dataclass
-class _Fragment(Stateful):
+class _ModelFragment(Stateful):
     """A subset of the model's arrays that is averaged in one exchange.
 
     Args:
-        places: their leaf indices in the model.
+        leaf_indices: their leaf indices in the model.
         layout: their layout.
         channel: averages their changes.
         shared: the arrays that all workers agree on.
         momentum: the outer optimizer's state.
     """
 
-    kept = saved_as(channel="channel", shared="shared", momentum="momentum")
+    saved_attributes = saved_as(channel="channel", shared="shared", momentum="momentum")
 
-    places: Sequence[int]
+    leaf_indices: Sequence[int]
     layout: Layout
-    channel: Channel
+    channel: BackgroundAverager
     shared: list[Any]
     momentum: Any
 
 
-class _Fragments(Stateful):
+class _StreamingModel(Stateful):
     """A worker's model, in fragments, with the settings of `streaming_diloco`."""
 
-    kept = saved_as(fragments="_parts")
+    saved_attributes = saved_as(fragments="_parts")
 
-    def __init__(self, node: Node, task: Task, reducer: Reducer, outer: OuterRule, mixing: float) -> None:
+    def __init__(self, node: Node, task: Task, reducer: Reducer, outer: OuterOptimizer, mixing: float) -> None:
         self._node, self._task, self._reducer, self._outer, self._mixing = node, task, reducer, outer, mixing
-        self._parts: list[_Fragment] = []
+        self._parts: list[_ModelFragment] = []
 
     async def start(self, params: Params, num: int) -> None:
         """Assign the arrays to fragments."""
         node, leaves = self._node, jax.tree.leaves(params)
         sizes = [leaf.dtype.itemsize * math.prod(leaf.shape) for leaf in leaves]
-        for i, places in enumerate(deal(sizes, num)):
-            layout = self._task.model.layout.of_list(params, places)
-            channel, shared = self._channel(f"fragment {i}", layout), [leaves[place] for place in places]
+        for i, indices in enumerate(balance_bins(sizes, num)):
+            layout = self._task.model.layout.of_list(params, indices)
+            channel, shared = self._make_averager(f"fragment {i}", layout), [leaves[index] for index in indices]
             await channel.start(shared)
-            self._parts.append(_Fragment(places, layout, channel, shared, await self._outer.start(node, shared)))
+            self._parts.append(_ModelFragment(indices, layout, channel, shared, await self._outer.start(node, shared)))
 
-    def _channel(self, name: str, layout: Layout) -> Channel:
+    def _make_averager(self, name: str, layout: Layout) -> BackgroundAverager:
         node, task = self._node, self._task
         coding, rows = task.coding(task.codec, f"{UPLINK}, {name}", layout), task.rows(node.world_size)
-        return Channel(node, self._reducer.coder(node, task, coding, rows), name)
+        return BackgroundAverager(node, self._reducer.make_coder(node, task, coding, rows), name)
 
     async def end_step(self, params: Params, step: int, period: int, delay: int, *, is_last: bool) -> Any:
         """Begin and end the exchanges that are due, all of them in the last step; return the worker's parameters."""
         leaves, structure = jax.tree.flatten(params)
         for i, part in enumerate(self._parts):
-            begin = _first_step(i, len(self._parts), period)
+            begin = _first_exchange_step(i, len(self._parts), period)
             if part.channel.is_in_flight and (is_last or (step - begin - delay) % period == 0):
-                await self._end(part, leaves)
+                await self._finish_exchange(part, leaves)
             if is_last or (step - begin) % period == 0:
-                own = [leaves[place] for place in part.places]
-                await part.channel.begin(await self._node.compute(DIFFERENCE, own, part.shared), step)
+                local = [leaves[index] for index in part.leaf_indices]
+                await part.channel.begin(await self._node.compute(DIFFERENCE, local, part.shared), step)
                 if is_last or not delay:
-                    await self._end(part, leaves)
+                    await self._finish_exchange(part, leaves)
         return jax.tree.unflatten(structure, leaves)
 
     async def finish(self) -> None:
@@ -228,38 +232,42 @@ class _Fragments(Stateful):
         for part in self._parts:
             await part.channel.end()
 
-    async def _end(self, part: _Fragment, leaves: list[Any]) -> None:
+    async def _finish_exchange(self, part: _ModelFragment, leaves: list[Any]) -> None:
         """Apply the outer step to a fragment, and mix the result into the worker's parameters."""
         node, change = self._node, await part.channel.end()
         part.shared, part.momentum = await self._outer.apply(node, part.shared, part.momentum, change, part.layout)
-        own = [leaves[place] for place in part.places]
-        for place, leaf in zip(part.places, await node.compute(MIX, own, part.shared, self._mixing), strict=True):
-            leaves[place] = leaf
+        local = [leaves[index] for index in part.leaf_indices]
+        for index, leaf in zip(
+            part.leaf_indices, await node.compute(MIX, local, part.shared, self._mixing), strict=True
+        ):
+            leaves[index] = leaf
 
-    def shared(self, params: Params) -> Any:
+    def shared_params(self, params: Params) -> Any:
         """Return the model that all workers agree on; `params` has its structure."""
-        by_place = {place: leaf for part in self._parts for place, leaf in zip(part.places, part.shared, strict=True)}
-        return jax.tree.unflatten(jax.tree.structure(params), [by_place[i] for i in range(len(by_place))])
+        by_index = {
+            index: leaf for part in self._parts for index, leaf in zip(part.leaf_indices, part.shared, strict=True)
+        }
+        return jax.tree.unflatten(jax.tree.structure(params), [by_index[i] for i in range(len(by_index))])
 
 
-def deal(sizes: Sequence[int], num: int) -> list[list[int]]:
+def balance_bins(sizes: Sequence[int], num: int) -> list[list[int]]:
     """Assign items to at most `num` bins greedily: the largest first, each to the bin that is currently smallest.
 
     Returns:
         The item indices in each bin, ascending.
 
     Example:
-        >>> deal([5, 1, 3, 3], 2)
+        >>> balance_bins([5, 1, 3, 3], 2)
         [[0, 1], [2, 3]]
     """
-    heaps: list[list[int]] = [[] for _ in range(min(num, len(sizes)))]
-    for place in sorted(range(len(sizes)), key=lambda place: -sizes[place]):
-        min(heaps, key=lambda heap: sum(sizes[each] for each in heap)).append(place)
-    return [sorted(heap) for heap in heaps]
+    bins: list[list[int]] = [[] for _ in range(min(num, len(sizes)))]
+    for index in sorted(range(len(sizes)), key=lambda index: -sizes[index]):
+        min(bins, key=lambda items: sum(sizes[item] for item in items)).append(index)
+    return [sorted(items) for items in bins]
 
 
-def _mix(own: PyTree, shared: Any, share: Any) -> Any:
-    return jax.tree.map(lambda a, b: (share * a + (1 - share) * b).astype(a.dtype), own, shared)
+def _mix(local: PyTree, shared: Any, share: Any) -> Any:
+    return jax.tree.map(lambda a, b: (share * a + (1 - share) * b).astype(a.dtype), local, shared)
 
 
 MIX = Kernel("mix", lazy_jit(_mix))

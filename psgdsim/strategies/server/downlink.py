@@ -11,15 +11,15 @@ from typing import Any
 
 from psgdsim.base.types import Params
 from psgdsim.codecs.base import Codec
-from psgdsim.core.codec_kernels import DOWNLINK, Coding
+from psgdsim.core.codec_kernels import DOWNLINK, CodecKernels
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
+from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE
 from psgdsim.strategies.common.state import Stateful, saved_as
 
 
 @dataclass(frozen=True, eq=False)
-class Holding:
+class WorkerCopy:
     """The model copy and the downlink codec state shared by a set of workers. Instances compare by identity.
 
     Attributes:
@@ -33,7 +33,7 @@ class Holding:
     decoder: Any
 
 
-class Holdings:
+class DownlinkEncoder:
     """The server's record of each worker's copy of the model.
 
     Workers that have received the same replies share one `WorkerCopy`, so their next reply is encoded only once.
@@ -41,61 +41,61 @@ class Holdings:
 
     def __init__(self, node: Node, task: Task, codec: Codec) -> None:
         self._node, self._coding = node, task.coding(codec, DOWNLINK)
-        self._by_worker: dict[int, Holding] = {}
+        self._by_worker: dict[int, WorkerCopy] = {}
         self._num_coded = 0
 
     async def begin(self, params: Params) -> None:
         """Record that all workers start with these parameters."""
-        self._fresh = await self._node.compute(self._coding.init, params)
+        self._initial_state = await self._node.compute(self._coding.init, params)
         self._begin_version(0, params)
-        self._by_worker = dict.fromkeys(range(self._node.world_size), self._whole)
+        self._by_worker = dict.fromkeys(range(self._node.world_size), self._exact_copy)
 
     @property
     def snapshot(self) -> Any:
         """The workers' copy and both codec states. Valid only if all workers have received the same replies."""
-        same = self._by_worker[0]
-        return self._num_coded, (same.params, same.encoder, same.decoder)
+        shared = self._by_worker[0]
+        return self._num_coded, (shared.params, shared.encoder, shared.decoder)
 
     @snapshot.setter
     def snapshot(self, snapshot: Any) -> None:
-        self._num_coded, same = snapshot
-        self._by_worker = dict.fromkeys(range(self._node.world_size), Holding(*same))
+        self._num_coded, shared = snapshot
+        self._by_worker = dict.fromkeys(range(self._node.world_size), WorkerCopy(*shared))
 
     def _begin_version(self, version: int, params: Params) -> None:
-        self._version, self._whole = version, Holding(params, self._fresh, self._fresh)
-        self._answers: dict[Holding, tuple[Any, Holding]] = {}
+        self._version, self._exact_copy = version, WorkerCopy(params, self._initial_state, self._initial_state)
+        self._reply_cache: dict[WorkerCopy, tuple[Any, WorkerCopy]] = {}
 
     def params_of(self, worker: int) -> Any:
         """Return the parameters that a worker holds once all replies have arrived."""
         return self._by_worker[worker].params
 
-    def hand_over(self, worker: int, params: Params, version: int) -> None:
+    def record_full_model(self, worker: int, params: Params, version: int) -> None:
         """Record that a worker is sent these parameters uncompressed."""
         if version != self._version:
             self._begin_version(version, params)
-        self._by_worker[worker] = self._whole
+        self._by_worker[worker] = self._exact_copy
 
     async def encode(self, worker: int, params: Params, version: int) -> Any:
         """Return the payload that moves a worker's copy towards these parameters."""
         if version != self._version:
             self._begin_version(version, params)
         before = self._by_worker[worker]
-        if before not in self._answers:
-            self._answers[before] = await self._code(before, params)
-        payload, self._by_worker[worker] = self._answers[before]
+        if before not in self._reply_cache:
+            self._reply_cache[before] = await self._encode_difference(before, params)
+        payload, self._by_worker[worker] = self._reply_cache[before]
         return payload
 
-    async def _code(self, before: Holding, params: Params) -> tuple[Any, Holding]:
+    async def _encode_difference(self, before: WorkerCopy, params: Params) -> tuple[Any, WorkerCopy]:
         compute, coding = self._node.compute, self._coding
         difference = await compute(DIFFERENCE, params, before.params)
         self._num_coded += 1
         payload, encoder = await compute(coding.encode, difference, before.encoder, self._node.rank, self._num_coded)
         change, decoder = await compute(coding.decode, payload, before.decoder, difference)
-        return payload, Holding(await compute(MOVE, before.params, change), encoder, decoder)
+        return payload, WorkerCopy(await compute(ADD_CHANGE, before.params, change), encoder, decoder)
 
 
 @dataclass
-class Held(Stateful):
+class DownlinkDecoder(Stateful):
     """A worker's copy of a server's model.
 
     Args:
@@ -104,25 +104,25 @@ class Held(Stateful):
         decoder: the codec state on the worker.
     """
 
-    kept = saved_as(params="params", decoder="decoder")
+    saved_attributes = saved_as(params="params", decoder="decoder")
 
     node: Node
-    coding: Coding | None
+    coding: CodecKernels | None
     params: Any = None
     decoder: Any = None
 
-    async def take(self, answer: Any) -> Any:
+    async def apply_reply(self, answer: Any) -> Any:
         """Apply a reply and return the worker's new parameters."""
         if self.coding is None:
             return answer
         change, self.decoder = await self.node.compute(self.coding.decode, answer, self.decoder, self.params)
-        self.params = await self.node.compute(MOVE, self.params, change)
+        self.params = await self.node.compute(ADD_CHANGE, self.params, change)
         return self.params
 
 
-async def hold(node: Node, task: Task, codec: Codec | None, params: Params) -> Held:
+async def make_downlink_decoder(node: Node, task: Task, codec: Codec | None, params: Params) -> DownlinkDecoder:
     """Return a worker's copy, initialized to these parameters."""
     if codec is None:
-        return Held(node, None)
+        return DownlinkDecoder(node, None)
     coding = task.coding(codec, DOWNLINK)
-    return Held(node, coding, params, await node.compute(coding.init, params))
+    return DownlinkDecoder(node, coding, params, await node.compute(coding.init, params))

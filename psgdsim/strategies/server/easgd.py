@@ -9,7 +9,7 @@ import itertools
 from typing import Any, Final, Literal
 
 from psgdsim.base.lazy import jax
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.settings import Positive
 from psgdsim.base.types import Params
 from psgdsim.base.xla.jit import lazy_jit
@@ -19,28 +19,28 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.local_step import begin_local_step
-from psgdsim.strategies.common.ops import MOVE, difference
+from psgdsim.strategies.common.ops import ADD_CHANGE, difference
 from psgdsim.strategies.common.parameters import Period
-from psgdsim.strategies.common.workers import PUSH, Workers, driven_by_server
+from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster, single_server_strategy
 
-Sync = Literal["async", "bsp"]
+EasgdSyncMode = Literal["async", "bsp"]
 
-PULL: Final = "pull"
+PULL_TAG: Final = "pull"
 """The tag of the reply: the centre's version and the worker's displacement, or None if the run is over."""
 
-CENTRE: Final = "centre"
+CENTRE_TAG: Final = "centre"
 """The tag of the centre's parameters, from which workers start in a resumed run."""
 
-STOP: Final = "stop"
+STOP_TAG: Final = "stop"
 """The tag of the message that ends the run."""
 
 
 @register_strategy("easgd")
 @also_called(
     "elastic_averaging elastic_sgd",
-    {"alpha moving_rate rho": Differs("beta is the paper's alpha times world_size", "beta: 0.9")},
+    {"alpha moving_rate rho": RejectedAlias("beta is the paper's alpha times world_size", "beta: 0.9")},
 )
-def easgd(period: Period = 10, beta: Positive = 0.9, sync: Sync = "async") -> Strategy:
+def easgd(period: Period = 10, beta: Positive = 0.9, sync: EasgdSyncMode = "async") -> Strategy:
     """Train locally, and periodically pull the workers and a central model towards each other: EASGD.
 
     Every tau steps a worker sends its parameters x_i to the server. The server moves the centre, `c <- c + d` with d =
@@ -74,18 +74,18 @@ def easgd(period: Period = 10, beta: Positive = 0.9, sync: Sync = "async") -> St
             raise ValueError("codec: easgd sends parameters, not gradients: expected codec 'identity'")
 
     async def worker(node: Node, task: Task) -> None:
-        await _Worker(node, task, period).run()
+        await _EasgdWorker(node, task, period).run()
 
     async def server(node: Node, task: Task) -> None:
-        await _Centre(node, task, period, beta / node.world_size, is_waiting=sync == "bsp").run()
+        await _EasgdServer(node, task, period, beta / node.world_size, is_waiting=sync == "bsp").run()
 
     updates = Updates(is_weighted=False, sends_models=True)
     # The forces cancel out, so the workers' updates are spread over their models and the centre.
     steps = Steps(period=period, num_updates=lambda world_size: world_size / (world_size + 1))
-    return driven_by_server(worker, server, check, steps=steps, updates=updates)
+    return single_server_strategy(worker, server, check, steps=steps, updates=updates)
 
 
-class _Worker:
+class _EasgdWorker:
     """The program of a worker."""
 
     def __init__(self, node: Node, task: Task, period: int) -> None:
@@ -96,11 +96,11 @@ class _Worker:
     async def run(self) -> None:
         """Train until the server says that the run is over."""
         node, task = self._node, self._task
-        ears = node.spawn(self._listen())
+        listener = node.spawn(self._wait_for_stop())
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
         if task.first_step > 1:  # starting from the initial parameters would pull the centre back to them
-            centre = await node.recv(self._server, tag=CENTRE)
+            centre = await node.recv(self._server, tag=CENTRE_TAG)
             state = state._replace(params=centre.payload, step=task.first_step - 1)
         self._encoder = await node.compute(task.init_codec, state.params)
         for step in itertools.count(task.first_step):
@@ -116,22 +116,22 @@ class _Worker:
                 node.record(version=version)
             node.record(loss=loss)
             node.end_step(step)
-        await ears.wait()
-        await node.send(self._server, None, tag=PUSH)
+        await listener.wait()
+        await node.send(self._server, None, tag=PUSH_TAG)
 
-    async def _listen(self) -> None:
-        await self._node.recv(self._server, tag=STOP)
+    async def _wait_for_stop(self) -> None:
+        await self._node.recv(self._server, tag=STOP_TAG)
         self._is_over = True
 
     async def _exchange(self, params: Params, step: int) -> Any:
         """Send the parameters; return the answer."""
         node, encode = self._node, self._task.uplink.whole.encode
         payload, self._encoder = await node.compute(encode, params, self._encoder, node.rank, step)
-        await node.send(self._server, payload, tag=PUSH)
-        return (await node.recv(self._server, tag=PULL)).payload
+        await node.send(self._server, payload, tag=PUSH_TAG)
+        return (await node.recv(self._server, tag=PULL_TAG)).payload
 
 
-class _Centre:
+class _EasgdServer:
     """The program of the server.
 
     Args:
@@ -142,8 +142,8 @@ class _Centre:
 
     def __init__(self, node: Node, task: Task, period: int, alpha: float, *, is_waiting: bool) -> None:
         self._node, self._task, self._period, self._alpha = node, task, period, alpha
-        self._num = node.world_size if is_waiting else 1
-        self._workers, self._version = Workers(node, task), 0
+        self._pushes_per_update = node.world_size if is_waiting else 1
+        self._workers, self._version = WorkerRoster(node, task), 0
 
     async def run(self) -> None:
         """Update the centre until the run ends, then stop all workers."""
@@ -153,47 +153,49 @@ class _Centre:
         self._params, self._version = await node.restore((self._params, self._version))
         step = task.first_step - 1
         if step:
-            await node.send_each(range(node.world_size), self._params, tag=CENTRE)
+            await node.send_each(range(node.world_size), self._params, tag=CENTRE_TAG)
         local_steps, is_running = step * node.world_size, True
         while is_running:
-            await self._move([await node.recv(tag=PUSH) for _ in range(self._num)])
-            local_steps += self._num * self._period
+            await self._move_centre([await node.recv(tag=PUSH_TAG) for _ in range(self._pushes_per_update)])
+            local_steps += self._pushes_per_update * self._period
             while is_running and local_steps >= (step + 1) * node.world_size:
                 step += 1
                 node.record(version=self._version)
                 is_running = await node.checkpoint(step, [self._params], (self._params, self._version))
         for worker in range(node.world_size):
-            node.spawn(node.send(worker, None, tag=STOP))
-        left = node.world_size
-        while left:
-            message = await node.recv(tag=PUSH)
+            node.spawn(node.send(worker, None, tag=STOP_TAG))
+        num_running = node.world_size
+        while num_running:
+            message = await node.recv(tag=PUSH_TAG)
             if message.payload is None:
-                left -= 1
+                num_running -= 1
             else:
-                await node.send(message.src, None, tag=PULL)
+                await node.send(message.src, None, tag=PULL_TAG)
 
-    async def _move(self, messages: list[Message]) -> None:
+    async def _move_centre(self, messages: list[Message]) -> None:
         """Compute all forces from the current centre, move it, and send each worker its displacement."""
         node, forces = self._node, []
         messages = sorted(messages, key=lambda message: message.src)
         for message in messages:
             params = await self._workers.decode(message.src, message.payload, self._params)
-            forces.append(await node.compute(FORCE, params, self._params, self._alpha))
+            forces.append(await node.compute(ELASTIC_FORCE, params, self._params, self._alpha))
         total = (
-            forces[0] if len(forces) == 1 else await node.compute(self._task.weighted_sum, [1.0] * self._num, forces)
+            forces[0]
+            if len(forces) == 1
+            else await node.compute(self._task.weighted_sum, [1.0] * self._pushes_per_update, forces)
         )
-        self._params = await node.compute(MOVE, self._params, total)
+        self._params = await node.compute(ADD_CHANGE, self._params, total)
         self._version += 1
         for message, force in zip(messages, forces, strict=True):
-            node.spawn(node.send(message.src, (self._version, force), tag=PULL))
+            node.spawn(node.send(message.src, (self._version, force), tag=PULL_TAG))
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
-def _force(params: Params, centre: Any, alpha: Any) -> Any:
+def _elastic_force(params: Params, centre: Any, alpha: Any) -> Any:
     return jax.tree.map(lambda x, c: alpha * (x - c), params, centre)
 
 
-FORCE = Kernel("force", lazy_jit(_force))
+ELASTIC_FORCE = Kernel("force", lazy_jit(_elastic_force))
 PULL_BACK = Kernel("pull_back", lazy_jit(difference))

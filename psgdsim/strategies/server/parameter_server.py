@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.settings import Count
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
@@ -19,16 +19,16 @@ from psgdsim.strategies.async_updates import AsyncUpdates
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Engines, Models, Recovery, Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
-from psgdsim.strategies.common.attacks import Attackers
-from psgdsim.strategies.common.peer_loss import OnPeerLoss, tolerated_by
+from psgdsim.strategies.common.attacks import AttackerGroup
+from psgdsim.strategies.common.peer_loss import OnPeerLoss, tolerated_errors
 from psgdsim.strategies.delay_compensation import DelayCompensation
-from psgdsim.strategies.other_names import bound_of_ssp, with_backup
-from psgdsim.strategies.server.server import Rule, Server, SynchronousServer, mean_discount
+from psgdsim.strategies.other_names import translate_backup, translate_ssp_bound
+from psgdsim.strategies.server.server import ParameterServer, SynchronousServer, UpdateRule, mean_discount
 from psgdsim.strategies.server.shards import ShardServer, check_shards
-from psgdsim.strategies.server.sync_modes import BoundedServer, RestartingServer, RingmasterServer
-from psgdsim.strategies.server.workers import BoundedWorker, RestartedWorker, work
+from psgdsim.strategies.server.sync_modes import RestartingServer, RingmasterServer, SspServer
+from psgdsim.strategies.server.workers import RestartedWorker, SspWorker, push_pull_worker
 
-Sync = Literal[
+SyncMode = Literal[
     "bsp",
     "async",
     "backup",
@@ -41,13 +41,13 @@ Sync = Literal[
     "ringmaster",
 ]
 
-RESTARTING: Final = ("backup", "k_sync", "k_batch_sync")
+RESTARTING_MODES: Final = ("backup", "k_sync", "k_batch_sync")
 """The modes in which all workers restart after every update."""
 
-WAITING: Final = ("bsp", "backup", "k_sync", "k_async", "ssp")
+WAITING_MODES: Final = ("bsp", "backup", "k_sync", "k_async", "ssp")
 """The modes in which progress may depend on a particular worker. In the others, any gradients will do."""
 
-USERS: Final[dict[str, tuple[str, ...]]] = {
+MODES_BY_SETTING: Final[dict[str, tuple[str, ...]]] = {
     "k": ("k_sync", "k_batch_sync", "k_async", "k_batch_async", "staleness_aware"),
     "backup": ("backup",),
     "staleness_bound": ("ssp",),
@@ -60,7 +60,7 @@ USERS: Final[dict[str, tuple[str, ...]]] = {
 }
 """The values of `sync` that accept each setting."""
 
-REQUIRED: Final = {
+REQUIRED_SETTINGS: Final = {
     "k": "how many gradients make an update",
     "backup": "the number of workers not to wait for",
     "staleness_bound": "how many gradients a worker may be ahead of the slowest",
@@ -69,7 +69,7 @@ REQUIRED: Final = {
 """Descriptions of the settings that their modes require. Without `k`, `staleness_aware` updates on every gradient."""
 
 
-Servers = Annotated[int, Field(ge=1, le=10_000)]
+NumServers = Annotated[int, Field(ge=1, le=10_000)]
 
 
 @register_strategy("parameter_server")
@@ -78,13 +78,13 @@ Servers = Annotated[int, Field(ge=1, le=10_000)]
     {
         "mode consistency": "sync",
         "staleness s bound slack": "staleness_bound",
-        "backup_workers num_backup_workers num_backup": with_backup,
-        "async asynchronous": Differs("sync says who waits", "sync: async"),
-        "max_staleness": bound_of_ssp,
+        "backup_workers num_backup_workers num_backup": translate_backup,
+        "async asynchronous": RejectedAlias("sync says who waits", "sync: async"),
+        "max_staleness": translate_ssp_bound,
     },
 )
 def parameter_server(
-    sync: Sync = "bsp",
+    sync: SyncMode = "bsp",
     on_peer_loss: OnPeerLoss = "fail",
     *,
     k: Count | None = None,
@@ -92,7 +92,7 @@ def parameter_server(
     staleness_bound: Annotated[int, Field(ge=0)] | None = None,
     cached_reads: bool = False,
     delay_compensation: DelayCompensation | None = None,
-    servers: Servers = 1,
+    servers: NumServers = 1,
     downlink: Codec | None = None,
     delay_threshold: Count | None = None,
     interrupt: bool = False,
@@ -182,10 +182,10 @@ def parameter_server(
     _check_settings(
         sync, {"delay_threshold": delay_threshold, "interrupt": interrupt or None, "aggregation": aggregation}
     )
-    _check_losses(sync, on_peer_loss, servers)
+    _check_loss_and_servers(sync, on_peer_loss, servers)
     is_server_driven = sync != "bsp" or on_peer_loss != "fail"
-    tolerated = tolerated_by(on_peer_loss)
-    rule_for = partial(_rule, sync, k, backup, delay_compensation)
+    tolerated = tolerated_errors(on_peer_loss)
+    rule_for = partial(_update_rule, sync, k, backup, delay_compensation)
 
     def check(world_size: int, codec: Codec) -> None:
         _check_counts(world_size, k, backup, aggregation)
@@ -198,20 +198,20 @@ def parameter_server(
     async def worker(node: Node, task: Task) -> None:
         # A worker has nothing to do without the server, but with `wait` it must fail so that the run stops waiting.
         with contextlib.suppress(*(tolerated if on_peer_loss == "drop" else ())):
-            if sync in (*RESTARTING, "ringmaster"):
+            if sync in (*RESTARTING_MODES, "ringmaster"):
                 num = k if k is not None and sync == "k_batch_sync" else 1
                 await RestartedWorker(node, task, tolerated, num=num).run()
             elif sync == "ssp":
-                await BoundedWorker(node, task, tolerated, bound=staleness_bound if cached_reads else None).run()
+                await SspWorker(node, task, tolerated, bound=staleness_bound if cached_reads else None).run()
             else:
-                await work(node, task, downlink, is_server_driven=is_server_driven)
+                await push_pull_worker(node, task, downlink, is_server_driven=is_server_driven)
 
-    async def server(node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
+    async def server(node: Node, task: Task, attackers: Sequence[AttackerGroup] = ()) -> None:
         rule = replace(rule_for(node.world_size), awaits_lost=on_peer_loss == "wait", downlink=downlink)
         rule = replace(rule, aggregation=aggregation, attackers=attackers)
-        program: Callable[..., Server] = RestartingServer if sync in RESTARTING else Server
+        program: Callable[..., ParameterServer] = RestartingServer if sync in RESTARTING_MODES else ParameterServer
         if staleness_bound is not None:
-            program = partial(BoundedServer, bound=staleness_bound)
+            program = partial(SspServer, bound=staleness_bound)
         elif delay_threshold is not None:
             program = partial(RingmasterServer, threshold=delay_threshold, interrupts=interrupt)
         elif not is_server_driven:
@@ -233,15 +233,16 @@ def parameter_server(
         recovery=Recovery(
             survives_loss=on_peer_loss == "drop",
             awaits_lost=on_peer_loss == "wait",
-            needs_all=_needs(sync, servers, on_peer_loss),
+            needs_all=_fatal_loss_reason(sync, servers, on_peer_loss),
         ),
         models=Models(
-            is_sharded=servers > 1, averages_state=sync in ("bsp", *RESTARTING) and servers == 1 and downlink is None
+            is_sharded=servers > 1,
+            averages_state=sync in ("bsp", *RESTARTING_MODES) and servers == 1 and downlink is None,
         ),
         updates=Updates(
             is_in_pieces=servers > 1,
-            is_weighted=sync in ("bsp", *RESTARTING),
-            is_attackable=sync in USERS["aggregation"],
+            is_weighted=sync in ("bsp", *RESTARTING_MODES),
+            is_attackable=sync in MODES_BY_SETTING["aggregation"],
         ),
         engines=Engines(
             vectorized=not is_server_driven and servers == 1 and aggregation is None,
@@ -260,20 +261,20 @@ def _check_counts(world_size: int, k: int | None, backup: int | None, aggregatio
         aggregation.check(k or world_size - (backup or 0))
 
 
-def _needs(sync: Sync, servers: int, on_peer_loss: OnPeerLoss) -> str:
+def _fatal_loss_reason(sync: SyncMode, servers: int, on_peer_loss: OnPeerLoss) -> str:
     """Return the reason why losing a rank ends a run without on_peer_loss 'drop'."""
     if servers > 1:
         return "the shards of the model on the servers must all apply the same gradients"
     return f"on_peer_loss is {on_peer_loss!r}; with 'drop', sync {sync!r} continues with the remaining workers"
 
 
-def _rule(
-    sync: Sync, k: int | None, backup: int | None, compensation: DelayCompensation | None, world_size: int
-) -> Rule:
+def _update_rule(
+    sync: SyncMode, k: int | None, backup: int | None, compensation: DelayCompensation | None, world_size: int
+) -> UpdateRule:
     """Return the rule of a mode that updates with all but `backup` gradients, with `k`, or else with one."""
     if sync == "bsp":
-        return Rule()
-    return Rule(
+        return UpdateRule()
+    return UpdateRule(
         num_gradients=(k or 1) if backup is None else world_size - backup,
         is_waiting=False,
         is_distinct=sync not in ("k_batch_sync", "k_batch_async", "staleness_aware"),
@@ -282,10 +283,10 @@ def _rule(
     )
 
 
-def _check_losses(sync: Sync, on_peer_loss: OnPeerLoss, servers: int) -> None:
+def _check_loss_and_servers(sync: SyncMode, on_peer_loss: OnPeerLoss, servers: int) -> None:
     """Raise `ValueError` if a mode cannot wait for a worker, or its shards would become inconsistent."""
-    if on_peer_loss == "wait" and sync not in WAITING:
-        waiting = f"{', '.join(map(repr, WAITING[:-1]))} or {WAITING[-1]!r}"
+    if on_peer_loss == "wait" and sync not in WAITING_MODES:
+        waiting = f"{', '.join(map(repr, WAITING_MODES[:-1]))} or {WAITING_MODES[-1]!r}"
         raise ValueError(
             f"on_peer_loss: 'wait' only with sync {waiting}, because {sync!r} waits for no particular worker; "
             "expected 'fail' or 'drop'"
@@ -302,13 +303,13 @@ def _check_losses(sync: Sync, on_peer_loss: OnPeerLoss, servers: int) -> None:
         )
 
 
-def _check_settings(sync: Sync, settings: dict[str, object]) -> None:
+def _check_settings(sync: SyncMode, settings: dict[str, object]) -> None:
     """Raise `ValueError` if a setting is missing or would be ignored."""
     for name, value in settings.items():
-        users = USERS[name]
-        if value is not None and sync not in users:
-            named = " or ".join([", ".join(map(repr, users[:-1])), repr(users[-1])]) if users[1:] else repr(users[0])
+        modes = MODES_BY_SETTING[name]
+        if value is not None and sync not in modes:
+            named = " or ".join([", ".join(map(repr, modes[:-1])), repr(modes[-1])]) if modes[1:] else repr(modes[0])
             unset = f"strategy.{name}={'false' if value is True else 'null'}"
             raise ValueError(f"{name}: only with sync {named}; got sync {sync!r}: remove it, or also set {unset}")
-        if value is None and sync in users and name in REQUIRED and sync != "staleness_aware":
-            raise ValueError(f"sync: needs {name}, {REQUIRED[name]}; got {sync!r} without it")
+        if value is None and sync in modes and name in REQUIRED_SETTINGS and sync != "staleness_aware":
+            raise ValueError(f"sync: needs {name}, {REQUIRED_SETTINGS[name]}; got {sync!r} without it")

@@ -23,29 +23,29 @@ from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.common.aggregation import Aggregation
-from psgdsim.strategies.common.aggregator import Aggregator
-from psgdsim.strategies.common.attacks import Attackers
-from psgdsim.strategies.common.peer_loss import Tolerated
+from psgdsim.strategies.common.aggregator import UpdateAggregator
+from psgdsim.strategies.common.attacks import AttackerGroup
+from psgdsim.strategies.common.peer_loss import ToleratedErrors
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import PUSH, Workers
+from psgdsim.strategies.common.workers import PUSH_TAG, WorkerRoster
 from psgdsim.strategies.delay_compensation import DelayCompensation
-from psgdsim.strategies.server.downlink import Holdings
+from psgdsim.strategies.server.downlink import DownlinkEncoder
 
-Outcome = tuple[int, int]
+GradientOutcome = tuple[int, int]
 """The model version that a gradient produced, and the gradient's staleness."""
 
 
-QUESTION_TAG: Final = "pull"
+MODEL_REPLY_TAG: Final = "pull"
 """The tag of the reply to a model request."""
 
 
-def answer_tag(version: int, term: int) -> str:
+def reply_tag(version: int, term: int) -> str:
     """Return the tag of the reply to a gradient with this version and term."""
-    return f"{QUESTION_TAG} {version}, term {term}"
+    return f"{MODEL_REPLY_TAG} {version}, term {term}"
 
 
 @dataclass(frozen=True)
-class Rule:
+class UpdateRule:
     """The settings that say when the server updates the model, from which gradients, and how it replies.
 
     Args:
@@ -68,7 +68,7 @@ class Rule:
     compensation: DelayCompensation | None = None
     downlink: Codec | None = None
     aggregation: Aggregation | None = None
-    attackers: Sequence[Attackers] = ()
+    attackers: Sequence[AttackerGroup] = ()
 
     def is_enough(self, num: int) -> bool:
         """Whether `num` gradients reach the fixed number that an update needs."""
@@ -87,7 +87,7 @@ def mean_discount(shares: Mapping[float, float]) -> float:
     return sum(share / max(1, tau) for tau, share in shares.items())
 
 
-class Push(NamedTuple):
+class GradientPush(NamedTuple):
     """A gradient, the parameter version at which it was computed, and the reply its worker requests."""
 
     worker: int
@@ -96,41 +96,41 @@ class Push(NamedTuple):
     wants: int
 
     @property
-    def answer_tag(self) -> str:
+    def reply_tag(self) -> str:
         """The tag of the reply, if `wants` is a term."""
-        return answer_tag(self.version, self.wants)
+        return reply_tag(self.version, self.wants)
 
 
-class Server(Stateful):
+class ParameterServer(Stateful):
     """The program of the server.
 
     When a run resumes, asynchronous workers start without state, as after a crash, and request the model again.
     """
 
-    kept = saved_as(state="_state", version="_version")
+    saved_attributes = saved_as(state="_state", version="_version")
 
-    def __init__(self, node: Node, task: Task, rule: Rule, tolerated: Tolerated) -> None:
+    def __init__(self, node: Node, task: Task, rule: UpdateRule, tolerated: ToleratedErrors) -> None:
         self._node, self._task, self._rule = node, task, rule
-        self._workers = Workers(node, task, tolerated, lambda error: self._lose(error.peer))
-        self._aggregator = Aggregator(node, task, rule.aggregation, rule.attackers)
+        self._workers = WorkerRoster(node, task, tolerated, lambda error: self._on_worker_lost(error.peer))
+        self._aggregator = UpdateAggregator(node, task, rule.aggregation, rule.attackers)
         self._rows = task.rows(node.world_size)
         self._version = 0
-        self._owing = set(range(node.world_size))  # workers that have not pushed since their last reply
-        self._due: set[int] = set()  # workers that have pushed and await a reply
+        self._awaited = set(range(node.world_size))  # workers that have not pushed since their last reply
+        self._awaiting_reply: set[int] = set()  # workers that have pushed and await a reply
         self._terms: Counter[int] = Counter()
-        self._read: dict[int, Any] = {}  # these three only for delay compensation
+        self._sent_params: dict[int, Any] = {}  # these three only for delay compensation
         self._compensations: dict[int, Any] = {}
-        self._blank: Any = None
-        self._holdings = None if rule.downlink is None else Holdings(node, task, rule.downlink)
+        self._initial_compensation: Any = None
+        self._downlink = None if rule.downlink is None else DownlinkEncoder(node, task, rule.downlink)
 
     async def run(self, *, is_server_driven: bool) -> None:
         """Update the model until the run ends, then stop the workers if the server leads."""
-        self._state = await self._begin()
+        self._state = await self._init_state()
         await self._workers.start(self._state.params)
         if self._rule.compensation is not None:
-            self._blank = await self._node.compute(self._rule.compensation.start, self._state.params)
-        if self._holdings is not None:
-            await self._holdings.begin(self._state.params)
+            self._initial_compensation = await self._node.compute(self._rule.compensation.start, self._state.params)
+        if self._downlink is not None:
+            await self._downlink.begin(self._state.params)
         self.snapshot = await self._aggregator.restore(self.snapshot, self._state.params)
         for step in itertools.count(self._task.first_step):
             staleness: list[int] = []
@@ -141,29 +141,29 @@ class Server(Stateful):
             self._node.record(version=self._version)
             # If the workers lead too, checkpoint their copy of the model.
             params = self._state.params if is_server_driven else self._params_of(0)
-            if not await self._node.checkpoint(step, [params], self._aggregator.saved(self.snapshot)):
+            if not await self._node.checkpoint(step, [params], self._aggregator.checkpoint_state(self.snapshot)):
                 break
         if is_server_driven:
-            await self._dismiss()
+            await self._stop_workers()
 
-    async def _begin(self) -> Any:
+    async def _init_state(self) -> Any:
         """Return the initial training state."""
         return await self._node.compute(self._task.init, 0, None)
 
     async def _update(self, step: int) -> list[int]:
         """Update the model once; return the staleness of each gradient."""
-        pushes = await self._collect()
+        pushes = await self._collect_pushes()
         staleness = [self._version - push.version for push in pushes]
-        await self._apply(pushes, step)
+        await self._apply_pushes(pushes, step)
         # Unless workers must be distinct, all but the last already have their reply.
-        due = [push for push in pushes[0 if self._rule.is_distinct else -1 :] if push.worker in self._due]
-        contents = [await self._content(push.worker) for push in due]
+        due = [push for push in pushes[0 if self._rule.is_distinct else -1 :] if push.worker in self._awaiting_reply]
+        contents = [await self._reply_payload(push.worker) for push in due]
         answers = [
-            self._answer(push.worker, push.answer_tag, content, self._version - 1 - push.version)
+            self._send_reply(push.worker, push.reply_tag, content, self._version - 1 - push.version)
             for push, content in zip(due, contents, strict=True)
         ]
         if self._rule.awaits_lost:
-            self._owing |= self._workers.lost
+            self._awaited |= self._workers.lost
         if self._rule.is_waiting:
             await self._node.gather(*answers)
         else:
@@ -171,65 +171,67 @@ class Server(Stateful):
                 self._node.spawn(answer)
         return staleness
 
-    async def _dismiss(self) -> None:
+    async def _stop_workers(self) -> None:
         """Reply to each worker's next push with a stop message."""
-        while self._owing - self._workers.lost:
+        while self._awaited - self._workers.lost:
             message = await self._workers.receive()
             if message is not None:
-                self._owing.discard(message.src)
-                tag = QUESTION_TAG if message.payload is None else answer_tag(*message.payload[::2])
+                self._awaited.discard(message.src)
+                tag = MODEL_REPLY_TAG if message.payload is None else reply_tag(*message.payload[::2])
                 await self._workers.send(message.src, None, tag=tag)
 
     # --- gradients ------------------------------------------------------------------------------------------------
 
-    async def _collect(self) -> list[Push]:
+    async def _collect_pushes(self) -> list[GradientPush]:
         """Return the gradients for one update, in worker order if workers are distinct, otherwise in arrival order."""
-        pushes: dict[int, Push] = {}
-        while not pushes or (self._owing and not self._rule.is_enough(len(pushes))):
+        pushes: dict[int, GradientPush] = {}
+        while not pushes or (self._awaited and not self._rule.is_enough(len(pushes))):
             message = await self._receive_gradient()
             if message is None:
                 continue
             if self._rule.is_distinct:
-                pushes[message.src] = await self._take(message)
+                pushes[message.src] = await self._decode_push(message)
             else:
-                push = pushes[len(pushes)] = await self._take(message)
+                push = pushes[len(pushes)] = await self._decode_push(message)
                 if not self._rule.is_enough(len(pushes)):
-                    content = await self._content(push.worker)
-                    self._node.spawn(self._answer(push.worker, push.answer_tag, content, self._version - push.version))
-        return [pushes[place] for place in sorted(pushes)]
+                    content = await self._reply_payload(push.worker)
+                    self._node.spawn(
+                        self._send_reply(push.worker, push.reply_tag, content, self._version - push.version)
+                    )
+        return [pushes[key] for key in sorted(pushes)]
 
-    async def _take(self, message: Message) -> Push:
+    async def _decode_push(self, message: Message) -> GradientPush:
         """Decode a gradient, and correct it if it is stale."""
         worker, (version, payload, wants) = message.src, message.payload
-        self._owing.discard(worker)
-        self._due.add(worker)
+        self._awaited.discard(worker)
+        self._awaiting_reply.add(worker)
         like = self._state.params
         gradient = await self._workers.decode(worker, payload, like)
         rule = self._rule.compensation
         if rule is not None:
             gradient, self._compensations[worker] = await self._node.compute(
-                rule.compensate, gradient, like, self._read[worker], self._compensations[worker]
+                rule.compensate, gradient, like, self._sent_params[worker], self._compensations[worker]
             )
-        return Push(worker, version, gradient, wants)
+        return GradientPush(worker, version, gradient, wants)
 
-    async def _apply(self, pushes: Sequence[Push], step: int) -> None:
+    async def _apply_pushes(self, pushes: Sequence[GradientPush], step: int) -> None:
         """Apply the mean of gradients."""
         workers, gradients = [push.worker for push in pushes], [push.gradient for push in pushes]
         if self._rule.is_discounted:
             rows = sum(self._rows[worker] for worker in workers)
             shares = [self._rows[push.worker] / rows / max(1, self._version - push.version) for push in pushes]
-            await self._step(await self._node.compute(self._task.weighted_sum, shares, gradients), step)
+            await self._optimizer_step(await self._node.compute(self._task.weighted_sum, shares, gradients), step)
         else:
-            await self._step(await self._combined(workers, gradients, step), step)
+            await self._optimizer_step(await self._aggregate(workers, gradients, step), step)
 
-    async def _combined(self, workers: Sequence[int], gradients: Sequence[Params], step: int) -> Any:
+    async def _aggregate(self, workers: Sequence[int], gradients: Sequence[Params], step: int) -> Any:
         """Return the mean or the aggregate of these workers' gradients."""
         if len(workers) == 1 and self._rule.aggregation is None:
             return gradients[0]
-        gradients = await self._aggregator.attacked(workers, gradients, step)
-        return await self._aggregator.combined([self._rows[worker] for worker in workers], gradients, self._version)
+        gradients = await self._aggregator.apply_attacks(workers, gradients, step)
+        return await self._aggregator.combine([self._rows[worker] for worker in workers], gradients, self._version)
 
-    async def _step(self, gradient: Params, step: int) -> None:
+    async def _optimizer_step(self, gradient: Params, step: int) -> None:
         """Apply a gradient."""
         state = self._state
         if self._task.optimizer.schedule is not None:
@@ -239,22 +241,22 @@ class Server(Stateful):
 
     # --- answers --------------------------------------------------------------------------------------------------
 
-    async def _content(self, worker: int) -> Any:
+    async def _reply_payload(self, worker: int) -> Any:
         """Return the reply's payload: the current parameters, or their encoded difference."""
-        if self._holdings is None:
+        if self._downlink is None:
             return self._state.params
-        return await self._holdings.encode(worker, self._state.params, self._version)
+        return await self._downlink.encode(worker, self._state.params, self._version)
 
     def _params_of(self, worker: int) -> Any:
         """Return the parameters that a worker will hold after the current reply."""
-        return self._state.params if self._holdings is None else self._holdings.params_of(worker)
+        return self._state.params if self._downlink is None else self._downlink.params_of(worker)
 
-    def _answer(self, worker: int, tag: str, content: Any, number: int) -> Coroutine[Any, Any, None]:
+    def _send_reply(self, worker: int, tag: str, content: Any, number: int) -> Coroutine[Any, Any, None]:
         """Return a coroutine that sends a worker the current model, with its gradient's staleness or its term."""
-        self._owing.add(worker)
-        self._due.discard(worker)
+        self._awaited.add(worker)
+        self._awaiting_reply.discard(worker)
         if self._rule.compensation is not None:
-            self._read[worker] = self._params_of(worker)
+            self._sent_params[worker] = self._params_of(worker)
         return self._workers.send(worker, (content, self._version, number), tag=tag)
 
     # --- membership ---------------------------------------------------------------------------------------------------
@@ -266,67 +268,69 @@ class Server(Stateful):
             self._workers.require_any()
             return None
         if message.payload is None:
-            self._welcome(message.src)
+            self._on_worker_joined(message.src)
             return None
         return message
 
-    def _lose(self, worker: int) -> None:
+    def _on_worker_lost(self, worker: int) -> None:
         """Mark a worker as lost. With `awaits_lost`, updates that need it still wait for it."""
-        self._due.discard(worker)
+        self._awaiting_reply.discard(worker)
         if not self._rule.awaits_lost:
-            self._owing.discard(worker)
+            self._awaited.discard(worker)
 
-    def _welcome(self, worker: int) -> None:
+    def _on_worker_joined(self, worker: int) -> None:
         """Send the model to a worker that joins or rejoins."""
         self._workers.rejoin(worker)
-        self._compensations[worker] = self._blank
+        self._compensations[worker] = self._initial_compensation
         self._terms[worker] += 1
-        if self._holdings is not None:
-            self._holdings.hand_over(worker, self._state.params, self._version)
-        self._node.spawn(self._answer(worker, QUESTION_TAG, self._state.params, self._terms[worker]))
+        if self._downlink is not None:
+            self._downlink.record_full_model(worker, self._state.params, self._version)
+        self._node.spawn(self._send_reply(worker, MODEL_REPLY_TAG, self._state.params, self._terms[worker]))
 
 
-class SynchronousServer(Server):
+class SynchronousServer(ParameterServer):
     """A server that waits for all workers in every step and cannot continue without one."""
 
-    kept = saved_as(state="_state", version="_version", uplink_decoders="_decoder_states", downlink="_downlink_state")
+    saved_attributes = saved_as(
+        state="_state", version="_version", uplink_decoders="_decoder_states", downlink="_downlink_state"
+    )
 
     async def _update(self, step: int) -> list[int]:
         """Update the model once; return the staleness, which is always 0."""
         node, task, params = self._node, self._task, self._state.params
         workers = range(node.world_size)
 
-        async def take(message: Message) -> Any:
+        async def decode(message: Message) -> Any:
             _, payload, _ = message.payload
-            decoder = self._kept[message.src]
-            gradient, self._kept[message.src] = await node.compute(task.decode, payload, decoder, params)
+            decoder = self._decoders[message.src]
+            gradient, self._decoders[message.src] = await node.compute(task.decode, payload, decoder, params)
             return gradient
 
-        gradients = await node.recv_each(workers, take, tag=PUSH)
-        await self._step(await self._combined(workers, gradients, step), step)
-        content = await self._content(0)  # all workers have received the same replies
-        await node.send_each(workers, (content, self._version, 0), tag=answer_tag(self._version - 1, 0))
+        gradients = await node.recv_each(workers, decode, tag=PUSH_TAG)
+        await self._optimizer_step(await self._aggregate(workers, gradients, step), step)
+        content = await self._reply_payload(0)  # all workers have received the same replies
+        await node.send_each(workers, (content, self._version, 0), tag=reply_tag(self._version - 1, 0))
         return [0]
 
     @cached_property
-    def _kept(self) -> ByRank:
+    def _decoders(self) -> ByRank:
         """The codec state for each worker."""
-        return ByRank(range(self._node.world_size), self._workers.fresh)
+        return ByRank(range(self._node.world_size), self._workers.initial_decoder)
 
     @property
     def _decoder_states(self) -> list[Any]:
-        return [self._kept[worker] for worker in range(self._node.world_size)]
+        return [self._decoders[worker] for worker in range(self._node.world_size)]
 
     @_decoder_states.setter
     def _decoder_states(self, states: list[Any]) -> None:
         for worker, state in enumerate(states):
-            self._kept[worker] = state
+            self._decoders[worker] = state
 
     @property
     def _downlink_state(self) -> Any:
-        return None if self._holdings is None else self._holdings.snapshot
+        return None if self._downlink is None else self._downlink.snapshot
 
     @_downlink_state.setter
     def _downlink_state(self, state: Any) -> None:
-        if self._holdings is not None:
-            self._holdings.snapshot = state
+        if self._downlink is not None:
+            self._downlink.snapshot = state

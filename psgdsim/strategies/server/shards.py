@@ -10,7 +10,7 @@ from psgdsim.base import trees
 from psgdsim.base.lazy import flatten_util, jnp
 from psgdsim.base.types import PyTree
 from psgdsim.base.xla.jit import lazy_jit
-from psgdsim.core.collectives.base import offsets
+from psgdsim.core.collectives.base import chunk_offsets
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.server.server import SynchronousServer
@@ -27,8 +27,8 @@ def check_shards(task: Task, _world_size: int, num_servers: int) -> None:
 
 def _cut(tree: PyTree, parts: int) -> list[Any]:
     vector = flatten_util.ravel_pytree(tree)[0]
-    places = offsets(vector.shape[0], parts)
-    return [vector[start:stop] for start, stop in itertools.pairwise(places)]
+    bounds = chunk_offsets(vector.shape[0], parts)
+    return [vector[start:stop] for start, stop in itertools.pairwise(bounds)]
 
 
 def _join(parts: list[Any], like: PyTree) -> Any:
@@ -39,7 +39,7 @@ CUT_SHARDS: Final = Kernel("cut_shards", lazy_jit(_cut, static=("parts",)))
 JOIN_SHARDS: Final = Kernel("join_shards", lazy_jit(_join))
 
 
-class Shards:
+class ServerShards:
     """The layout of a model on the servers: whole on one server, otherwise contiguous slices of the flat vector."""
 
     def __init__(self, node: Node) -> None:
@@ -58,15 +58,15 @@ class Shards:
             return parts[0]
         return await self._node.compute(JOIN_SHARDS, list(parts), like)
 
-    def stream(self, rank: int, place: int) -> int:
+    def rng_stream(self, rank: int, shard: int) -> int:
         """Return the random stream index of a rank's part, unique across ranks and parts."""
-        return rank + place * self._node.world_size
+        return rank + shard * self._node.world_size
 
 
 class ShardServer(SynchronousServer):
     """A server that keeps one of the shards."""
 
-    async def _begin(self) -> Any:
-        whole = await super()._begin()
-        parts = await Shards(self._node).cut(whole.params)
+    async def _init_state(self) -> Any:
+        whole = await super()._init_state()
+        parts = await ServerShards(self._node).cut(whole.params)
         return await self._node.compute(self._task.start, parts[self._node.servers.index(self._node.rank)])

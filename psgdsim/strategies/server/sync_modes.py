@@ -13,153 +13,153 @@ from collections import Counter
 from psgdsim.base.types import Params
 from psgdsim.core.node import Message, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.peer_loss import Tolerated
-from psgdsim.strategies.server.server import QUESTION_TAG, Outcome, Push, Rule, Server
+from psgdsim.strategies.common.peer_loss import ToleratedErrors
+from psgdsim.strategies.server.server import MODEL_REPLY_TAG, GradientOutcome, GradientPush, ParameterServer, UpdateRule
 
 
-class CallingServer(Server):
+class CallingServer(ParameterServer):
     """The base class of servers that call their workers."""
 
-    def __init__(self, node: Node, task: Task, rule: Rule, tolerated: Tolerated) -> None:
+    def __init__(self, node: Node, task: Task, rule: UpdateRule, tolerated: ToleratedErrors) -> None:
         super().__init__(node, task, rule, tolerated)
-        self._there: set[int] = set()  # workers that have requested the model and are still alive
-        self._outcomes: dict[int, list[Outcome]] = {}
+        self._active_workers: set[int] = set()  # workers that have requested the model and are still alive
+        self._outcomes: dict[int, list[GradientOutcome]] = {}
 
     def _lead(self, _worker: int) -> int:
         """Return the number of gradients by which a worker leads the slowest, in modes that track it."""
         return 0
 
-    def _call(self, worker: int) -> None:
+    def _call_worker(self, worker: int) -> None:
         """Send the current model."""
-        self._tell(worker, self._state.params)
+        self._send_call(worker, self._state.params)
 
-    def _tell(self, worker: int, params: Params) -> None:
+    def _send_call(self, worker: int, params: Params) -> None:
         call = params, self._version, self._outcomes.pop(worker, []), self._lead(worker)
-        self._node.spawn(self._workers.send(worker, call, tag=QUESTION_TAG))
+        self._node.spawn(self._workers.send(worker, call, tag=MODEL_REPLY_TAG))
 
-    def _welcome(self, worker: int) -> None:
+    def _on_worker_joined(self, worker: int) -> None:
         self._workers.rejoin(worker)
         self._outcomes.pop(worker, None)
-        self._there.add(worker)
-        self._call(worker)
+        self._active_workers.add(worker)
+        self._call_worker(worker)
 
-    def _lose(self, worker: int) -> None:
-        super()._lose(worker)
-        self._there.discard(worker)
+    def _on_worker_lost(self, worker: int) -> None:
+        super()._on_worker_lost(worker)
+        self._active_workers.discard(worker)
 
-    async def _dismiss(self) -> None:
+    async def _stop_workers(self) -> None:
         """Tell all workers to stop, now or when they request the model, and drain their messages until they leave."""
-        sends = [self._node.spawn(self._end(worker)) for worker in sorted(self._there)]
-        await self._workers.drain(lambda worker: sends.append(self._node.spawn(self._end(worker))))
+        sends = [self._node.spawn(self._send_stop(worker)) for worker in sorted(self._active_workers)]
+        await self._workers.drain(lambda worker: sends.append(self._node.spawn(self._send_stop(worker))))
         for send in sends:
             await send.wait()
 
-    async def _end(self, worker: int) -> None:
-        await self._workers.send(worker, (None, self._version, self._outcomes.pop(worker, []), 0), tag=QUESTION_TAG)
+    async def _send_stop(self, worker: int) -> None:
+        await self._workers.send(worker, (None, self._version, self._outcomes.pop(worker, []), 0), tag=MODEL_REPLY_TAG)
 
 
 class RestartingServer(CallingServer):
     """Update the model with the first gradients of its current version, then restart all workers from it."""
 
-    def __init__(self, node: Node, task: Task, rule: Rule, tolerated: Tolerated) -> None:
+    def __init__(self, node: Node, task: Task, rule: UpdateRule, tolerated: ToleratedErrors) -> None:
         super().__init__(node, task, rule, tolerated)
         self._dropped = 0
 
     async def _update(self, step: int) -> list[int]:
         """Call all workers, unless they are just starting, and update the model once."""
         if self._version:  # call here, because after the last update workers are told to stop instead
-            for worker in sorted(self._there):
-                self._call(worker)
-        pushes = await self._collect()
-        await self._apply(pushes, step)
+            for worker in sorted(self._active_workers):
+                self._call_worker(worker)
+        pushes = await self._collect_pushes()
+        await self._apply_pushes(pushes, step)
         for worker, count in Counter(push.worker for push in pushes).items():
             self._outcomes[worker] = [(self._version, 0)] * count
         self._node.record(dropped=self._dropped)
         return [0] * len(pushes)
 
-    async def _collect(self) -> list[Push]:
+    async def _collect_pushes(self) -> list[GradientPush]:
         """Return the first gradients of the current version. Older ones are decoded to keep codec state in sync."""
-        pushes: list[Push] = []
+        pushes: list[GradientPush] = []
         while not self._is_complete(pushes):
             message = await self._receive_gradient()
             if message is None:
                 continue
-            push = await self._take(message)
-            is_new = not self._rule.is_distinct or push.worker not in {each.worker for each in pushes}
+            push = await self._decode_push(message)
+            is_new = not self._rule.is_distinct or push.worker not in {earlier.worker for earlier in pushes}
             if push.version == self._version and is_new:
                 pushes.append(push)
             else:
                 self._dropped += 1
         return sorted(pushes, key=lambda push: push.worker)
 
-    def _is_complete(self, pushes: list[Push]) -> bool:
+    def _is_complete(self, pushes: list[GradientPush]) -> bool:
         """Whether there are enough gradients, or no more can arrive."""
         if self._rule.is_enough(len(pushes)) or self._rule.awaits_lost or not (pushes and self._rule.is_distinct):
             return self._rule.is_enough(len(pushes))
         return {push.worker for push in pushes} | self._workers.lost >= set(range(self._node.world_size))
 
 
-class BoundedServer(CallingServer):
+class SspServer(CallingServer):
     """Apply every gradient on arrival, and let no worker get too far ahead of the slowest.
 
     Args:
         bound: the maximum lead over the slowest worker, in pushed gradients, at which a worker may start another.
     """
 
-    def __init__(self, node: Node, task: Task, rule: Rule, tolerated: Tolerated, *, bound: int) -> None:
+    def __init__(self, node: Node, task: Task, rule: UpdateRule, tolerated: ToleratedErrors, *, bound: int) -> None:
         super().__init__(node, task, rule, tolerated)
         self._bound = bound
         self._clocks = dict.fromkeys(range(node.world_size), 0)
-        self._asking: set[int] = set()
+        self._waiting_workers: set[int] = set()
 
     async def _update(self, step: int) -> list[int]:
         """Apply one gradient, and reply to the waiting workers that are within the bound."""
-        [push] = await self._collect()
+        [push] = await self._collect_pushes()
         staleness = self._version - push.version
-        await self._apply([push], step)
+        await self._apply_pushes([push], step)
         self._outcomes.setdefault(push.worker, []).append((self._version, staleness))
         self._clocks[push.worker] += 1
-        self._release()
+        self._release_waiting()
         return [staleness]
 
-    async def _take(self, message: Message) -> Push:
+    async def _decode_push(self, message: Message) -> GradientPush:
         """Decode a gradient; the message also says whether its worker waits for an answer."""
         if message.payload[2]:
-            self._asking.add(message.src)
-        return await super()._take(message)
+            self._waiting_workers.add(message.src)
+        return await super()._decode_push(message)
 
     def _lead(self, worker: int) -> int:
         return self._clocks[worker] - min(self._clocks.values())
 
-    def _release(self) -> None:
-        for worker in sorted(self._asking):
+    def _release_waiting(self) -> None:
+        for worker in sorted(self._waiting_workers):
             if self._lead(worker) <= self._bound:
-                self._asking.discard(worker)
-                self._call(worker)
+                self._waiting_workers.discard(worker)
+                self._call_worker(worker)
 
-    async def _dismiss(self) -> None:
-        self._asking.clear()  # the stop message must be their last
-        await super()._dismiss()
+    async def _stop_workers(self) -> None:
+        self._waiting_workers.clear()  # the stop message must be their last
+        await super()._stop_workers()
 
-    def _lose(self, worker: int) -> None:
+    def _on_worker_lost(self, worker: int) -> None:
         """Stop waiting for a lost worker, unless the rule awaits it."""
-        super()._lose(worker)
-        self._asking.discard(worker)
+        super()._on_worker_lost(worker)
+        self._waiting_workers.discard(worker)
         if self._rule.awaits_lost:
             return
         self._clocks.pop(worker, None)
         if self._clocks:
-            self._release()
+            self._release_waiting()
 
-    def _welcome(self, worker: int) -> None:
+    def _on_worker_joined(self, worker: int) -> None:
         """Set a rejoining worker's clock to that of the slowest, or keep it if the server waited for the worker."""
         if self._rule.awaits_lost:
-            self._asking.discard(worker)
-        elif worker in self._there or worker not in self._clocks:
+            self._waiting_workers.discard(worker)
+        elif worker in self._active_workers or worker not in self._clocks:
             self._clocks.pop(worker, None)
-            self._asking.discard(worker)
+            self._waiting_workers.discard(worker)
             self._clocks[worker] = min(self._clocks.values(), default=0)
-        super()._welcome(worker)
+        super()._on_worker_joined(worker)
 
 
 class RingmasterServer(CallingServer):
@@ -174,53 +174,53 @@ class RingmasterServer(CallingServer):
         self,
         node: Node,
         task: Task,
-        rule: Rule,
-        tolerated: Tolerated,
+        rule: UpdateRule,
+        tolerated: ToleratedErrors,
         *,
         threshold: int,
         interrupts: bool,
     ) -> None:
         super().__init__(node, task, rule, tolerated)
         self._threshold, self._interrupts = threshold, interrupts
-        self._called: dict[int, int] = {}  # the version last sent to each worker, oldest first
-        self._next: list[int] = []  # the workers to call before the next update
+        self._sent_versions: dict[int, int] = {}  # the version last sent to each worker, oldest first
+        self._workers_to_call: list[int] = []  # the workers to call before the next update
         self._dropped = 0
 
     async def _update(self, step: int) -> list[int]:
         """Call the workers that the last update left without useful work, then apply one gradient."""
-        for worker in self._next:
-            self._call(worker)
-        [push] = await self._collect()
+        for worker in self._workers_to_call:
+            self._call_worker(worker)
+        [push] = await self._collect_pushes()
         staleness = self._version - push.version
-        await self._apply([push], step)
+        await self._apply_pushes([push], step)
         self._outcomes[push.worker] = [(self._version, staleness)]
-        self._called.pop(push.worker, None)
-        behind = itertools.takewhile(lambda worker: self._is_too_old(self._called[worker]), self._called)
-        self._next = [push.worker, *(behind if self._interrupts else ())]
+        self._sent_versions.pop(push.worker, None)
+        behind = itertools.takewhile(lambda worker: self._is_too_old(self._sent_versions[worker]), self._sent_versions)
+        self._workers_to_call = [push.worker, *(behind if self._interrupts else ())]
         self._node.record(dropped=self._dropped)
         return [staleness]
 
-    async def _collect(self) -> list[Push]:
+    async def _collect_pushes(self) -> list[GradientPush]:
         """Return the next gradient that is fresh enough. Others are decoded to keep codec state in sync."""
         while True:
             message = await self._receive_gradient()
             if message is None:
                 continue
-            push = await self._take(message)
-            if push.version == self._called.get(push.worker):  # otherwise a later call superseded it
+            push = await self._decode_push(message)
+            if push.version == self._sent_versions.get(push.worker):  # otherwise a later call superseded it
                 if not self._is_too_old(push.version):
                     return [push]
-                self._call(push.worker)
+                self._call_worker(push.worker)
             self._dropped += 1
 
     def _is_too_old(self, version: int) -> bool:
         return self._version - version >= self._threshold
 
-    def _call(self, worker: int) -> None:
-        self._called.pop(worker, None)
-        self._called[worker] = self._version
-        super()._call(worker)
+    def _call_worker(self, worker: int) -> None:
+        self._sent_versions.pop(worker, None)
+        self._sent_versions[worker] = self._version
+        super()._call_worker(worker)
 
-    def _lose(self, worker: int) -> None:
-        super()._lose(worker)
-        self._called.pop(worker, None)
+    def _on_worker_lost(self, worker: int) -> None:
+        super()._on_worker_lost(worker)
+        self._sent_versions.pop(worker, None)

@@ -12,25 +12,25 @@ from psgdsim.base.types import Params, Payload
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task
-from psgdsim.strategies.common.peer_loss import Tolerated
+from psgdsim.strategies.common.peer_loss import ToleratedErrors
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.workers import LEAVE, PUSH
-from psgdsim.strategies.server.downlink import Held, hold
-from psgdsim.strategies.server.server import QUESTION_TAG, Outcome, answer_tag
-from psgdsim.strategies.server.shards import Shards
+from psgdsim.strategies.common.workers import LEAVE, PUSH_TAG
+from psgdsim.strategies.server.downlink import DownlinkDecoder, make_downlink_decoder
+from psgdsim.strategies.server.server import MODEL_REPLY_TAG, GradientOutcome, reply_tag
+from psgdsim.strategies.server.shards import ServerShards
 
 
-async def work(node: Node, task: Task, downlink: Codec | None, *, is_server_driven: bool) -> None:
+async def push_pull_worker(node: Node, task: Task, downlink: Codec | None, *, is_server_driven: bool) -> None:
     """Compute and push gradients, each at the parameters from the servers' last replies."""
-    blocks, shards = task.blocks(node.world_size), Shards(node)
-    answer = await _ask(node) if is_server_driven else ((await node.compute(task.init, 0, None)).params, 0, 0)
+    blocks, shards = task.blocks(node.world_size), ServerShards(node)
+    answer = await _request_model(node) if is_server_driven else ((await node.compute(task.init, 0, None)).params, 0, 0)
     if answer is None:
         return
     params, version, term = answer
     del answer  # or the first parameters would stay in memory
-    ends = await _begin_codecs(node, task, downlink, await shards.cut(params))
+    codecs = await _init_codecs(node, task, downlink, await shards.cut(params))
     if not is_server_driven:
-        params, version, ends.snapshot = await node.restore((params, version, ends.snapshot))
+        params, version, codecs.snapshot = await node.restore((params, version, codecs.snapshot))
 
     async def push(step: int) -> Any:  # a function, so that its arrays are freed on return
         losses, gradients = await node.compute(
@@ -40,67 +40,69 @@ async def work(node: Node, task: Task, downlink: Codec | None, *, is_server_driv
         whole = gradients[0]
         if node.num_servers > 1 and task.uplink.has_guard:  # skip an update on all shards or on none
             whole = await node.compute(task.uplink.guard, whole, node.rank, step)
-        for place, part in enumerate(await shards.cut(whole)):
-            key = shards.stream(node.rank, place)
-            encode = task.encode, part, ends.encoders[place], key, step
-            payload, ends.encoders[place] = await node.compute(*encode)
+        for shard, part in enumerate(await shards.cut(whole)):
+            key = shards.rng_stream(node.rank, shard)
+            encode = task.encode, part, codecs.encoders[shard], key, step
+            payload, codecs.encoders[shard] = await node.compute(*encode)
             payloads.append(payload)
         pairs = zip(node.servers, payloads, strict=True)
-        await node.gather(*(node.send(server, (version, payload, term), tag=PUSH) for server, payload in pairs))
+        await node.gather(*(node.send(server, (version, payload, term), tag=PUSH_TAG) for server, payload in pairs))
         return losses[0]
 
     for step in itertools.count(1 if is_server_driven else task.first_step):
         loss = await push(step)
-        answers = [(await node.recv(server, tag=answer_tag(version, term))).payload for server in node.servers]
+        answers = [(await node.recv(server, tag=reply_tag(version, term))).payload for server in node.servers]
         if answers[0] is None:
             return
-        _, made, staleness = answers[0]
+        _, new_version, staleness = answers[0]
         node.record(loss=loss, staleness=staleness, version=version + staleness + 1)
-        taken = [await held.take(part) for held, (part, _, _) in zip(ends.held, answers, strict=True)]
-        params, version = await shards.join(taken, params), made
+        new_parts = [
+            await decoder.apply_reply(part) for decoder, (part, _, _) in zip(codecs.held, answers, strict=True)
+        ]
+        params, version = await shards.join(new_parts, params), new_version
         if is_server_driven:
             node.end_step(step)
-        elif not await node.checkpoint(step, [params], (params, version, ends.snapshot)):
+        elif not await node.checkpoint(step, [params], (params, version, codecs.snapshot)):
             return
 
 
-async def _ask(node: Node) -> Any:
+async def _request_model(node: Node) -> Any:
     """Ask the server for the model; return it with its version and the worker's term, or None if the run is over."""
     [server] = node.servers
-    await node.send(server, None, tag=PUSH)
-    return (await node.recv(server, tag=QUESTION_TAG)).payload
+    await node.send(server, None, tag=PUSH_TAG)
+    return (await node.recv(server, tag=MODEL_REPLY_TAG)).payload
 
 
 @dataclass
-class _Ends(Stateful):
+class _WorkerCodecStates(Stateful):
     """A worker's uplink and downlink codec state for each server's shard."""
 
-    kept = saved_as(encoders="encoders", held="held")
+    saved_attributes = saved_as(encoders="encoders", held="held")
 
     encoders: list[Any]
-    held: list[Held]
+    held: list[DownlinkDecoder]
 
 
-async def _begin_codecs(node: Node, task: Task, downlink: Codec | None, parts: Sequence[Any]) -> _Ends:
+async def _init_codecs(node: Node, task: Task, downlink: Codec | None, parts: Sequence[Any]) -> _WorkerCodecStates:
     """Return a worker's initial codec state."""
     encoders = [await node.compute(task.init_codec, part) for part in parts]
-    return _Ends(encoders, [await hold(node, task, downlink, part) for part in parts])
+    return _WorkerCodecStates(encoders, [await make_downlink_decoder(node, task, downlink, part) for part in parts])
 
 
-class CalledWorker:
+class InterruptibleWorker:
     """A worker that computes until the server calls, and then restarts from the parameters it receives.
 
     Each of its gradients that the server applies counts as a step. The step ends when the worker starts its next
     gradient or is called.
     """
 
-    def __init__(self, node: Node, task: Task, tolerated: Tolerated) -> None:
+    def __init__(self, node: Node, task: Task, tolerated: ToleratedErrors) -> None:
         self._node = node
         self._task = task
         self._tolerated = tolerated
         [self._server] = node.servers
         self._blocks = task.blocks(node.world_size)
-        self._draws = itertools.count(1)
+        self._batch_numbers = itertools.count(1)
         self._encoder: Any = None
         # For each pushed gradient with an unknown outcome: its loss, and the time at which the next one started.
         self._losses: list[tuple[Any, Any]] = []
@@ -108,32 +110,32 @@ class CalledWorker:
 
     async def run(self) -> None:
         """Request the model, then follow the server's calls until the run is over."""
-        await self._node.send(self._server, None, tag=PUSH)
+        await self._node.send(self._server, None, tag=PUSH_TAG)
         job: Job | None = None
         while True:
-            params, version, outcomes, lead = (await self._node.recv(self._server, tag=QUESTION_TAG)).payload
+            params, version, outcomes, lead = (await self._node.recv(self._server, tag=MODEL_REPLY_TAG)).payload
             if job is not None:
                 job.cancel()
             self._record_outcomes(outcomes)
             if params is None:
-                await self._node.send(self._server, LEAVE, tag=PUSH)
+                await self._node.send(self._server, LEAVE, tag=PUSH_TAG)
                 return
             if self._encoder is None:
                 self._encoder = await self._node.compute(self._task.init_codec, params)
-            job = self._begin(params, version, lead)
+            job = self._start_computing(params, version, lead)
 
-    def _record_outcomes(self, outcomes: Sequence[Outcome]) -> None:
+    def _record_outcomes(self, outcomes: Sequence[GradientOutcome]) -> None:
         """End a step for each applied gradient. A call may report on gradients from before a crash."""
-        for (loss, moment), (made, staleness) in zip(self._losses, outcomes, strict=False):
-            self._node.record(loss=loss, staleness=staleness, version=made)
+        for (loss, moment), (version, staleness) in zip(self._losses, outcomes, strict=False):
+            self._node.record(loss=loss, staleness=staleness, version=version)
             self._node.end_step(next(self._steps), moment)
         del self._losses[: len(outcomes)]
 
-    def _begin(self, params: Params, version: int, lead: int) -> Job:
+    def _start_computing(self, params: Params, version: int, lead: int) -> Job:
         """Start to compute."""
-        return self._node.spawn(self._guarded(self._compute(params, version, lead)))
+        return self._node.spawn(self._tolerate_loss(self._compute(params, version, lead)))
 
-    async def _guarded(self, coroutine: Coroutine[Any, Any, None]) -> None:
+    async def _tolerate_loss(self, coroutine: Coroutine[Any, Any, None]) -> None:
         with contextlib.suppress(*self._tolerated):  # the receive loop sees the loss too
             await coroutine
 
@@ -145,7 +147,7 @@ class CalledWorker:
         """Return the gradient of the next batch and its encoded payload."""
         if self._losses:
             self._losses[-1] = self._losses[-1][0], self._node.moment()
-        draw = next(self._draws)
+        draw = next(self._batch_numbers)
         ids = [self._blocks.ids(draw, self._node.rank)]
         losses, gradients = await self._node.compute(self._task.gradients, [params], ids, *self._task.draws(draw))
         payload, encoder = await self._node.compute(
@@ -155,31 +157,31 @@ class CalledWorker:
         self._losses.append((losses[0], None))
         return gradients[0], payload
 
-    def _push(self, version: int, payload: Payload, *, is_asking: bool) -> Job:
+    def _push(self, version: int, payload: Payload, *, wants_reply: bool) -> Job:
         """Start sending a gradient. A call does not cancel the send."""
-        send = self._node.send(self._server, (version, payload, is_asking), tag=PUSH)
-        return self._node.spawn(self._guarded(send))
+        send = self._node.send(self._server, (version, payload, wants_reply), tag=PUSH_TAG)
+        return self._node.spawn(self._tolerate_loss(send))
 
 
-class RestartedWorker(CalledWorker):
+class RestartedWorker(InterruptibleWorker):
     """Compute up to `num` gradients at the parameters of the last call, no more than the server can use."""
 
-    def __init__(self, node: Node, task: Task, tolerated: Tolerated, *, num: int) -> None:
+    def __init__(self, node: Node, task: Task, tolerated: ToleratedErrors, *, num: int) -> None:
         super().__init__(node, task, tolerated)
-        self._num = num
+        self._max_gradients = num
 
-    def _begin(self, params: Params, version: int, lead: int) -> Job:
+    def _start_computing(self, params: Params, version: int, lead: int) -> Job:
         self._losses.clear()  # gradients without an outcome arrived too late
-        return super()._begin(params, version, lead)
+        return super()._start_computing(params, version, lead)
 
     async def _compute(self, params: Params, version: int, _lead: int) -> None:
-        for _ in range(self._num):
+        for _ in range(self._max_gradients):
             _, payload = await self._gradient(params)
             # Send one at a time: a backlog at the next call would delay the gradients that the server then needs.
-            await self._push(version, payload, is_asking=False).wait()
+            await self._push(version, payload, wants_reply=False).wait()
 
 
-class BoundedWorker(CalledWorker):
+class SspWorker(InterruptibleWorker):
     """Compute gradients at a cached copy of the model, and request a new one when it may be too stale.
 
     Args:
@@ -187,7 +189,7 @@ class BoundedWorker(CalledWorker):
             None to request the model after every gradient.
     """
 
-    def __init__(self, node: Node, task: Task, tolerated: Tolerated, *, bound: int | None) -> None:
+    def __init__(self, node: Node, task: Task, tolerated: ToleratedErrors, *, bound: int | None) -> None:
         super().__init__(node, task, tolerated)
         self._bound = bound
         self._state: Any = None
@@ -196,9 +198,9 @@ class BoundedWorker(CalledWorker):
         while True:
             gradient, payload = await self._gradient(params)
             lead += 1
-            is_asking = self._bound is None or lead > self._bound
-            self._push(version, payload, is_asking=is_asking)  # no need to wait: every gradient is used
-            if is_asking:
+            wants_reply = self._bound is None or lead > self._bound
+            self._push(version, payload, wants_reply=wants_reply)  # no need to wait: every gradient is used
+            if wants_reply:
                 return
             params = await self._apply(params, gradient)
             version += 1  # the copy includes this worker's own updates

@@ -9,7 +9,7 @@ from typing import Annotated
 from pydantic import Field
 
 from psgdsim.base.lazy import jnp
-from psgdsim.base.names import Differs, also_called
+from psgdsim.base.names import RejectedAlias, also_called
 from psgdsim.base.types import Array
 from psgdsim.base.units import Duration, Size
 from psgdsim.codecs.base import Codec
@@ -18,16 +18,16 @@ from psgdsim.core.task import Task
 from psgdsim.data.blocks.assignment import AssignmentName, AssignmentPart, Redundancy, assign
 from psgdsim.strategies.base import Strategy, register_strategy, with_accumulation
 from psgdsim.strategies.capabilities import Engines, Models, Needs, Recovery, Shard, Steps, Updates, declared_redundancy
-from psgdsim.strategies.common.averaging import Algorithm, Reducer, check_pieces
-from psgdsim.strategies.common.elastic import RESET, MinWorkers, elastic, refuse_beside
-from psgdsim.strategies.common.gradients import Blocks, Contribution, MicroBatches
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer, check_accepts_pieces
+from psgdsim.strategies.common.elastic import RESET, MinWorkers, check_elastic_settings, elastic
+from psgdsim.strategies.common.gradients import BlockGradients, GradientSource, MicroBatchGradients
 from psgdsim.strategies.common.parameters import Channels, RingChunk
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.common.state import unequal
+from psgdsim.strategies.common.state import describe_mismatch
 from psgdsim.strategies.symmetric import Symmetric
-from psgdsim.strategies.sync.means import ByLayers, InTurn, MeanGradient
-from psgdsim.strategies.sync.overlap import Buckets, DoubleBuffer
-from psgdsim.strategies.sync.sharded import Sharding
+from psgdsim.strategies.sync.means import LayerwiseMean, MeanGradient, SequentialMean
+from psgdsim.strategies.sync.overlap import BucketedMean, DoubleBufferedMean
+from psgdsim.strategies.sync.sharded import ShardingConfig
 from psgdsim.strategies.sync.sharded_means import is_cast, sharded_mean
 
 
@@ -36,15 +36,15 @@ from psgdsim.strategies.sync.sharded_means import is_cast, sharded_mean
     "sync synchronous sync_sgd synchronous_sgd minibatch_sgd data_parallel horovod "
     "MirroredStrategy MultiWorkerMirroredStrategy",
     {
-        "overlap overlap_comm": Differs("buckets overlap the sums with the backward pass", "bucket_size: 25 MiB"),
-        "backup backup_workers": Differs(
-            "only a server can leave out the slowest", at_top="strategy: {kind: backup_workers, backup: $value}"
+        "overlap overlap_comm": RejectedAlias("buckets overlap the sums with the backward pass", "bucket_size: 25 MiB"),
+        "backup backup_workers": RejectedAlias(
+            "only a server can leave out the slowest", top_level="strategy: {kind: backup_workers, backup: $value}"
         ),
         "stage zero_stage": "shard.stage",
     },
 )
 def all_reduce(
-    algorithm: Algorithm = "auto",
+    algorithm: AllReduceAlgorithm = "auto",
     redundancy: Redundancy = 1,
     assignment: AssignmentName | AssignmentPart = "cyclic",
     group_size: Annotated[int, Field(ge=1)] | None = None,
@@ -124,26 +124,26 @@ def all_reduce(
         min_workers: with `drop` or `wait`, training pauses while there are fewer workers. It counts ranks, like
             world_size; with `shard`, those of whole groups.
     """
-    refuse_beside(on_peer_loss, redundancy=redundancy != 1)
+    check_elastic_settings(on_peer_loss, redundancy=redundancy != 1)
     if redundancy == 1 and isinstance(assignment, AssignmentPart):
         raise ValueError(f"redundancy: expected at least 2 with the assignment {assignment.name!r}; got 1")
     if algorithm == "auto" and extra_bytes:
         algorithm = "ring"
     if extra_bytes is not None and (algorithm == "broadcast" or double_buffer):
         raise ValueError("extra_bytes: expected neither algorithm 'broadcast' nor double_buffer beside it")
-    reducer = Reducer(algorithm, group_size, segments).in_chunks(channels, chunk, is_sharded=shard is not None)
-    sharding = None if shard is None else Sharding(shard, reducer.chunk)
-    plan = _Plan(
+    reducer = Reducer(algorithm, group_size, segments).with_chunks(channels, chunk, is_sharded=shard is not None)
+    sharding = None if shard is None else ShardingConfig(shard, reducer.chunk)
+    program = _AllReduceProgram(
         reducer, redundancy, assignment, accumulation, bucket_size, double_buffer, sharding, round_time, extra_bytes
     )
     has_overlap = bucket_size is not None or double_buffer or shard is not None
     is_plain = redundancy == 1 and accumulation == 1 and not (has_overlap or extra_bytes)
     idle_keys = {"assignment": "without redundancy"} if redundancy == 1 else {}
-    strategy = reducer.strategy(
-        Symmetric(plan.work) if redundancy == 1 else plan.work,
-        check=plan.check,
+    strategy = reducer.make_strategy(
+        Symmetric(program.run_worker) if redundancy == 1 else program.run_worker,
+        check=program.check,
         steps=Steps(
-            num_blocks=plan.num_blocks,
+            num_blocks=program.num_blocks,
             repeats_from=None if double_buffer else 1,
             redundancy=declared_redundancy(redundancy),
         ),
@@ -151,7 +151,9 @@ def all_reduce(
         needs=Needs(plain_ring=shard is not None, idle_keys=idle_keys),
         engines=Engines(vectorized=reducer.is_vectorizable and is_plain),
         models=Models(evaluates_average=True, averages_state=not double_buffer, shard=shard),
-        recovery=Recovery(invariant=lambda states: unequal("optimizer states", (own.opt_state for own, _ in states))),
+        recovery=Recovery(
+            invariant=lambda states: describe_mismatch("optimizer states", (saved.opt_state for saved, _ in states))
+        ),
     )
     strategy = with_accumulation(strategy, accumulation)
     return elastic(strategy, on_peer_loss, min_workers, shared=lambda state: (state[0], RESET), keeps_feedback=True)
@@ -165,7 +167,7 @@ _ZEROS = Kernel("zeros", _zeros)
 
 
 @dataclass(frozen=True)
-class _Plan:
+class _AllReduceProgram:
     """The settings and the worker program of `all_reduce`."""
 
     reducer: Reducer
@@ -174,7 +176,7 @@ class _Plan:
     accumulation: int
     bucket_size: float | None
     double_buffer: bool
-    sharding: Sharding | None
+    sharding: ShardingConfig | None
     round_time: float | None
     extra_bytes: float | None
 
@@ -192,9 +194,9 @@ class _Plan:
         if self.double_buffer and self.bucket_size is not None:
             raise ValueError("double_buffer: expected false with bucket_size; got true")
         if self.bucket_size is not None:
-            check_pieces("bucket_size", codec)
+            check_accepts_pieces("bucket_size", codec)
 
-    def _check_shard(self, sharding: Sharding, world_size: int, codec: Codec) -> int:
+    def _check_shard(self, sharding: ShardingConfig, world_size: int, codec: Codec) -> int:
         """Return the number of groups, or raise `ValueError` if a setting would be ignored."""
         others = {
             "redundancy": self.redundancy != 1,
@@ -204,16 +206,16 @@ class _Plan:
         for name, is_used in others.items():
             if is_used:
                 raise ValueError(f"{name}: expected none beside shard, which sums the gradient layer by layer")
-        check_pieces("shard", codec)
+        check_accepts_pieces("shard", codec)
         num_groups = sharding.check(world_size)
-        if num_groups == 1 < world_size and (setting := self._between_groups(codec)):
+        if num_groups == 1 < world_size and (setting := self._multi_group_setting(codec)):
             raise ValueError(
                 f"shard.group: expected less than world_size ({world_size}) beside {setting}, which applies between "
                 "groups; got one group"
             )
         return num_groups
 
-    def _between_groups(self, codec: Codec) -> str | None:
+    def _multi_group_setting(self, codec: Codec) -> str | None:
         """Name a setting that needs several groups of `shard`, if there is one."""
         if not (codec.is_identity or is_cast(codec)):
             return "a codec other than a plain cast to 16 bits"
@@ -223,7 +225,7 @@ class _Plan:
         """Return the number of blocks that a step's samples are split into."""
         return len(assign(self.assignment, world_size, self.redundancy).holders)
 
-    async def work(self, node: Node, task: Task) -> None:
+    async def run_worker(self, node: Node, task: Task) -> None:
         """Run the training loop."""
         mean_gradient = self._mean_gradient(node, task)
         state = await mean_gradient.init()
@@ -231,7 +233,7 @@ class _Plan:
         await mean_gradient.start(state.params)
         state, mean_gradient.snapshot = await node.restore((state, mean_gradient.snapshot))
         for step in task.steps():
-            await self._overhead(node, extra, step)
+            await self._spend_overhead(node, extra, step)
             loss, gradient = await mean_gradient(state.params, step)
             state = await mean_gradient.apply(state, gradient)
             del gradient  # or it would stay in memory beside the next one
@@ -243,41 +245,41 @@ class _Plan:
 
     def _mean_gradient(self, node: Node, task: Task) -> MeanGradient:
         if self.bucket_size is not None:
-            return ByLayers(node, task, partial(Buckets, reducer=self.reducer, bucket_size=self.bucket_size))
+            return LayerwiseMean(node, task, partial(BucketedMean, reducer=self.reducer, bucket_size=self.bucket_size))
         if self.sharding is not None:
-            return ByLayers(node, task, partial(self._of_shards, self.sharding))
-        return self._of_whole_model(node, task)
+            return LayerwiseMean(node, task, partial(self._sharded_mean, self.sharding))
+        return self._unsharded_mean(node, task)
 
-    def _of_shards(self, sharding: Sharding, node: Node, task: Task) -> MeanGradient:
-        if sharding.divides(task):
+    def _sharded_mean(self, sharding: ShardingConfig, node: Node, task: Task) -> MeanGradient:
+        if sharding.divides_model(task):
             return sharded_mean(node, task, self.reducer, sharding, is_late=self.double_buffer)
-        return self._of_whole_model(node, task)
+        return self._unsharded_mean(node, task)
 
-    def _of_whole_model(self, node: Node, task: Task) -> MeanGradient:
-        contribution: Contribution
+    def _unsharded_mean(self, node: Node, task: Task) -> MeanGradient:
+        contribution: GradientSource
         if self.accumulation > 1:
-            contribution = MicroBatches(node, task, self.accumulation)
+            contribution = MicroBatchGradients(node, task, self.accumulation)
         else:
-            contribution = Blocks(node, task, assign(self.assignment, node.world_size, self.redundancy))
+            contribution = BlockGradients(node, task, assign(self.assignment, node.world_size, self.redundancy))
         if self.double_buffer:
-            return DoubleBuffer(
-                node, task, self.reducer.coder(node, task, task.uplink, contribution.rows), contribution
+            return DoubleBufferedMean(
+                node, task, self.reducer.make_coder(node, task, task.uplink, contribution.rows), contribution
             )
-        return InTurn(node, task, self.reducer, contribution)
+        return SequentialMean(node, task, self.reducer, contribution)
 
     async def _extra_data(self, node: Node) -> Array | None:
         if self.extra_bytes is None:
             return None
         return await node.compute(_ZEROS, round(self.extra_bytes / 4))
 
-    async def _overhead(self, node: Node, extra: Array | None, step: int) -> None:
+    async def _spend_overhead(self, node: Node, extra: Array | None, step: int) -> None:
         """Spend a step's `round_time`, and sum its `extra_bytes`."""
         if self.round_time:
             await node.sleep(self.round_time)
         if extra is None:
             return
         if self.bucket_size is None:
-            await node.collective(self.reducer.total, extra, tag=f"extra {step}")
+            await node.collective(self.reducer.sum_collective, extra, tag=f"extra {step}")
         else:
             # No rank may send beside a `collective`, and the first ones to leave this sum send their buckets.
-            await self.reducer.total(node, extra, tag=f"extra {step}")
+            await self.reducer.sum_collective(node, extra, tag=f"extra {step}")

@@ -13,8 +13,8 @@ from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Steps, Updates
 from psgdsim.strategies.common.aggregation import Aggregation
-from psgdsim.strategies.common.aggregator import Aggregator
-from psgdsim.strategies.common.attacks import Attackers
+from psgdsim.strategies.common.aggregator import UpdateAggregator
+from psgdsim.strategies.common.attacks import AttackerGroup
 
 
 @register_strategy("bidirectional")
@@ -37,11 +37,11 @@ def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None
         downlink: codec of the server's answers; null for the scenario's `codec`.
         aggregation: a robust rule that replaces the mean, to tolerate faulty workers; null for the mean.
     """
-    plan = _Plan(downlink, aggregation)
+    program = _BidirectionalProgram(downlink, aggregation)
     return Strategy(
-        plan.run,
-        plan.check,
-        server=plan.run,
+        program.run,
+        program.check,
+        server=program.run,
         num_servers=1,
         updates=Updates(has_downlink_feedback=False, is_attackable=True),
         steps=Steps(depends_on_time=False),
@@ -49,7 +49,7 @@ def bidirectional(downlink: Codec | None = None, aggregation: Aggregation | None
 
 
 @dataclass(frozen=True)
-class _Plan:
+class _BidirectionalProgram:
     """The settings of `bidirectional`, and the program of its workers and its server."""
 
     downlink: Codec | None
@@ -59,7 +59,7 @@ class _Plan:
         if self.aggregation is not None:
             self.aggregation.check(world_size)
 
-    async def run(self, node: Node, task: Task, attackers: Sequence[Attackers] = ()) -> None:
+    async def run(self, node: Node, task: Task, attackers: Sequence[AttackerGroup] = ()) -> None:
         """Run the training loop of a worker or the server."""
         down = task.coding(self.downlink or task.codec, DOWNLINK)
         state = await node.compute(task.init, 0, None)
@@ -67,24 +67,28 @@ class _Plan:
         uplinks = dict.fromkeys(workers, await node.compute(task.init_codec, state.params))
         encoder = await node.compute(down.init, state.params)
         decoder = encoder  # both ends of a codec begin with the same state
-        aggregator = Aggregator(node, task, self.aggregation, attackers)
+        aggregator = UpdateAggregator(node, task, self.aggregation, attackers)
         state, uplinks, encoder, decoder = await aggregator.restore((state, uplinks, encoder, decoder), state.params)
         for step in task.steps():
             if node.role == "server":
-                gradients = await self._collect(node, task, state.params, uplinks, step)
-                gradients = await aggregator.attacked(workers, gradients, step)
-                mean = await aggregator.combined(task.rows(node.world_size), gradients, step)
+                gradients = await self._collect_gradients(node, task, state.params, uplinks, step)
+                gradients = await aggregator.apply_attacks(workers, gradients, step)
+                mean = await aggregator.combine(task.rows(node.world_size), gradients, step)
                 answer, encoder = await node.compute(down.encode, mean, encoder, node.rank, step)
                 await node.send_each(workers, answer, tag=f"mean {step}")
             else:
-                await self._push(node, task, state.params, uplinks, step)
+                await self._push_gradient(node, task, state.params, uplinks, step)
                 answer = (await node.recv(node.servers[0], tag=f"mean {step}")).payload
             gradient, decoder = await node.compute(down.decode, answer, decoder, state.params)
             state = await node.compute(task.apply, state, gradient)
-            if not await node.checkpoint(step, [state.params], aggregator.saved((state, uplinks, encoder, decoder))):
+            if not await node.checkpoint(
+                step, [state.params], aggregator.checkpoint_state((state, uplinks, encoder, decoder))
+            ):
                 return
 
-    async def _push(self, node: Node, task: Task, params: Params, uplinks: dict[int, PyTree], step: int) -> None:
+    async def _push_gradient(
+        self, node: Node, task: Task, params: Params, uplinks: dict[int, PyTree], step: int
+    ) -> None:
         """Send this worker's gradient and update its codec state in `uplinks`."""
         ids = task.blocks(node.world_size).ids(step, node.rank)
         [loss], [gradient] = await node.compute(task.gradients, [params], [ids], *task.draws(step))
@@ -92,14 +96,14 @@ class _Plan:
         node.record(loss=loss)
         await node.send(node.servers[0], payload, tag=f"gradient {step}")
 
-    async def _collect(
+    async def _collect_gradients(
         self, node: Node, task: Task, like: PyTree, uplinks: dict[int, PyTree], step: int
     ) -> Sequence[Params]:
         """Return all workers' gradients and update their codec states in `uplinks`."""
 
-        async def take(message: Message) -> Params:
+        async def decode(message: Message) -> Params:
             src = message.src
             gradient, uplinks[src] = await node.compute(task.decode, message.payload, uplinks[src], like)
             return gradient
 
-        return await node.recv_each(range(node.world_size), take, tag=f"gradient {step}")
+        return await node.recv_each(range(node.world_size), decode, tag=f"gradient {step}")

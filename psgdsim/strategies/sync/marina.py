@@ -11,11 +11,11 @@ from psgdsim.core.node import Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Updates
-from psgdsim.strategies.common.averaging import Algorithm, Reducer
-from psgdsim.strategies.common.gradients import own_gradient
-from psgdsim.strategies.common.ops import DIFFERENCE, MOVE
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm, Reducer
+from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.ops import ADD_CHANGE, DIFFERENCE
 from psgdsim.strategies.common.parameters import GroupSize, Segments
-from psgdsim.strategies.common.uncoded_means import RING, world_mean
+from psgdsim.strategies.common.uncoded_means import RING_REDUCER, world_mean
 
 
 @register_strategy("marina")
@@ -23,7 +23,7 @@ def marina(
     probability: Share = 0.1,
     *,
     full_batch: bool = True,
-    algorithm: Algorithm = "broadcast",
+    algorithm: AllReduceAlgorithm = "broadcast",
     group_size: GroupSize | None = None,
     segments: Segments | None = None,
 ) -> Strategy:
@@ -60,28 +60,28 @@ def marina(
         last: Params  # the previous step's gradient with `full_batch`, otherwise its parameters
         state, estimate, last, mean.snapshot = await node.restore((state, state.params, state.params, mean.snapshot))
         for step in task.steps():
-            is_uncoded = step == 1 or _coin(task.seed, step) < probability
+            is_uncoded = step == 1 or _shared_uniform(task.seed, step) < probability
             ids = blocks.shard(node.rank) if is_uncoded or full_batch else blocks.ids(step, node.rank)
-            loss, gradient = await own_gradient(node, task, state.params, ids, step)
+            loss, gradient = await local_gradient(node, task, state.params, ids, step)
             if is_uncoded:
-                estimate = await world_mean(node, task, gradient, RING, tag=f"gradient {step}")
+                estimate = await world_mean(node, task, gradient, RING_REDUCER, tag=f"gradient {step}")
             else:
                 if full_batch:
                     before = last
                 else:
-                    _, before = await own_gradient(node, task, last, ids, step)
+                    _, before = await local_gradient(node, task, last, ids, step)
                 change = await mean(await node.compute(DIFFERENCE, gradient, before), step)
-                estimate = await node.compute(MOVE, estimate, change)
+                estimate = await node.compute(ADD_CHANGE, estimate, change)
             last = gradient if full_batch else state.params
             state = await node.compute(task.apply, state, estimate)
             node.record(loss=loss, uncoded=int(is_uncoded))
             if not await node.checkpoint(step, [state.params], (state, estimate, last, mean.snapshot)):
                 return
 
-    return reducer.strategy(worker, updates=Updates(is_encoded=False))
+    return reducer.make_strategy(worker, updates=Updates(is_encoded=False))
 
 
 @functools.lru_cache(maxsize=4)
-def _coin(seed: int, step: int) -> float:
+def _shared_uniform(seed: int, step: int) -> float:
     """Return a step's uniform random number; the ranks of a simulation draw it once."""
     return rng.stream(seed, "marina", step).random()

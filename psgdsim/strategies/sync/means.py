@@ -10,8 +10,8 @@ from psgdsim.base.types import Array, Params
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.averaging import Averager, Reducer
-from psgdsim.strategies.common.fusing import SUPPORTED, can_fuse
-from psgdsim.strategies.common.gradients import Contribution
+from psgdsim.strategies.common.fusing import FUSABLE_FIELDS, can_fuse
+from psgdsim.strategies.common.gradients import GradientSource
 from psgdsim.strategies.common.state import Stateful, saved_as
 
 
@@ -46,12 +46,12 @@ class MeanGradient(Stateful, ABC):
         """Wait for the sums that are in flight after the last step."""
 
 
-class InTurn(MeanGradient):
+class SequentialMean(MeanGradient):
     """Computes the gradient, then averages it, without overlap."""
 
-    kept = saved_as(average="_average")
+    saved_attributes = saved_as(average="_average")
 
-    def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: Contribution) -> None:
+    def __init__(self, node: Node, task: Task, reducer: Reducer, contribution: GradientSource) -> None:
         super().__init__(node, task)
         self._reducer = reducer
         self._contribution = contribution
@@ -63,16 +63,16 @@ class InTurn(MeanGradient):
         node = self._node
         rows = self._contribution.rows
         # Dividing the sum within the optimizer's step saves a pass over the gradient.
-        total = None
-        if can_fuse(node, self._task, SUPPORTED | {"on_nonfinite"}):
-            total = await self._reducer.start_sum(node, self._task, params, rows)
-        self._is_sum = total is not None
-        self._average = total or await self._reducer.start(node, self._task, params, rows=rows)
+        summer = None
+        if can_fuse(node, self._task, FUSABLE_FIELDS | {"on_nonfinite"}):
+            summer = await self._reducer.start_sum(node, self._task, params, rows)
+        self._is_sum = summer is not None
+        self._average = summer or await self._reducer.start(node, self._task, params, rows=rows)
 
     async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
         """Return this rank's loss, and the mean or the sum of all gradients."""
-        loss, own = await self._contribution(params, step)
-        return loss, await self._average(own, step)
+        loss, gradient = await self._contribution(params, step)
+        return loss, await self._average(gradient, step)
 
     async def apply(self, state: TrainState, gradient: Params) -> TrainState:
         """Return the state after the optimizer's step."""
@@ -82,7 +82,7 @@ class InTurn(MeanGradient):
         return cast(TrainState, await self._node.compute(self._task.apply_sum, state, gradient, weight))
 
 
-class ByLayers(MeanGradient):
+class LayerwiseMean(MeanGradient):
     """Wraps a mean whose operations depend on the model's layers, as those of buckets and shards do.
 
     A driver that runs one program with two models can then match each call as a whole (see `FastPaths.as_one`).

@@ -11,14 +11,14 @@ from psgdsim.base.types import Array, Params, PyTree
 from psgdsim.base.xla.jit import lazy_jit
 from psgdsim.codecs.base import Codec
 from psgdsim.codecs.packing import pack_codes, unpack_codes
-from psgdsim.core.collectives.base import Group
+from psgdsim.core.collectives.base import CollectiveGroup
 from psgdsim.core.collectives.direct import all_to_all
 from psgdsim.core.node import Kernel, Node
 from psgdsim.core.task import Task
 from psgdsim.strategies.base import Strategy, register_strategy
 from psgdsim.strategies.capabilities import Needs, Steps, Updates
-from psgdsim.strategies.common.gradients import own_gradient
-from psgdsim.strategies.common.uncoded_means import RING, world_mean
+from psgdsim.strategies.common.gradients import local_gradient
+from psgdsim.strategies.common.uncoded_means import RING_REDUCER, world_mean
 
 
 @register_strategy("one_bit_adam")
@@ -59,13 +59,13 @@ def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.99
     async def worker(node: Node, task: Task) -> None:
         blocks = task.blocks(node.world_size)
         state = await node.compute(task.init, 0, None)
-        moments = await node.compute(START, state.params, node.world_size)
+        moments = await node.compute(INIT_MOMENTS, state.params, node.world_size)
         state, moments = await node.restore((state, moments))
         for step in task.steps():
-            loss, gradient = await own_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
+            loss, gradient = await local_gradient(node, task, state.params, blocks.ids(step, node.rank), step)
             if step <= warmup_steps:
-                mean = await world_mean(node, task, gradient, RING, tag=f"gradient {step}")
-                moments = await node.compute(WARM_UP, mean, moments, b1, b2)
+                mean = await world_mean(node, task, gradient, RING_REDUCER, tag=f"gradient {step}")
+                moments = await node.compute(UPDATE_MOMENTS, mean, moments, b1, b2)
             else:
                 moments = await _average_momenta(node, task, gradient, moments, b1, step)
             direction = await node.compute(DIRECTION, moments, eps, state.params)
@@ -83,7 +83,7 @@ def one_bit_adam(warmup_steps: Count = 100, *, b1: Decay = 0.9, b2: Decay = 0.99
     )
 
 
-class _Moments(NamedTuple):
+class _OneBitAdamState(NamedTuple):
     """The state of a rank, in float32. The model is split into N parts of n values.
 
     Attributes:
@@ -100,34 +100,34 @@ class _Moments(NamedTuple):
 
 
 async def _average_momenta(
-    node: Node, task: Task, gradient: Params, moments: _Moments, b1: float, step: int
-) -> _Moments:
+    node: Node, task: Task, gradient: Params, moments: _OneBitAdamState, b1: float, step: int
+) -> _OneBitAdamState:
     """Return the state after a compressed step."""
-    group = Group(node)
+    group = CollectiveGroup(node)
     shares = [rows / task.global_rows for rows in task.rows(node.world_size)]
     parts, residual = await node.compute(ENCODE, gradient, moments, b1)
     received = await all_to_all(group, parts, f"signs {step}")
     mean, mean_residual = await node.compute(ENCODE_MEAN, moments.mean_residual, received, shares)
     means = await all_to_all(group, [mean] * group.size, f"mean signs {step}")
     momentum = await node.compute(DECODE, means, moments.squares)
-    return _Moments(momentum, moments.squares, residual, mean_residual)
+    return _OneBitAdamState(momentum, moments.squares, residual, mean_residual)
 
 
 # --- kernels ------------------------------------------------------------------------------------------------------
 
 
-def _in_parts(tree: PyTree, num: int) -> Array:
+def _to_parts(tree: PyTree, num: int) -> Array:
     vector = flatten_util.ravel_pytree(tree)[0].astype(jnp.float32)
     return jnp.pad(vector, (0, -vector.size % (8 * num))).reshape(num, -1)
 
 
-def _start(params: Params, num: int) -> _Moments:
-    zeros = jnp.zeros_like(_in_parts(params, num))
-    return _Moments(zeros, zeros, zeros, zeros[0])
+def _init_moments(params: Params, num: int) -> _OneBitAdamState:
+    zeros = jnp.zeros_like(_to_parts(params, num))
+    return _OneBitAdamState(zeros, zeros, zeros, zeros[0])
 
 
-def _warm_up(gradient: Params, moments: _Moments, b1: float, b2: float) -> _Moments:
-    g = _in_parts(gradient, len(moments.momentum))
+def _update_moments(gradient: Params, moments: _OneBitAdamState, b1: float, b2: float) -> _OneBitAdamState:
+    g = _to_parts(gradient, len(moments.momentum))
     return moments._replace(
         momentum=b1 * moments.momentum + (1 - b1) * g, squares=b2 * moments.squares + (1 - b2) * g * g
     )
@@ -142,14 +142,14 @@ def _to_signs(values: Array) -> tuple[Array, Array, Array]:
 
 def _from_signs(payloads: list[tuple[Array, Array]]) -> Array:
     """Decode `(scale, signs)` pairs, one row each."""
-    scales, signs = (jnp.stack(each) for each in zip(*payloads, strict=True))
+    scales, signs = (jnp.stack(column) for column in zip(*payloads, strict=True))
     is_positive = unpack_codes(signs.reshape(-1), 1, 8 * signs.size).reshape(len(payloads), -1) == 1
     return jnp.where(is_positive, scales[:, None], -scales[:, None])
 
 
-def _encode(gradient: Params, moments: _Moments, b1: float) -> tuple[list[tuple[Array, Array]], Array]:
+def _encode(gradient: Params, moments: _OneBitAdamState, b1: float) -> tuple[list[tuple[Array, Array]], Array]:
     num = len(moments.momentum)
-    scale, signs, residual = _to_signs(b1 * moments.momentum + (1 - b1) * _in_parts(gradient, num) + moments.residual)
+    scale, signs, residual = _to_signs(b1 * moments.momentum + (1 - b1) * _to_parts(gradient, num) + moments.residual)
     return [(scale, part) for part in signs.reshape(num, -1)], residual
 
 
@@ -164,14 +164,14 @@ def _decode(payloads: list[tuple[Array, Array]], squares: Array) -> Array:
     return _from_signs(payloads) * (squares > 0)
 
 
-def _direction(moments: _Moments, eps: float, like: PyTree) -> Array:
+def _direction(moments: _OneBitAdamState, eps: float, like: PyTree) -> Array:
     vector, unravel = flatten_util.ravel_pytree(like)
     padded = moments.momentum / (jnp.sqrt(moments.squares) + eps)
     return unravel(padded.reshape(-1)[: vector.size].astype(vector.dtype))
 
 
-START: Final = Kernel("start_moments", lazy_jit(_start, static=("num",)))
-WARM_UP: Final = Kernel("moments", lazy_jit(_warm_up))
+INIT_MOMENTS: Final = Kernel("start_moments", lazy_jit(_init_moments, static=("num",)))
+UPDATE_MOMENTS: Final = Kernel("moments", lazy_jit(_update_moments))
 ENCODE: Final = Kernel("encode", lazy_jit(_encode), "codec")
 ENCODE_MEAN: Final = Kernel("encode_mean", lazy_jit(_encode_mean), "codec")
 DECODE: Final = Kernel("decode", lazy_jit(_decode), "codec")

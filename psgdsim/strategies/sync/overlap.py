@@ -11,17 +11,17 @@ from typing import Any
 
 from psgdsim.base.lazy import jax
 from psgdsim.base.types import Array, Params, PyTree
-from psgdsim.core.codec_kernels import UPLINK, Coding
+from psgdsim.core.codec_kernels import UPLINK, CodecKernels
 from psgdsim.core.node import Job, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.common.averaging import Reducer
-from psgdsim.strategies.common.gradients import Contribution
+from psgdsim.strategies.common.gradients import GradientSource
 from psgdsim.strategies.common.state import Stateful, saved_as
-from psgdsim.strategies.common.summable_payloads import Coder, beside
+from psgdsim.strategies.common.summable_payloads import MeanCoder, background_runner
 from psgdsim.strategies.sync.means import MeanGradient
 
 
-class Channel(Stateful):
+class BackgroundAverager(Stateful):
     """Averages a pytree over all workers in the background, one at a time.
 
     An in-flight sum cannot be checkpointed. Its inputs are saved instead, and a resumed run restarts it.
@@ -31,66 +31,66 @@ class Channel(Stateful):
         name: the prefix of the message tags.
     """
 
-    def __init__(self, node: Node, coder: Coder, name: str) -> None:
+    def __init__(self, node: Node, coder: MeanCoder, name: str) -> None:
         self._node = node
         self._coder = coder
         self._name = name
         self.job: Job | None = None
-        self._begun: dict[str, Any] | None = None
+        self._in_flight: dict[str, Any] | None = None
 
     @property
     def is_in_flight(self) -> bool:
         """Whether an average has begun and not ended, possibly before the run was resumed."""
-        return self._begun is not None
+        return self._in_flight is not None
 
     @property
     def snapshot(self) -> Any:
         """The codec state. While a sum is in flight, the state from before it began, plus its input."""
-        return self._begun or {"coder": self._coder.snapshot}
+        return self._in_flight or {"coder": self._coder.snapshot}
 
     @snapshot.setter
     def snapshot(self, snapshot: Any) -> None:
         self._coder.snapshot = snapshot["coder"]
-        self._begun = snapshot if "own" in snapshot else None
+        self._in_flight = snapshot if "own" in snapshot else None
 
     async def start(self, like: PyTree) -> None:
         """Initialize the codec state for pytrees shaped like `like`."""
         self._structure: Any = jax.tree.structure(like)
         await self._coder.start(like)
 
-    async def begin(self, own: PyTree, step: int, after: Job | None = None) -> None:
+    async def begin(self, update: PyTree, step: int, after: Job | None = None) -> None:
         """Encode this rank's contribution and start the sum, which sends nothing until the job `after` has finished."""
-        self._begun = {"coder": self._coder.snapshot, "own": jax.tree.leaves(own), "step": step}
-        coded = await self._coder.encode(own, step)
+        self._in_flight = {"coder": self._coder.snapshot, "own": jax.tree.leaves(update), "step": step}
+        coded = await self._coder.encode(update, step)
         self.job = self._node.spawn(self._exchange(coded, f"{self._name} {step}", after))
 
     async def _exchange(self, coded: Any, tag: str, after: Job | None) -> Any:
         if after is not None:
             await after.wait()
-        return await self._coder.exchange(coded, tag, beside(self._node))
+        return await self._coder.exchange(coded, tag, background_runner(self._node))
 
     async def end(self) -> PyTree:
         """Wait for the in-flight average and return it, or return None if there is none."""
-        if self._begun is None:
+        if self._in_flight is None:
             return None
         if self.job is None:  # it began before the run was resumed
-            await self.begin(self._structure.unflatten(self._begun["own"]), self._begun["step"])
+            await self.begin(self._structure.unflatten(self._in_flight["own"]), self._in_flight["step"])
         assert self.job is not None
         job = self.job
         self.job = None
-        self._begun = None
+        self._in_flight = None
         return await self._coder.decode(await job.wait())
 
 
-class DoubleBuffer(MeanGradient):
+class DoubleBufferedMean(MeanGradient):
     """Averages the previous step's gradient while this step's is computed."""
 
-    kept = saved_as(channel="_channel")
+    saved_attributes = saved_as(channel="_channel")
 
-    def __init__(self, node: Node, task: Task, coder: Coder, contribution: Contribution) -> None:
+    def __init__(self, node: Node, task: Task, coder: MeanCoder, contribution: GradientSource) -> None:
         super().__init__(node, task)
         self._contribution = contribution
-        self._channel = Channel(node, coder, "gradient")
+        self._channel = BackgroundAverager(node, coder, "gradient")
 
     async def start(self, params: Params) -> None:
         """Initialize the codec state."""
@@ -98,9 +98,9 @@ class DoubleBuffer(MeanGradient):
 
     async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
         """Return this step's loss and the previous step's mean gradient, which is None in the first step."""
-        loss, own = await self._contribution(params, step)
+        loss, gradient = await self._contribution(params, step)
         mean = await self._channel.end()
-        await self._channel.begin(own, step)
+        await self._channel.begin(gradient, step)
         return loss, mean
 
     async def apply(self, state: TrainState, gradient: Params | None) -> TrainState:
@@ -121,14 +121,14 @@ class DoubleBuffer(MeanGradient):
         await self._channel.end()
 
 
-class Buckets(MeanGradient):
+class BucketedMean(MeanGradient):
     """Averages the gradient in buckets of layers. Later layers are in flight while earlier ones are computed.
 
     Buckets are added up one after the other, in the order in which backpropagation fills them. Without stages, or in
     micro-batches, a gradient takes one call; only a simulated or emulated clock then spreads the buckets over its time.
     """
 
-    kept = saved_as(channels="_channels")
+    saved_attributes = saved_as(channels="_channels")
 
     def __init__(self, node: Node, task: Task, reducer: Reducer, bucket_size: float) -> None:
         super().__init__(node, task)
@@ -139,25 +139,25 @@ class Buckets(MeanGradient):
             order = [leaf for stage in reversed(backward.leaves) for leaf in stage]
         else:
             order = list(backward.leaf_work)
-        self._buckets = fill(order, backward.leaf_nbytes, bucket_size)
+        self._buckets = assign_buckets(order, backward.leaf_nbytes, bucket_size)
         rows = task.rows(node.world_size)
         names = [f"bucket {i}" for i in range(len(self._buckets))]
-        coders = [reducer.coder(node, task, _coding_of(task, name), rows) for name in names]
-        self._channels = [Channel(node, coder, name) for coder, name in zip(coders, names, strict=True)]
+        coders = [reducer.make_coder(node, task, _bucket_coding(task, name), rows) for name in names]
+        self._channels = [BackgroundAverager(node, coder, name) for coder, name in zip(coders, names, strict=True)]
 
     async def start(self, params: Params) -> None:
         """Initialize a codec state for each bucket."""
         leaves = dict(enumerate(jax.tree.leaves(params)))
         for channel, bucket in zip(self._channels, self._buckets, strict=True):
-            await channel.start(self._named(leaves, bucket))
+            await channel.start(self._bucket_leaves(leaves, bucket))
 
     async def __call__(self, params: Params, step: int) -> tuple[Array, Params]:
         """Return this rank's loss and the mean gradient of all ranks."""
-        compute = self._by_stages if self._is_staged else self._at_once
+        compute = self._backward_by_stages if self._is_staged else self._backward_at_once
         loss = await compute(params, self._blocks.ids(step, self._node.rank), step)
-        return loss, await self._end_all()
+        return loss, await self._wait_for_buckets()
 
-    async def _at_once(self, params: Params, ids: Array, step: int) -> Array:
+    async def _backward_at_once(self, params: Params, ids: Array, step: int) -> Array:
         """Compute the whole gradient, start each sum after its share of the time, and return the loss."""
         node = self._node
         task = self._task
@@ -165,55 +165,55 @@ class Buckets(MeanGradient):
         leaves = dict(enumerate(jax.tree.leaves(gradient)))
         for i, bucket in enumerate(self._buckets):
             await node.compute(task.backward.ready(tuple(bucket)), leaves[bucket[0]])
-            await self._begin(i, leaves, step)
+            await self._begin_bucket(i, leaves, step)
         return loss
 
-    async def _by_stages(self, params: Params, ids: Array, step: int) -> Array:
+    async def _backward_by_stages(self, params: Params, ids: Array, step: int) -> Array:
         """Compute the gradient stage by stage, start each sum when its bucket is full, and return the loss."""
         node = self._node
         backward = self._task.backward
-        loss, inputs, slope = await node.compute(backward.forward, params, ids)
+        loss, inputs, cotangent = await node.compute(backward.forward, params, ids)
         gradients: dict[int, Array] = {}
         num_begun = 0
-        for place in reversed(range(len(backward.stages))):
-            own = backward.stages[place].own(params)
-            gradient, slope = await node.compute(backward.back[place], own, inputs.pop(), slope)
-            gradients.update(zip(backward.leaves[place], jax.tree.leaves(gradient), strict=True))
-            num_begun += await self._begin_full(gradients, num_begun, step)
+        for stage in reversed(range(len(backward.stages))):
+            stage_params = backward.stages[stage].own(params)
+            gradient, cotangent = await node.compute(backward.back[stage], stage_params, inputs.pop(), cotangent)
+            gradients.update(zip(backward.leaves[stage], jax.tree.leaves(gradient), strict=True))
+            num_begun += await self._begin_full_buckets(gradients, num_begun, step)
         return loss
 
-    async def _begin_full(self, gradients: dict[int, Array], first: int, step: int) -> int:
+    async def _begin_full_buckets(self, gradients: dict[int, Array], first: int, step: int) -> int:
         """Start the sums of all buckets that are now full, and return their number."""
         full = list(itertools.takewhile(lambda bucket: gradients.keys() >= set(bucket), self._buckets[first:]))
         for i in range(first, first + len(full)):
-            await self._begin(i, gradients, step)
+            await self._begin_bucket(i, gradients, step)
         return len(full)
 
-    async def _begin(self, i: int, gradients: Mapping[int, Array], step: int) -> None:
+    async def _begin_bucket(self, i: int, gradients: Mapping[int, Array], step: int) -> None:
         before = self._channels[i - 1].job if i else None
-        await self._channels[i].begin(self._named(gradients, self._buckets[i]), step, before)
+        await self._channels[i].begin(self._bucket_leaves(gradients, self._buckets[i]), step, before)
 
-    def _named(self, leaves: Mapping[int, Array], bucket: Sequence[int]) -> dict[str, Array]:
+    def _bucket_leaves(self, leaves: Mapping[int, Array], bucket: Sequence[int]) -> dict[str, Array]:
         """Return the leaves of a bucket by name."""
         return {self._task.backward.leaf_names[i]: leaves[i] for i in bucket}
 
-    async def _end_all(self) -> Params:
+    async def _wait_for_buckets(self) -> Params:
         leaves: dict[str, Array] = {}
         for channel in self._channels:
             leaves |= await channel.end()
         return self._task.backward.whole([leaves[name] for name in self._task.backward.leaf_names])
 
 
-def _coding_of(task: Task, bucket: str) -> Coding:
+def _bucket_coding(task: Task, bucket: str) -> CodecKernels:
     """Return a bucket's coding. Without values it needs no random stream of its own, and shared kernels trace less."""
     return task.coding(task.codec, f"{UPLINK}, {bucket}") if task.model.facts.has_values else task.uplink
 
 
-def fill(leaves: Sequence[int], nbytes: Sequence[int], bucket_size: float) -> list[list[int]]:
+def assign_buckets(leaves: Sequence[int], nbytes: Sequence[int], bucket_size: float) -> list[list[int]]:
     """Assign leaves to buckets in the given order. A bucket is full once it holds `bucket_size` bytes.
 
     Example:
-        >>> fill([2, 1, 0], [8, 4, 3], 6)
+        >>> assign_buckets([2, 1, 0], [8, 4, 3], 6)
         [[2, 1], [0]]
     """
     buckets: list[list[int]] = [[]]

@@ -12,7 +12,7 @@ from psgdsim.core.node import Kernel
 from psgdsim.core.task import Task
 
 
-class Unit(NamedTuple):
+class ShardUnit(NamedTuple):
     """The arrays of one collective: their indices among the model's leaves, and their numbers of parameters."""
 
     leaves: tuple[int, ...]
@@ -20,12 +20,12 @@ class Unit(NamedTuple):
     frozen: int
     dtype: str
 
-    def own(self, leaves: Sequence[Array]) -> list[Array]:
+    def select_leaves(self, leaves: Sequence[Array]) -> list[Array]:
         """Return this unit's arrays, given all leaves of the model."""
         return [leaves[i] for i in self.leaves]
 
 
-class Work(NamedTuple):
+class ComputeSlice(NamedTuple):
     """A share of a gradient's time, with the unit that is gathered before it and the one reduce-scattered after it."""
 
     name: str
@@ -34,36 +34,38 @@ class Work(NamedTuple):
     scattered: int | None = None
 
 
-def leaves_of_units(task: Task) -> list[tuple[int, ...]]:
+def unit_leaves(task: Task) -> list[tuple[int, ...]]:
     """Return the leaves of each stage. A model with frozen parameters has no stages, and a unit per trained array."""
     if task.model.stages:
         return [leaves for leaves in task.backward.leaves if leaves]
     return [(i,) for i in range(len(task.backward.leaf_nbytes))]
 
 
-def units_of(task: Task) -> list[Unit]:
+def model_units(task: Task) -> list[ShardUnit]:
     """Return a model's units from inputs to outputs, each with an equal share of the frozen parameters."""
     shapes = jax.tree.leaves(task.backward.shapes)
-    units = leaves_of_units(task)
+    units = unit_leaves(task)
     prepared = task.model.setup.prepared
     frozen = 0 if prepared is None else prepared.num_frozen // len(units)
-    return [Unit(leaves, sum(shapes[i].size for i in leaves), frozen, shapes[leaves[0]].dtype.name) for leaves in units]
+    return [
+        ShardUnit(leaves, sum(shapes[i].size for i in leaves), frozen, shapes[leaves[0]].dtype.name) for leaves in units
+    ]
 
 
-def passes(units: Sequence[Unit], stage: int, accumulation: int) -> Iterator[Work]:
+def compute_schedule(units: Sequence[ShardUnit], stage: int, accumulation: int) -> Iterator[ComputeSlice]:
     """Yield the forward and the backward pass of each micro-batch, unit by unit, for a stage of ZeRO."""
     sizes = [unit.trained + unit.frozen for unit in units]
     total = accumulation * sum(sizes)
     shares = list(enumerate(size / total for size in sizes))
     is_freed = stage == 3  # the other stages keep the parameters once they are gathered
 
-    def forward(*, is_gathered: bool) -> Iterator[Work]:
+    def forward(*, is_gathered: bool) -> Iterator[ComputeSlice]:
         for unit, share in shares:
-            yield Work(f"forward {unit}", FORWARD_SHARE * share, unit if is_gathered else None)
+            yield ComputeSlice(f"forward {unit}", FORWARD_SHARE * share, unit if is_gathered else None)
 
-    def back() -> Iterator[Work]:
+    def back() -> Iterator[ComputeSlice]:
         for unit, share in reversed(shares):
-            yield Work(f"back {unit}", (1 - FORWARD_SHARE) * share, unit if is_freed else None, unit)
+            yield ComputeSlice(f"back {unit}", (1 - FORWARD_SHARE) * share, unit if is_freed else None, unit)
 
     yield from forward(is_gathered=True)
     if stage > 1:
@@ -71,11 +73,11 @@ def passes(units: Sequence[Unit], stage: int, accumulation: int) -> Iterator[Wor
             yield from back()
             yield from forward(is_gathered=is_freed)
     elif accumulation > 1:  # whole gradients accumulate without messages
-        yield Work("micro-batches", (accumulation - 1) / accumulation)
+        yield ComputeSlice("micro-batches", (accumulation - 1) / accumulation)
     yield from back()
 
 
-def without_update(plan: Sequence[Work], num_units: int, stage: int) -> list[Work]:
+def drop_update_collectives(plan: Sequence[ComputeSlice], num_units: int, stage: int) -> list[ComputeSlice]:
     """Return a step without its last reduce-scatters; below stage 3, also without the gathers of their result."""
     rest = [*plan[:-num_units], *(work._replace(scattered=None) for work in plan[-num_units:])]
     return rest if stage == 3 else [work._replace(gathered=None) for work in rest]
@@ -83,11 +85,11 @@ def without_update(plan: Sequence[Work], num_units: int, stage: int) -> list[Wor
 
 def shards_kernel(task: Task) -> Kernel:
     """Return `(params, group) -> shards`, the first rank's part of each array."""
-    has_blocks = any(len(leaves) > 1 for leaves in leaves_of_units(task))
-    return _EVEN_SHARDS if has_blocks else _ROWS
+    has_blocks = any(len(leaves) > 1 for leaves in unit_leaves(task))
+    return _EVEN_SHARDS if has_blocks else _ROW_SHARDS
 
 
-def _rows(params: Params, group: int) -> Params:
+def _row_shards(params: Params, group: int) -> Params:
     return jax.tree.map(lambda leaf: _first_part(leaf, group, 0), params)
 
 
@@ -105,5 +107,5 @@ def _first_part(array: Array, num: int, axis: int) -> Array:
     return jax.lax.slice_in_dim(array, 0, -(-array.shape[axis] // num), axis=axis)
 
 
-_ROWS: Final = Kernel("shards", _rows)
+_ROW_SHARDS: Final = Kernel("shards", _row_shards)
 _EVEN_SHARDS: Final = Kernel("shards", _even_shards)

@@ -18,20 +18,26 @@ from typing import Any, Final
 
 from psgdsim.base.lazy import jax, jnp
 from psgdsim.base.types import Array, Params
-from psgdsim.core.collectives.base import Group
-from psgdsim.core.fast_paths import Pattern
+from psgdsim.core.collectives.base import CollectiveGroup
+from psgdsim.core.fast_paths import CollectivePattern
 from psgdsim.core.node import Job, Kernel, Node
 from psgdsim.core.task import Task, TrainState
 from psgdsim.strategies.capabilities import Shard
-from psgdsim.strategies.common.members import Members
-from psgdsim.strategies.common.ops import placeholder
-from psgdsim.strategies.common.summable_payloads import Coder
-from psgdsim.strategies.sync.overlap import Channel
-from psgdsim.strategies.sync.shard_units import Unit, passes, shards_kernel, units_of, without_update
+from psgdsim.strategies.common.members import SubgroupNode
+from psgdsim.strategies.common.ops import placeholder_kernel
+from psgdsim.strategies.common.summable_payloads import MeanCoder
+from psgdsim.strategies.sync.overlap import BackgroundAverager
+from psgdsim.strategies.sync.shard_units import (
+    ShardUnit,
+    compute_schedule,
+    drop_update_collectives,
+    model_units,
+    shards_kernel,
+)
 
 
 @dataclass(frozen=True)
-class Sharding:
+class ShardingConfig:
     """A `Shard`, and the amount that the rings of its groups forward at once [byte]; None for whole parts."""
 
     shard: Shard
@@ -49,14 +55,14 @@ class Sharding:
         group = self.shard.group_size(node.world_size)
         return ranks[node.rank % group :: group]
 
-    def divides(self, task: Task) -> bool:
+    def divides_model(self, task: Task) -> bool:
         """Return whether a task's model is divided. One with values stays whole, because shards only take time."""
         return not task.model.facts.has_values
 
     async def init(self, node: Node, task: Task, *arguments: Any) -> TrainState:
         """Return the result of `Task.init`, for one shard of each array if the model is divided."""
         state: TrainState = await node.compute(task.init, *arguments)
-        if self.divides(task):
+        if self.divides_model(task):
             shards = await node.compute(shards_kernel(task), state.params, self.shard.group_size(node.world_size))
             state = await node.compute(task.start, shards)
         return state
@@ -79,9 +85,9 @@ class ShardedGradient:
         self,
         node: Node,
         task: Task,
-        sharding: Sharding,
+        sharding: ShardingConfig,
         peers: range,
-        coder: Callable[[Node], Coder],
+        coder: Callable[[Node], MeanCoder],
         *,
         casts: bool = False,
         is_late: bool = False,
@@ -91,30 +97,32 @@ class ShardedGradient:
         self._stage = sharding.shard.stage
         group = sharding.shard.group_size(node.world_size)
         first = node.rank - node.rank % group
-        self._group = Group(node, range(first, first + group))
+        self._group = CollectiveGroup(node, range(first, first + group))
         self._chunk = sharding.chunk or math.inf
-        self._units = units_of(task)
-        self._channels: list[Channel] = []  # by unit; none if there is only one group
+        self._units = model_units(task)
+        self._channels: list[BackgroundAverager] = []  # by unit; none if there is only one group
         if len(peers) > 1:
-            between = Members(node, peers)
-            self._channels = [Channel(between, coder(between), f"shard {i}") for i in range(len(self._units))]
-        self._plan = list(passes(self._units, self._stage, task.accumulation))
+            peer_node = SubgroupNode(node, peers)
+            self._channels = [
+                BackgroundAverager(peer_node, coder(peer_node), f"shard {i}") for i in range(len(self._units))
+            ]
+        self._schedule = list(compute_schedule(self._units, self._stage, task.accumulation))
         if is_late:
-            self._plan = without_update(self._plan, len(self._units), self._stage)
-        self._queued: Job | None = None
+            self._schedule = drop_update_collectives(self._schedule, len(self._units), self._stage)
+        self._last_queued: Job | None = None
 
     async def start(self, shards: Params) -> None:
         """Make the vectors that stand for the units, and initialize the codec states."""
         node = self._node
-        self._gradients = [await node.compute(_VECTOR, unit.trained, unit.dtype) for unit in self._units]
-        self._params = [await node.compute(_VECTOR, self._num_gathered(unit), unit.dtype) for unit in self._units]
+        self._gradients = [await node.compute(_ZERO_VECTOR, unit.trained, unit.dtype) for unit in self._units]
+        self._params = [await node.compute(_ZERO_VECTOR, self._num_gathered(unit), unit.dtype) for unit in self._units]
         if self._cast is not None:
             self._cast_state = await node.compute(self._cast.init, self._gradients[0])  # it has no arrays
         leaves = jax.tree.leaves(shards)
         for channel, unit in zip(self._channels, self._units, strict=False):
-            await channel.start(unit.own(leaves))
+            await channel.start(unit.select_leaves(leaves))
 
-    def _num_gathered(self, unit: Unit) -> int:
+    def _num_gathered(self, unit: ShardUnit) -> int:
         """Return the length of a unit's all-gather; below stage 3, each rank has all frozen parameters."""
         return unit.trained + (unit.frozen if self._stage == 3 else 0)
 
@@ -122,22 +130,24 @@ class ShardedGradient:
         """Return a loss and a gradient without values."""
         node = self._node
         leaves = jax.tree.leaves(shards)
-        last_backward = len(self._plan) - len(self._units)
-        loss = await node.compute(_BEGIN, ids)
-        gathering = self._gather(0, step)
+        last_backward = len(self._schedule) - len(self._units)
+        loss = await node.compute(_BEGIN_GRADIENT, ids)
+        gathering = self._start_gather(0, step)
         averaging = None
-        for i, work in enumerate(self._plan):
-            await _after(gathering)
-            gathering = self._gather(i + 1, step)
-            await node.compute(_part(work.name), work.share)
+        for i, work in enumerate(self._schedule):
+            await _wait_for(gathering)
+            gathering = self._start_gather(i + 1, step)
+            await node.compute(_slice_kernel(work.name), work.share)
             if (unit := work.scattered) is None:
                 continue
-            scattering = self._queue(await self._summand(unit, step), f"scatter {step}.{i}")
+            scattering = self._queue_ring_pass(await self._summand(unit, step), f"scatter {step}.{i}")
             if self._channels and i >= last_backward:  # only the last micro-batch leaves the group
                 channel = self._channels[unit]
-                await channel.begin(self._units[unit].own(leaves), step, node.spawn(_after(scattering, averaging)))
+                await channel.begin(
+                    self._units[unit].select_leaves(leaves), step, node.spawn(_wait_for(scattering, averaging))
+                )
                 averaging = channel.job
-        await _after(self._queued)
+        await _wait_for(self._last_queued)
         for channel in reversed(self._channels):
             await channel.end()
         return loss, shards
@@ -150,7 +160,7 @@ class ShardedGradient:
         """Send the messages of a late update, which share the links with those of the next gradient."""
         updated = [] if self._stage == 3 else self._params
         for i, vector in enumerate([*summands, *updated]):
-            await self._pass(vector, f"{tag}.{i}")
+            await self._ring_pass(vector, f"{tag}.{i}")
 
     async def _summand(self, unit: int, step: int) -> Array:
         """Return a unit's gradient in the type in which its group sums it."""
@@ -162,42 +172,42 @@ class ShardedGradient:
         [vector] = jax.tree.leaves(payload)
         return vector
 
-    def _gather(self, i: int, step: int) -> Job | None:
-        if i == len(self._plan) or (unit := self._plan[i].gathered) is None:
+    def _start_gather(self, i: int, step: int) -> Job | None:
+        if i == len(self._schedule) or (unit := self._schedule[i].gathered) is None:
             return None
-        return self._queue(self._params[unit], f"gather {step}.{i}")
+        return self._queue_ring_pass(self._params[unit], f"gather {step}.{i}")
 
-    def _queue(self, vector: Array, tag: str) -> Job:
+    def _queue_ring_pass(self, vector: Array, tag: str) -> Job:
         """Pass a vector once around the group's ring, after the collectives that were queued before."""
 
         async def run(before: Job | None) -> None:
-            await _after(before)
-            await self._pass(vector, tag)
+            await _wait_for(before)
+            await self._ring_pass(vector, tag)
 
-        self._queued = self._node.spawn(run(self._queued))
-        return self._queued
+        self._last_queued = self._node.spawn(run(self._last_queued))
+        return self._last_queued
 
-    async def _pass(self, vector: Array, tag: str) -> None:
-        if ring := self._group.shortcut(Pattern.RING_PASS, vector, tag, self._chunk):
+    async def _ring_pass(self, vector: Array, tag: str) -> None:
+        if ring := self._group.shortcut(CollectivePattern.RING_PASS, vector, tag, self._chunk):
             await ring
 
 
-async def _after(*jobs: Job | None) -> None:
+async def _wait_for(*jobs: Job | None) -> None:
     for job in jobs:
         if job is not None:
             await job.wait()
 
 
-def _vector(size: int, dtype: str) -> Array:
+def _zero_vector(size: int, dtype: str) -> Array:
     return jnp.zeros(size, dtype)
 
 
 @functools.cache
-def _part(name: str) -> Kernel:
+def _slice_kernel(name: str) -> Kernel:
     """Return `(share) -> (share,)`, which takes that share of the gradient's time."""
-    return replace(placeholder(name), kind="gradient", rows=lambda _: 0, share=float, continues=True)
+    return replace(placeholder_kernel(name), kind="gradient", rows=lambda _: 0, share=float, continues=True)
 
 
-_VECTOR: Final = Kernel("zeros", _vector)
-_BEGIN: Final = Kernel("gradients", lambda _ids: jnp.zeros(()), "gradient", len, share=lambda _ids: 0.0)
-"""Draws the time of the whole gradient, of which each `_part` takes its share."""
+_ZERO_VECTOR: Final = Kernel("zeros", _zero_vector)
+_BEGIN_GRADIENT: Final = Kernel("gradients", lambda _ids: jnp.zeros(()), "gradient", len, share=lambda _ids: 0.0)
+"""Draws the time of the whole gradient, of which each `_slice_kernel` takes its share."""

@@ -22,7 +22,7 @@ def hashed_names(root):
     names = set()
 
     def record(value):
-        parts = content._parts(value)
+        parts = content._object_parts(value)
         if isinstance(value, FunctionType) and value.__globals__.get("__name__", "").startswith("psgdsim"):
             names.add(f"function {value.__qualname__}({', '.join(value.__code__.co_freevars)})")
         elif isinstance(value, type) and value.__module__.startswith("psgdsim"):

@@ -8,7 +8,7 @@ import jsonschema
 import pytest
 
 from psgdsim.cli import main
-from psgdsim.compat.keys import is_old_field
+from psgdsim.compat.keys import is_legacy_field
 from psgdsim.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, json_schema
 from psgdsim.scenario.json_schema import parameters_schema
@@ -34,7 +34,7 @@ def given(tiny):
 def test_no_correction_has_added_a_key():
     parts = [part for family in FAMILIES.values() for part in family if part.is_built_in]
     fields = [item for part in parts for item in parameters_model(part).model_fields.items()]
-    assert {name for name, field in fields if is_old_field(field)} == NAMES
+    assert {name for name, field in fields if is_legacy_field(field)} == NAMES
 
 
 def test_they_are_accepted_stored_and_valid_in_an_editor(given):

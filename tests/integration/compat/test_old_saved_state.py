@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import numpy as np
 
-from psgdsim.base.state.snapshots import Snapshots
+from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.core import run_checkpoints
 
 FOLDER = Path(__file__).with_name("saved_state")
@@ -31,13 +31,13 @@ def test_a_checkpoint_has_the_same_bytes():
 
 def test_flattened_containers_get_the_types_of_the_initial_state():
     saved = run_checkpoints.loads("", old_bytes("flattened.safetensors").tobytes())
-    restored = run_checkpoints.restored(saved, [Counter(), defaultdict(list)])
+    restored = run_checkpoints.to_program_state(saved, [Counter(), defaultdict(list)])
     assert repr(restored) == repr([Counter("aab"), defaultdict(list, a=[1])])
 
 
 def test_a_snapshot_has_the_same_bytes():
     codec = codec_object()
-    snapshots = Snapshots(codec)
+    snapshots = ObjectSnapshotter(codec)
     np.testing.assert_array_equal(snapshots.first, old_bytes("snapshot.bin"))
     vars(codec).clear()
     snapshots.restore(old_bytes("snapshot.bin"))

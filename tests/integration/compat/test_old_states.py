@@ -22,7 +22,7 @@ from psgdsim import scenario
 from psgdsim.compat.checkpoints import FORMER_KEYS
 from psgdsim.core import run_checkpoints
 from psgdsim.scenario.experiment import build
-from psgdsim.testing.hand_over import _run
+from psgdsim.testing.hand_over import _simulate_from
 
 RELEASES = ("bba5c55", "7c463f5", "0.2.0")
 LOCK_STEP = [
@@ -46,7 +46,7 @@ def saved(folder, step):
 def resumed(folder):
     """Return each rank's state after step 8, from the checkpoint of step 4."""
     states = {rank: run_checkpoints.dumps(state) for rank, state in saved(folder, 4).items()}
-    nodes = _run(build(scenario.load(folder / "scenario.yaml", ["checkpoint=null"])), 5, states, [8])
+    nodes = _simulate_from(build(scenario.load(folder / "scenario.yaml", ["checkpoint=null"])), 5, states, [8])
     return {rank: run_checkpoints.loads("", node.states[8]) for rank, node in nodes.items()}
 
 

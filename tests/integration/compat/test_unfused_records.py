@@ -17,6 +17,6 @@ def test_an_old_record_is_replayed_with_its_own_calls(name, expected, monkeypatc
     found = psgdsim.replay(RECORDS / name)
     assert (found.is_complete, found.models[0]["w"].tolist()) == (True, expected)
     assert found.num_hashed == sum(found.kernels.values())
-    monkeypatch.setattr("psgdsim.runs.replay.run.as_recorded", lambda task, _begin: task)
+    monkeypatch.setattr("psgdsim.runs.replay.run.task_for_record", lambda task, _begin: task)
     with pytest.raises(Divergence):
         psgdsim.replay(RECORDS / name)

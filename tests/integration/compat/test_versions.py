@@ -18,8 +18,8 @@ from psgdsim.comparisons import plot
 from psgdsim.report import plot_loss
 from psgdsim.runs import worker
 from psgdsim.runs.results import provenance
-from psgdsim.runs.sweeps.executors import Executor
-from psgdsim.runs.sweeps.workers import request
+from psgdsim.runs.sweeps.executors import SweepExecutor
+from psgdsim.runs.sweeps.workers import request_line
 from psgdsim.strategies.catalogue.entry import PlanCandidate
 from psgdsim.sweeps import load_sweep
 
@@ -43,7 +43,7 @@ class InProcess:
     """A sweep's worker without a process of its own."""
 
     def run(self, job, mode, out):
-        return worker._run(worker.Request(**json.loads(request(job, mode, out)))).error
+        return worker._handle_request(worker.RunRequest(**json.loads(request_line(job, mode, out)))).error
 
     def stop(self):
         pass
@@ -51,7 +51,7 @@ class InProcess:
 
 @pytest.fixture(autouse=True)
 def _in_process(monkeypatch, tmp_path):
-    executor = Executor(1, lambda _lock: InProcess())
+    executor = SweepExecutor(1, lambda _lock: InProcess())
     for module in ("psgdsim.runs.sweeps.run", "psgdsim.planning.command"):
         monkeypatch.setattr(importlib.import_module(module), "use_executor", lambda _name: nullcontext(executor))
     monkeypatch.chdir(tmp_path)
@@ -145,7 +145,7 @@ def test_a_plan_warns_and_recomputes_and_continues_no_outdated_run(monkeypatch):
     def continued():
         return [file.parent for file in Path("plan").glob("*/summary.json") if "continued_from" in file.read_text()]
 
-    monkeypatch.setattr("psgdsim.planning.candidates.entries", lambda *_: [PlanCandidate("all-reduce")])
+    monkeypatch.setattr("psgdsim.planning.candidates.shortlist_entries", lambda *_: [PlanCandidate("all-reduce")])
     monkeypatch.setattr("psgdsim.planning.figure.save", lambda *_: None)
     plan()
     later = continued()

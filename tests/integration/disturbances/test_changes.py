@@ -13,7 +13,7 @@ from psgdsim.base import rng
 from psgdsim.base.errors import Deadlock, PeerLost, ScenarioError
 from psgdsim.scenario import dump, from_dict, loads
 from psgdsim.scenario.disturbances.change_kinds import background, bandwidth_trace, link_down, periodic
-from psgdsim.scenario.disturbances.changes import AS_USUAL, Effect, Loss
+from psgdsim.scenario.disturbances.changes import NO_LINK_EFFECT, LinkEffect, PacketLoss
 from psgdsim.scenario.disturbances.link_rows import read_rows
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.disturbances.link_changes import LinkConditions
@@ -136,7 +136,7 @@ def test_a_square_profile_is_full_and_then_low():
 
 
 def test_a_sine_has_the_mean_of_its_extremes():
-    moments = list(itertools.islice(periodic("*", 8.0, 0.2, shape="sine", steps=16).moments(), 32))
+    moments = list(itertools.islice(periodic("*", 8.0, 0.2, shape="sine", steps=16).updates(), 32))
     factors = [moment.effect.factor for moment in moments]
     assert [moment.time for moment in moments] == [0.5 * i for i in range(32)]
     assert np.mean(factors) == pytest.approx(0.6)
@@ -152,7 +152,7 @@ def test_messages_wait_while_a_link_is_down():
 
 def test_a_link_goes_down_again_and_again():
     change = link_down("x", 1.0, 0.5, every=2.0)
-    moments = list(itertools.islice(change.moments(), 4))
+    moments = list(itertools.islice(change.updates(), 4))
     assert [(moment.time, moment.effect.factor) for moment in moments] == [(1, 0), (1.5, 1), (3, 0), (3.5, 1)]
 
 
@@ -167,7 +167,7 @@ def test_where_changes_meet_the_last_value_counts_times_all_factors():
 
 @pytest.mark.parametrize("do_overlap", [False, True])
 def test_outages_cost_as_much_as_there_are(do_overlap):
-    class Outage(Effect):
+    class Outage(LinkEffect):
         @property
         def factor(self):
             reads.append(1)
@@ -186,9 +186,9 @@ def test_outages_cost_as_much_as_there_are(do_overlap):
         for i in range(num):
             conditions.set(i, [0], Outage(factor=0.0))
             if not do_overlap:
-                conditions.set(i, [0], AS_USUAL)
+                conditions.set(i, [0], NO_LINK_EFFECT)
         for i in range(num):
-            conditions.set(i, [0], AS_USUAL)
+            conditions.set(i, [0], NO_LINK_EFFECT)
         assert state == [0.0, 8.0] * (1 if do_overlap else num)
         return len(reads)
 
@@ -321,14 +321,14 @@ def test_loss_caps_a_connection_as_mathis_says():
 
 
 def test_loss_on_two_links_is_worse_than_on_one():
-    loss = Loss((), probability=0.1, segment=1000, timeout=0.2)
+    loss = PacketLoss((), probability=0.1, segment=1000, timeout=0.2)
     assert loss.rate(2, 0.1) == pytest.approx(8000 / 0.1 * math.sqrt(1.5 / 0.19))
     assert loss.rate(1, 0.0) == math.inf
 
 
 def mean_time(nbytes, probability, latency):
     """Return how long a message takes on average over a link of unlimited bandwidth [s]."""
-    loss, stream = Loss((), probability, segment=1460, timeout=0.2), rng.stream(1, "test")
+    loss, stream = PacketLoss((), probability, segment=1460, timeout=0.2), rng.stream(1, "test")
     on_its_way = 8 * nbytes / loss.rate(1, 2 * latency) if nbytes > loss.window(1) else 0.0
     return latency + on_its_way + np.mean([loss.delay(1, 2 * latency, nbytes, stream) for _ in range(4000)])
 
@@ -366,7 +366,7 @@ def test_the_timer_is_doubled_up_to_two_minutes():
             return 0.0
 
     timeouts = [min(0.25 * 2**i, 120) for i in range(13)]
-    assert Loss((), 0.5, 1460, 0.2).delay(1, 0.05, 100, Unlucky()) == pytest.approx(sum(timeouts))
+    assert PacketLoss((), 0.5, 1460, 0.2).delay(1, 0.05, 100, Unlucky()) == pytest.approx(sum(timeouts))
 
 
 # --- background -----------------------------------------------------------------------------------------------
@@ -462,6 +462,6 @@ def test_factories_refuse_what_does_not_fit_together():
 
 
 def test_an_effect_says_what_it_does():
-    assert str(Effect(bandwidth=1e7)) == "10 Mbit/s"
-    assert str(Effect(latency=0.01, factor=0.5)) == "latency 10 ms, x 0.5"
-    assert str(Effect(factor=0)) == "down"
+    assert str(LinkEffect(bandwidth=1e7)) == "10 Mbit/s"
+    assert str(LinkEffect(latency=0.01, factor=0.5)) == "latency 10 ms, x 0.5"
+    assert str(LinkEffect(factor=0)) == "down"

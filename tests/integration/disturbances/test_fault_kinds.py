@@ -13,32 +13,39 @@ from psgdsim.real.control import emulation
 from psgdsim.runs.emulation.cluster import SimulatedCluster
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.disturbances.fault_kinds import Ranks, Step
-from psgdsim.scenario.disturbances.faults import Disconnect, Fault, Suspend, Throttle, When, register_fault
+from psgdsim.scenario.disturbances.faults import (
+    DisconnectEffect,
+    Fault,
+    FaultTiming,
+    SuspendEffect,
+    ThrottleEffect,
+    register_fault,
+)
 from psgdsim.scenario.experiment import build
 
 
 @dataclass(frozen=True)
 class Overload(Fault):
     kind, rank_key = "test_overload", "ranks"
-    effects = (Disconnect(), Throttle(3.0))
+    effects = (DisconnectEffect(), ThrottleEffect(3.0))
 
 
 @register_fault(Overload.kind)
 def overload(ranks: Ranks, at: float, seconds: float) -> Fault:
     """Slow down some ranks, and cut them off."""
-    return Overload(When(at, None, None, seconds, None), ranks)
+    return Overload(FaultTiming(at, None, None, seconds, None), ranks)
 
 
 @dataclass(frozen=True)
 class Swapping(Fault):
     kind = "test_swapping"
-    effects = (Throttle(2.0), Suspend())
+    effects = (ThrottleEffect(2.0), SuspendEffect())
 
 
 @register_fault(Swapping.kind)
 def swapping(ranks: Ranks, at_step: Step, seconds: float) -> Fault:
     """Stop each of some ranks when it begins a step."""
-    return Swapping(When(None, at_step, None, seconds, None), ranks)
+    return Swapping(FaultTiming(None, at_step, None, seconds, None), ranks)
 
 
 OVERLOAD = {"kind": Overload.kind, "ranks": [1, 2], "at": 0.05, "seconds": 0.5}
@@ -63,9 +70,9 @@ def test_each_of_its_ranks_meets_it_at_its_step():
 def test_an_emulated_rank_is_told_of_it():
     cluster, told = SimulatedCluster(build(from_dict({**BASE, "faults": [SWAPPING]}))), []
     cluster.start(lambda rank, notice, due: told.append((due, rank, notice)))
-    cluster.receive(2, emulation.Beginning(2), 1.0)
+    cluster.receive(2, emulation.FaultStepStarted(2), 1.0)
     cluster.advance(10.0)
-    assert told == [(1.0, 2, emulation.Freeze(returns=True)), (1.5, 2, emulation.Thaw())]
+    assert told == [(1.0, 2, emulation.FreezeRank(returns=True)), (1.5, 2, emulation.ThawRank())]
 
 
 @pytest.mark.parametrize(

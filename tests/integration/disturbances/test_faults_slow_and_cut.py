@@ -10,7 +10,7 @@ import simpy
 from fault_cases import BASE, BIG, WORK, faults_of, only, simulate
 
 from psgdsim.base.errors import Deadlock, PeerLost
-from psgdsim.sim.disturbances.partitions import Partitions
+from psgdsim.sim.disturbances.partitions import PartitionTracker
 from psgdsim.topologies import ring, star
 
 # --- slow -----------------------------------------------------------------------------------------------------
@@ -218,11 +218,11 @@ def test_an_outage_parts_whom_it_separates_after_one_look_at_each_pair(topology,
     env, network, parted, asked = simpy.Environment(), topology.build(5), [], []
     post = SimpleNamespace(
         route=lambda src, dst: asked.append((src, dst)) or network.route(src, dst),
-        part=lambda causes: parted.extend(f"{rank}{other}" for rank, other in causes),
+        disconnect=lambda causes: parted.extend(f"{rank}{other}" for rank, other in causes),
     )
-    outages = Partitions(env, SimpleNamespace(topology=network), post, range(5), 10.0, lambda: None)
+    outages = PartitionTracker(env, SimpleNamespace(topology=network), post, range(5), 10.0, lambda: None)
     for link in network.names.matching(links):
-        outages.begin(link)
+        outages.on_link_down(link)
     env.run()
     assert " ".join(parted) == pairs
     assert len(asked) == 2 * (4 if links.startswith("host1.") or links == "host4.up" else 10)

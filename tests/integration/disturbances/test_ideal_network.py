@@ -7,7 +7,7 @@ import simpy
 from fault_cases import simulate
 
 from psgdsim.core.network_model import NetworkModel
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import star
 
 BACKGROUND = {"kind": "background", "from": "host0", "to": "host1", "size": "1 kB", "interval": "400 ms"}
@@ -18,7 +18,7 @@ class Run:
 
     def __init__(self):
         self.env = simpy.Environment()
-        self.network = Network(self.env, star(bandwidth=8e3, latency=0.0).build(2), NetworkModel(model="ideal"))
+        self.network = SimNetwork(self.env, star(bandwidth=8e3, latency=0.0).build(2), NetworkModel(model="ideal"))
         self.ends = []
 
     def send(self, nbytes):

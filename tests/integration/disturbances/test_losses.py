@@ -6,7 +6,7 @@ import pytest
 from fault_cases import only, simulate
 
 from psgdsim.base.errors import PeerLost
-from psgdsim.core.mailbox import Loss, Mailbox, Waiter
+from psgdsim.core.mailbox import Mailbox, PeerLoss, PendingReceive
 from psgdsim.core.node import Message
 
 
@@ -159,21 +159,21 @@ def test_a_rank_that_begins_again_is_told_who_is_gone():
 def test_a_mailbox_keeps_losses_in_the_order_of_arrival():
     mailbox = Mailbox()
     mailbox.put(Message(2, "a", 1))
-    assert mailbox.lose(Loss(1, "first")) == []
+    assert mailbox.record_loss(PeerLoss(1, "first")) == []
     mailbox.put(Message(2, "b", 2))
-    assert mailbox.lose(Loss(2, "second")) == []
+    assert mailbox.record_loss(PeerLoss(2, "second")) == []
     assert mailbox.take_loss("a") is None
-    assert [mailbox.take_loss("b") for _ in range(3)] == [Loss(1, "first"), None, None]
+    assert [mailbox.take_loss("b") for _ in range(3)] == [PeerLoss(1, "first"), None, None]
     assert mailbox.take(None, "b").payload == 2
-    assert mailbox.take_loss("b") == Loss(2, "second")
+    assert mailbox.take_loss("b") == PeerLoss(2, "second")
 
 
 def test_a_loss_fails_all_that_name_the_rank_and_the_oldest_that_names_none():
     mailbox = Mailbox()
-    waiters = [Waiter(src, "t", lambda _: None) for src in (1, None, 2, 1, None)]
+    waiters = [PendingReceive(src, "t", lambda _: None) for src in (1, None, 2, 1, None)]
     for waiter in waiters:
         mailbox.wait(waiter)
-    assert mailbox.lose(Loss(1, "")) == [waiters[0], waiters[3], waiters[1]]
+    assert mailbox.record_loss(PeerLoss(1, "")) == [waiters[0], waiters[3], waiters[1]]
     assert mailbox.waiters == (waiters[2], waiters[4])
     assert mailbox.take_loss("t") is None
 

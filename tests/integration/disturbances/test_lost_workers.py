@@ -9,10 +9,10 @@ import pytest
 from churn import scenario, spec
 
 import psgdsim
-from psgdsim.core.views.downtimes import Downtime, Downtimes
-from psgdsim.core.views.history import Change, Gap, History
+from psgdsim.core.views.downtimes import DowntimeLog, WorkerDowntime
+from psgdsim.core.views.history import MissedSteps, ViewChange, ViewHistory
 from psgdsim.report.summary import summary_rows
-from psgdsim.runs.results.totals import STATUS_KEY, Totals
+from psgdsim.runs.results.totals import STATUS_KEY, RunTotals
 
 CRASH = {"kind": "crash", "rank": 1, "at_step": 6, "restart_after": "1 s"}
 
@@ -51,17 +51,22 @@ def test_a_server_counts_its_steps_from_the_start_of_the_silence(tmp_path, fault
     (loss,) = run.summary["lost_workers"]
     assert loss["after_round"] == sum(ends <= 0.125) > 0
     assert loss["missed_rounds"] == sum((ends > 0.125) & (ends <= back)) > 0
-    assert Totals.of(run.summary).downtimes == [Downtime(1, 0.125, back)]
+    assert RunTotals.from_summary(run.summary).downtimes == [WorkerDowntime(1, 0.125, back)]
 
 
 def test_steps_that_a_restart_has_undone_are_not_missed():
     views = [(0, (0, 1, 2), ()), (3, (0, 1), (2,)), (8, (0,), (1,)), (5, (), (0,)), (5, (0, 1), ())]
-    changes = [Change(0.0, step, members, False, 0.0, 0.0, lost) for step, members, lost in views]
-    assert History.resumed(3, 10, changes, [0, 1]).gaps() == [Gap(3, 10, False, (2,)), Gap(5, 5, True, (0, 1))]
+    changes = [ViewChange(0.0, step, members, False, 0.0, 0.0, lost) for step, members, lost in views]
+    assert ViewHistory.resumed(3, 10, changes, [0, 1]).gaps() == [
+        MissedSteps(3, 10, False, (2,)),
+        MissedSteps(5, 5, True, (0, 1)),
+    ]
 
 
 def test_a_killed_run_resumes_with_the_downtimes_before_its_checkpoint():
-    status = Totals(downtimes=[Downtime(0, 1.0, 2.0), Downtime(1, 3.0), Downtime(2, 6.0, 7.0)]).status()
-    downtimes = Downtimes(Totals.of({STATUS_KEY: json.loads(json.dumps(status))}).downtimes)
-    downtimes.restart(5.0)
-    assert list(downtimes) == [Downtime(0, 1.0, 2.0), Downtime(1, 3.0, 5.0)]
+    status = RunTotals(
+        downtimes=[WorkerDowntime(0, 1.0, 2.0), WorkerDowntime(1, 3.0), WorkerDowntime(2, 6.0, 7.0)]
+    ).status_entry()
+    downtimes = DowntimeLog(RunTotals.from_summary({STATUS_KEY: json.loads(json.dumps(status))}).downtimes)
+    downtimes.record_restart(5.0)
+    assert list(downtimes) == [WorkerDowntime(0, 1.0, 2.0), WorkerDowntime(1, 3.0, 5.0)]

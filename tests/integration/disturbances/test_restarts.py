@@ -12,7 +12,7 @@ import psgdsim
 from psgdsim.base.errors import RankFailed
 from psgdsim.report import plot_timeline
 from psgdsim.report.explain import explain
-from psgdsim.runs.sweeps.table import Record, row_of
+from psgdsim.runs.sweeps.table import SweepRecord, row_of
 from psgdsim.sim.recovery import restart_log
 from psgdsim.testing.training import run_scenario
 
@@ -172,7 +172,7 @@ def test_a_pause_loses_nothing_and_ends_only_by_a_timeout_that_was_set(tmp_path)
     ],
 )
 def test_a_run_that_cannot_restart_says_why(changes, words, monkeypatch):
-    monkeypatch.setattr(restart_log, "MAX_IN_VAIN", 5)
+    monkeypatch.setattr(restart_log, "MAX_FUTILE_RESTARTS", 5)
     with pytest.raises(RankFailed, match=words):
         run_scenario(scenario(FAIL, **CLOCK, **SAVED, **changes))
 
@@ -251,7 +251,7 @@ def test_runs_without_values_that_time_has_ended_are_ranked_by_throughput(tmp_pa
 
 def test_the_table_of_a_sweep_has_the_costs_and_a_timeline_shows_who_trains(tmp_path):
     result = run(tmp_path, FAIL, faults=[crash(1, 6.5, 1.5)], trace="off")
-    row = row_of(Record(result.folder, "", {}, None))
+    row = row_of(SweepRecord(result.folder, "", {}, None))
     assert (row["efficiency"], row["lost_steps"], row["committed_samples"]) == (pytest.approx(16 / 20), 2, 256)
     bars = plot_timeline(result, ax=Figure().subplots()).collections
     spans = [[tuple(path.get_extents().intervalx) for path in bars[i].get_paths()] for i in (0, 4)]

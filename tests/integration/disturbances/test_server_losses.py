@@ -14,8 +14,8 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies import parameter_server
-from psgdsim.strategies.common.workers import PUSH
-from psgdsim.strategies.server.server import QUESTION_TAG, answer_tag
+from psgdsim.strategies.common.workers import PUSH_TAG
+from psgdsim.strategies.server.server import MODEL_REPLY_TAG, reply_tag
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 NEEDING_ALL = [
@@ -164,22 +164,22 @@ def test_an_answer_says_to_which_term_it_belongs():
     async def worker(node, task):
         [server] = node.servers
         await node.sleep(float(node.rank))
-        await node.send(server, None, tag=PUSH)
-        asked = (await node.recv(server, tag=QUESTION_TAG)).payload
+        await node.send(server, None, tag=PUSH_TAG)
+        asked = (await node.recv(server, tag=MODEL_REPLY_TAG)).payload
         if asked is None:
             return
         for term in (1, 2, 2):
             _, gradients = await node.compute(task.gradients, [asked[0]], [task.blocks(3).ids(term, 0)])
-            await node.send(server, (0, gradients[0], term), tag=PUSH)
+            await node.send(server, (0, gradients[0], term), tag=PUSH_TAG)
             if term == 1:
-                await node.send(server, None, tag=PUSH)
-                asked = (await node.recv(server, tag=QUESTION_TAG)).payload
+                await node.send(server, None, tag=PUSH_TAG)
+                asked = (await node.recv(server, tag=MODEL_REPLY_TAG)).payload
                 assert asked[1:] == (0, 2)
             else:
-                came.append((await node.recv(server, tag=answer_tag(0, term))).payload[1])
-        came.append((await node.recv(server, tag=answer_tag(0, 1))).payload[1])
-        await node.send(server, (1, gradients[0], 2), tag=PUSH)
-        assert (await node.recv(server, tag=answer_tag(1, 2))).payload is None
+                came.append((await node.recv(server, tag=reply_tag(0, term))).payload[1])
+        came.append((await node.recv(server, tag=reply_tag(0, 1))).payload[1])
+        await node.send(server, (1, gradients[0], 2), tag=PUSH_TAG)
+        assert (await node.recv(server, tag=reply_tag(1, 2))).payload is None
 
     mode = parameter_server("k_batch_async", k=3)
     spec = {"kind": "parameter_server", "sync": "k_batch_async", "k": 3}

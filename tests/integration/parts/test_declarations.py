@@ -12,18 +12,18 @@ import psgdsim
 from psgdsim import codecs
 from psgdsim.base.registry import REQUIRED
 from psgdsim.codecs import Codec, CodecFacts, register_codec
-from psgdsim.core.compute_times.base import ComputeTime, register_compute_time, unknown
+from psgdsim.core.compute_times.base import ComputeTime, register_compute_time, resolved_before_run
 from psgdsim.data import Partition, register_partition
 from psgdsim.errors import ScenarioError
 from psgdsim.models import Model, register_model
 from psgdsim.models.sized import sized
 from psgdsim.optimizers import Optimizer, register_optimizer
-from psgdsim.planning.shortlist import SIGNED_RATE, entries
+from psgdsim.planning.shortlist import SIGNED_RATE, shortlist_entries
 from psgdsim.runs.emulation import limits
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.codec_facts import own_facts, with_rank_times
+from psgdsim.scenario.codec_facts import declared_facts, scale_ranks
 from psgdsim.scenario.disturbances.change_kinds import latency_trace, link_down
-from psgdsim.scenario.disturbances.changes import Change, register_change
+from psgdsim.scenario.disturbances.changes import NetworkChange, register_change
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.spec import read_spec
 from psgdsim.scenario.warnings.rules import warnings_before
@@ -77,7 +77,7 @@ def declared_unequal(*, skews_sizes: bool = True) -> Partition:
 
 @register_compute_time("declared_stopwatch")
 def declared_stopwatch() -> ComputeTime:
-    return unknown(lambda machine: machine.seconds(3))
+    return resolved_before_run(lambda machine: machine.seconds(3))
 
 
 @register_topology("declared_names")
@@ -91,7 +91,7 @@ def declared_names(*, has_written_names: bool = True) -> TopologyPart:
 
 
 @register_change("declared_change")
-def declared_change(*, is_latency: bool) -> Change:
+def declared_change(*, is_latency: bool) -> NetworkChange:
     return latency_trace(rows=((1.0, "*", 0.1),)) if is_latency else link_down("*", 1.0, 1.0)
 
 
@@ -113,7 +113,7 @@ def test_built_in_codecs_declare_only_what_they_add_themselves():
         if part.is_built_in:
             keys = {each.name: given[each.name] for each in part.parameters if each.name in given}
             keys |= {each.name: 1 for each in part.parameters if each.default is REQUIRED and each.name not in given}
-            found[part.name] = own_facts(read_spec(codecs.codecs, {"kind": part.name, **keys}))
+            found[part.name] = declared_facts(read_spec(codecs.codecs, {"kind": part.name, **keys}))
     assert {kind: facts for kind, facts in found.items() if facts != CodecFacts()} == {
         **dict.fromkeys(["error_feedback", "momentum_correction", "dgc", "fetch_sgd"], CodecFacts(has_feedback=True)),
         **dict.fromkeys(["identity", "cast", "layers"], CodecFacts(suits_state=True)),
@@ -163,7 +163,7 @@ def test_a_run_says_if_scale_rank_finds_no_rank(tiny, tmp_path):
 
 def test_a_rank_that_is_no_parameter_stays():
     spec = read_spec(codecs.codecs, {"kind": "declared_fixed_rank"})
-    assert with_rank_times(spec, 10) == spec
+    assert scale_ranks(spec, 10) == spec
 
 
 def test_a_users_codec_may_carry_shared_state_if_it_says_so(tiny):
@@ -190,13 +190,15 @@ def test_a_users_plain_sgd_serves_a_strategy_with_its_own_moments(tiny, tmp_path
 @pytest.mark.parametrize(("fact", "rate"), [("is_like_adam", 0.02), (None, SIGNED_RATE)])
 def test_demo_starts_at_the_rate_of_a_users_optimizer_like_adam(fact, rate, tiny):
     base = from_dict({**tiny, "optimizer": {"kind": "declared_optimizer", "fact": fact}})
-    assert {each.more["optimizer"]["learning_rate"] for each in entries(base) if each.method == "DeMo"} == {rate}
+    assert {each.more["optimizer"]["learning_rate"] for each in shortlist_entries(base) if each.method == "DeMo"} == {
+        rate
+    }
 
 
 def test_a_users_federated_strategy_is_planned_against_federated_methods(tiny):
     own = from_dict({**tiny, "strategy": {"kind": "declared_federation"}})
     built_in = from_dict({**tiny, "strategy": {"kind": "fedavg", "local_epochs": 1, "client_fraction": 1.0}})
-    assert entries(own) == entries(built_in)
+    assert shortlist_entries(own) == shortlist_entries(built_in)
 
 
 def test_a_users_unequal_blocks_with_equal_weights_are_said(tiny):
@@ -222,7 +224,7 @@ def test_the_kernel_follows_a_users_change_of_bandwidths_only(tiny, monkeypatch)
         changes = [{"kind": "declared_change", "is_latency": is_latency}]
         limits.check(from_dict({**tiny, "changes": changes, "real": {"emulate": "kernel"}}), has_hosts=False)
 
-    monkeypatch.setattr(limits.namespaces, "missing", lambda: None)
+    monkeypatch.setattr(limits.namespaces, "missing_requirement", lambda: None)
     check(is_latency=False)
     with pytest.raises(ScenarioError, match=r"expected a change of bandwidths .* got 'declared_change'"):
         check(is_latency=True)

@@ -139,7 +139,7 @@ def test_built_in_parts_are_known_as_such():
 def test_later_calls_need_the_cell_and_warn_of_a_change():
     cell(CODEC)
     psgdsim.run(SAVED, out="a")
-    FAMILIES["codecs"].forget("own_scaled")
+    FAMILIES["codecs"].unregister("own_scaled")
     for call in (psgdsim.resume, lambda run: psgdsim.save_model(run, "x")):
         with pytest.raises(ScenarioError, match=r"^the run's codec 'own_scaled' was defined in a notebook cell"):
             call("a")

@@ -164,7 +164,7 @@ def test_jobs_and_forks_need_importable_objects(bare, monkeypatch):
     objects = {"model": softmax_regression(), "data": points()}
     with pytest.raises(ScenarioError, match="jobs=2 needs other processes"):
         psgdsim.sweep(bare, jobs=2, **objects)
-    monkeypatch.setattr(fork_guard, "_forks", [True])
+    monkeypatch.setattr(fork_guard, "_jax_started_at_fork", [True])
     for function in (psgdsim.run, psgdsim.sweep):
         with pytest.raises(ScenarioError, match="in a fork that has used jax needs other processes"):
             function(bare, **objects)

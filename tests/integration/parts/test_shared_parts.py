@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 import psgdsim
-from psgdsim.base.xla.jit import compile_clock, jit_of, keep_jitted
+from psgdsim.base.xla.jit import cached_jit, compile_clock, enable_jit_cache
 from psgdsim.codecs import codecs, register_codec, stateless, top_k
 from psgdsim.core.optimizers import optimizers
 from psgdsim.models import models
@@ -130,7 +130,7 @@ class Owner:
     """Anything that functions belong to."""
 
     def __init__(self) -> None:
-        keep_jitted(self)
+        enable_jit_cache(self)
 
 
 def test_a_function_is_jitted_once_for_its_owner_and_facts():
@@ -138,7 +138,7 @@ def test_a_function_is_jitted_once_for_its_owner_and_facts():
         def function(x):
             return x + number
 
-        return jit_of(owner, function, number)
+        return cached_jit(owner, function, number)
 
     one, other = Owner(), Owner()
     assert make(one, 1) is make(one, 1)
@@ -157,7 +157,7 @@ def test_what_is_jitted_goes_with_its_owner():
             assert held is not None
             return x
 
-        return jit_of(owner, function)
+        return cached_jit(owner, function)
 
     owner, held = Owner(), Big()
     make(owner, held)(1)

@@ -42,7 +42,7 @@ def test_many_streamed_rows_are_evaluated_on_a_sample():
     rows = data.some_rows(lambda ids: counts.append(len(ids)) or values[ids], np.arange(len(values)), stream=True)
     model = models.Model(None, lambda _, inputs: inputs, lambda outputs, targets: outputs * targets)
     found = evaluation.Evaluator(model, data.Dataset(rows, values, values[:0], values[:0], 1)).evaluate({})
-    assert (found["train_loss"], sum(counts)) == (pytest.approx(1 / 3, abs=0.01), 1 + evaluation.MAX_STREAMED)
+    assert (found["train_loss"], sum(counts)) == (pytest.approx(1 / 3, abs=0.01), 1 + evaluation.MAX_STREAMED_EVAL_ROWS)
 
 
 def test_a_large_text_is_read_in_pieces(tmp_path, monkeypatch):

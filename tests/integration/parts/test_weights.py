@@ -14,7 +14,7 @@ from safetensors.numpy import load_file, save_file
 import psgdsim
 from psgdsim import checkpoint
 from psgdsim.base import trees
-from psgdsim.base.xla.jit import jit_of
+from psgdsim.base.xla.jit import cached_jit
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.runs import dry_run
 from psgdsim.runs.export import save_model
@@ -201,7 +201,7 @@ def test_lora_has_the_gradient_of_its_formula(tiny, arrays, file):
 def test_frozen_parameters_are_no_constants_of_compiled_functions(tiny, file):
     task = task_of(tiny, weights=file, lora=LORA)
     params, inputs = task.init.function(0, None).params, task.dataset.train_inputs[:2]
-    outer = jax.make_jaxpr(jit_of(task.model, task.model.apply))(params, inputs)
+    outer = jax.make_jaxpr(cached_jit(task.model, task.model.apply))(params, inputs)
     [call] = outer.eqns
     assert sorted(each.shape for each in outer.consts) == sorted(SHAPES.values())
     assert call.params["jaxpr"].consts == []

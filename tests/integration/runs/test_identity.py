@@ -22,9 +22,9 @@ from psgdsim.runs.results.identity import AS_WRITTEN, identify, settings_of
 from psgdsim.runs.results.provenance import versions_of
 from psgdsim.runs.sweeps import load_sweep
 from psgdsim.runs.sweeps.plan import plan
-from psgdsim.runs.sweeps.reuse import find
-from psgdsim.runs.sweeps.run import _texts
-from psgdsim.runs.sweeps.table import Record, Table
+from psgdsim.runs.sweeps.reuse import match_finished_runs
+from psgdsim.runs.sweeps.run import _yaml_values
+from psgdsim.runs.sweeps.table import SweepRecord, SweepTableWriter
 from psgdsim.scenario.examples import examples
 
 
@@ -79,15 +79,15 @@ def test_a_sweep_gives_up_only_its_own_failed_attempts(tiny, tmp_path):
     jobs, _ = plan(tiny, {"seed": list("12345")}, None, "sim")
     real, _ = plan(tiny, {"seed": ["1"]}, None, "real")
     folders = [write_run(tmp_path / job.name) for job in jobs]
-    Record(folders[0], real[0].key, jobs[0].settings, None).write()
+    SweepRecord(folders[0], real[0].key, jobs[0].settings, None).write()
     for i in (1, 2):
-        Record(folders[i], jobs[i].key, jobs[i].settings, "failed").write()
+        SweepRecord(folders[i], jobs[i].key, jobs[i].settings, "failed").write()
     (folders[2] / "notes.txt").write_text("mine")
-    Record(folders[4], jobs[4].key, jobs[4].settings, None).write()
+    SweepRecord(folders[4], jobs[4].key, jobs[4].settings, None).write()
     replace(identify(jobs[4].resolved, "sim"), device="tpu (elsewhere)").write(folders[4])
-    found, kept = find(jobs, tmp_path, "sim", is_here=True)
+    found, kept = match_finished_runs(jobs, tmp_path, "sim", is_local=True)
     assert ([job.name for job in found], kept) == (["seed=1-2", "seed=2", "seed=3-2", "seed=4-2", "seed=5-2"], {})
-    assert list(find(jobs, tmp_path, "sim", is_here=False)[1]) == ["seed=5"]
+    assert list(match_finished_runs(jobs, tmp_path, "sim", is_local=False)[1]) == ["seed=5"]
 
 
 def test_a_whole_part_does_not_replace_a_value_within_it(tiny):
@@ -97,8 +97,8 @@ def test_a_whole_part_does_not_replace_a_value_within_it(tiny):
 
 
 def test_numbers_of_numpy_are_numbers(tiny):
-    assert _texts("a", np.logspace(-2, -1, 2)) == _texts("a", [np.float64(0.01), 0.1]) == ["0.01", "0.1"]
-    assert _texts("a", [(np.int64(8), 8)]) == _texts("a", np.array([[8, 8]])) == ["[8, 8]"]
+    assert _yaml_values("a", np.logspace(-2, -1, 2)) == _yaml_values("a", [np.float64(0.01), 0.1]) == ["0.01", "0.1"]
+    assert _yaml_values("a", [(np.int64(8), 8)]) == _yaml_values("a", np.array([[8, 8]])) == ["[8, 8]"]
     data = {**tiny, "world_size": np.int64(2), "sweep": {"grid": {"seed": np.arange(2)}}}
     assert len(plan(data, {}, None, "sim")[0]) == 2
 
@@ -108,9 +108,9 @@ def test_labels_stay_text(tmp_path):
     (tmp_path / "s.yaml").write_text(SCENARIO + "sweep:\n  settings:\n" + "".join(f"  - name: {x}\n" for x in labels))
     for num in (3, 5):
         jobs = plan(tmp_path / "s.yaml", {}, None, "sim")[0][:num]
-        table = Table(tmp_path, [job.name for job in jobs], ["name"])
+        table = SweepTableWriter(tmp_path, [job.name for job in jobs], ["name"])
         for job in jobs:
-            table.add(Record(tmp_path / job.name, job.key, job.settings, None))
+            table.add(SweepRecord(tmp_path / job.name, job.key, job.settings, None))
         table.write()
         assert load_sweep(tmp_path).table["name"].tolist() == labels[:num]
         assert load_sweep(tmp_path).to_pandas()["name"].tolist() == labels[:num]
@@ -128,7 +128,7 @@ def made(folder: Path, *changes: str, swept: dict[str, str] | None = None, **sum
     (folder / "scenario.yaml").write_text(scenario.dump(found))
     identify(found, "sim").write(folder)
     if swept is not None:
-        Record(folder, "", swept, None).write()
+        SweepRecord(folder, "", swept, None).write()
     return folder
 
 
@@ -206,7 +206,7 @@ def test_an_old_sweep_is_reused_until_its_data_changes(old):
     assert len(psgdsim.sweep("old.yaml", {"compute": ",".join(axes["compute"])}, out="sweep").runs) == 2
     assert sum(each.is_dir() for each in (old / "sweep").iterdir()) == 2
     (old / "table.csv").write_text("x,y\n1,2\n")
-    assert find(plan("old.yaml", axes, None, "sim")[0], old / "sweep", "sim", is_here=True)[1] == {}
+    assert match_finished_runs(plan("old.yaml", axes, None, "sim")[0], old / "sweep", "sim", is_local=True)[1] == {}
 
 
 @pytest.mark.default_flags

@@ -15,7 +15,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
 from psgdsim.core import run_checkpoints
 from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, liveness
-from psgdsim.runs.sweeps.run import locked
+from psgdsim.runs.sweeps.run import lock_folder
 
 SCENARIO = {
     "name": "kept", "world_size": 2, "batch_size": 2, "max_steps": 4, "checkpoint": {"every": "2 steps"},
@@ -66,7 +66,7 @@ def test_a_refused_resume_leaves_everything(run, file, change, message):
 
 def ending_with(error, monkeypatch):
     monkeypatch.setattr(
-        strategy_workload, "judge", lambda _experiment, _mode, outcome: setattr(outcome, "error", error)
+        strategy_workload, "validate_outcome", lambda _experiment, _mode, outcome: setattr(outcome, "error", error)
     )
 
 
@@ -75,7 +75,7 @@ def test_a_resume_that_fails_leaves_the_completed_run(run, monkeypatch):
     with monkeypatch.context() as patch:
         ending_with(PsgdsimError("bad luck"), patch)
         failed = psgdsim.resume(run, overrides="max_steps=10", check=False)
-    assert (failed.folder, psgdsim.load_run(failed.folder).summary["status"]) == (run / backup.FAILED, "failed")
+    assert (failed.folder, psgdsim.load_run(failed.folder).summary["status"]) == (run / backup.FAILED_FOLDER, "failed")
     assert files(run) == before
     assert run_checkpoints.saved_steps(run) == [4, 8, 10]
     remarks = psgdsim.resume(run, overrides="max_steps=12").summary["remarks"]
@@ -86,7 +86,7 @@ def test_a_resume_that_fails_leaves_the_completed_run(run, monkeypatch):
 
 def test_a_resume_that_is_stopped_or_crashes_keeps_the_completed_run(run, monkeypatch):
     before = files(run)
-    monkeypatch.setattr(strategy_workload, "judge", lambda *_: 1 / 0)
+    monkeypatch.setattr(strategy_workload, "validate_outcome", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         psgdsim.resume(run, overrides="max_steps=5")
     assert files(run) == before
@@ -96,18 +96,20 @@ def test_a_resume_that_is_stopped_or_crashes_keeps_the_completed_run(run, monkey
 
 
 def test_a_folder_of_the_user_is_not_taken_for_ours(run):
-    (run / backup.BEFORE).mkdir()
-    shutil.copy(run / "summary.json", run / backup.BEFORE)
+    (run / backup.BACKUP_FOLDER).mkdir()
+    shutil.copy(run / "summary.json", run / backup.BACKUP_FOLDER)
     with pytest.raises(PsgdsimError, match="rename it"):
         psgdsim.resume(run, overrides="max_steps=5")
-    assert (run / backup.BEFORE / "summary.json").exists()
+    assert (run / backup.BACKUP_FOLDER / "summary.json").exists()
 
 
 @pytest.mark.parametrize(("steps", "keep", "whole"), [(3, 1, [3]), (4, 1, [4]), (6, 2, [4, 6])])
 def test_a_damaged_checkpoint_is_not_among_those_kept(run, steps, keep, whole):
     (run / "checkpoints" / "step-4.safetensors").write_bytes(b"")
     psgdsim.resume(run, overrides=[f"max_steps={steps}", f"checkpoint.keep={keep}"])
-    sizes = {step: run_checkpoints._path(run, step).stat().st_size for step in run_checkpoints.saved_steps(run)}
+    sizes = {
+        step: run_checkpoints._checkpoint_path(run, step).stat().st_size for step in run_checkpoints.saved_steps(run)
+    }
     assert [step for step, size in sizes.items() if size] == whole
 
 
@@ -115,18 +117,22 @@ def test_a_run_on_another_machine_lives_while_it_touches_its_status(tmp_path, mo
     status = tmp_path / "live" / "status.json"
     status.parent.mkdir()
     status.write_text(json.dumps({"status": "running", "machine": "elsewhere", "process": None}))
-    monkeypatch.setattr(liveness, "BEAT", 0.01)
-    heartbeat = liveness.Heartbeat(status)
+    monkeypatch.setattr(liveness, "HEARTBEAT_INTERVAL", 0.01)
+    heartbeat = liveness.FileHeartbeat(status)
     with pytest.raises(PsgdsimError, match="still running"):
         psgdsim.resume(tmp_path)
     heartbeat.stop()
-    os.utime(status, (0, time.time() - 2 * liveness.SILENCE))
+    os.utime(status, (0, time.time() - 2 * liveness.HEARTBEAT_TIMEOUT))
     assert psgdsim.load_run(tmp_path).summary["status"] == "killed"
 
 
 def test_sweeps_take_turns_without_locks(tmp_path, monkeypatch):
     monkeypatch.setattr(liveness, "try_lock", lambda *_, **__: None)
-    monkeypatch.setattr(liveness, "BEAT", 0.01)
+    monkeypatch.setattr(liveness, "HEARTBEAT_INTERVAL", 0.01)
     for _ in range(2):
-        with locked(tmp_path), pytest.raises(PsgdsimError, match="another sweep is running"), locked(tmp_path):
+        with (
+            lock_folder(tmp_path),
+            pytest.raises(PsgdsimError, match="another sweep is running"),
+            lock_folder(tmp_path),
+        ):
             pass

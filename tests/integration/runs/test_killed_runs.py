@@ -16,8 +16,8 @@ from kill_points import kill_points, listing
 
 import psgdsim
 from psgdsim.base.errors import Interrupted, PsgdsimError, ScenarioError
-from psgdsim.cli.launched import is_to_resume
-from psgdsim.report.compare.groups import read
+from psgdsim.cli.launched import should_resume
+from psgdsim.report.compare.groups import read_runs
 from psgdsim.report.html import index
 from psgdsim.runs import strategy_workload
 from psgdsim.runs.results import backup, recovery
@@ -59,8 +59,8 @@ def has_ended(folder: Path) -> bool:
     """Return whether `status` and `compare` call a run completed; they must agree."""
     if not any((folder / name).exists() for name in ("summary.json", "live/status.json")):
         return False
-    assert index.state(folder).status == read([folder]).runs[0].result.summary["status"]
-    return index.state(folder).status == "completed"
+    assert index.read_progress(folder).status == read_runs([folder]).runs[0].result.summary["status"]
+    return index.read_progress(folder).status == "completed"
 
 
 def finish(folder: Path) -> None:
@@ -83,7 +83,7 @@ def distinct(killed: Iterable[Path]) -> Iterator[Path]:
     for folder in killed:
         recovery.reopen(folder)
         paths = frozenset(path for path in listing(folder) if not re.search(r"csv|npz|trace|log|tmp", path))
-        state = paths, *((folder / name).read_bytes() for name in backup.SETTINGS)
+        state = paths, *((folder / name).read_bytes() for name in backup.SETTINGS_FILES)
         if state not in seen:
             seen.add(state)
             yield folder
@@ -137,7 +137,9 @@ def test_a_resumed_run(num_kills: int, tmp_path: Path) -> None:
 def test_an_extended_run(error: Exception | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     psgdsim.run(SCENARIO, out=tmp_path / "run", overrides="max_steps=2")
     with monkeypatch.context() as patch:
-        patch.setattr(strategy_workload, "judge", lambda _experiment, _mode, outcome: setattr(outcome, "error", error))
+        patch.setattr(
+            strategy_workload, "validate_outcome", lambda _experiment, _mode, outcome: setattr(outcome, "error", error)
+        )
         killed = resumed_with_kill_points(tmp_path / "run", ["max_steps=4"])
     psgdsim.run(SCENARIO, out=tmp_path / "whole")
     both = {"summary.json", "before/summary.json"}  # until then, the three cases are alike
@@ -192,9 +194,9 @@ def test_a_requeued_job_resumes_a_folder_whose_results_are_set_aside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     killed = killed_at_the_end(SCENARIO, tmp_path / "run")
-    backup.set_aside(killed)
+    backup.back_up_results(killed)
     monkeypatch.setenv("SLURM_RESTART_COUNT", "1")
-    assert is_to_resume(killed)
+    assert should_resume(killed)
 
 
 def test_a_sweep_reuses_its_run_that_resume_has_completed(tmp_path: Path) -> None:

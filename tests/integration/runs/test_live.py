@@ -19,7 +19,7 @@ from psgdsim.base.errors import Interrupted, PsgdsimError
 from psgdsim.base.system import signals
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results import append, live
-from psgdsim.runs.results.append import GrowingTable, Note
+from psgdsim.runs.results.append import AppendOnlyTable, StatusFile
 from psgdsim.runs.results.liveness import is_alive
 
 MANY = {"trace": "steps", "world_size": 33, "max_steps": 40}  # what is put off comes after some steps
@@ -42,8 +42,8 @@ ENGINES: dict[str, tuple[str, dict[str, Any]]] = {
 @pytest.fixture
 def _write_always(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a run write what it has after every step, whatever that takes."""
-    monkeypatch.setattr(live, "INTERVAL", 0.0)
-    monkeypatch.setattr(live, "FIRST_SECONDS", 1e9)
+    monkeypatch.setattr(live, "WRITE_INTERVAL", 0.0)
+    monkeypatch.setattr(live, "INITIAL_BUDGET", 1e9)
 
 
 def rows_of(table: Mapping[str, Any]) -> set[tuple[Any, ...]]:
@@ -112,15 +112,15 @@ def test_a_killed_run_can_be_opened(tmp_path: Path) -> None:
     code = """if True:
         import pathlib, sys
         from psgdsim.base.system import signals
-        from psgdsim.runs.results.live import Live
-        live = Live(pathlib.Path(sys.argv[1]), {"scenario": "killed"})
+        from psgdsim.runs.results.live import LiveResultsWriter
+        live = LiveResultsWriter(pathlib.Path(sys.argv[1]), {"scenario": "killed"})
         live.add_line("said before")
         live._steps.add_rows([{"rank": 0, "step": 1, "loss": 0.5}, {"rank": 1, "step": 1, "version": 7}])
         live._steps.flush()
-        signals.die_of(signals.KILL)
+        signals.exit_by_signal(signals.KILL)
     """
     done = subprocess.run([sys.executable, "-c", code, str(tmp_path)], check=False)
-    assert signals.signed(done.returncode) == -signals.KILL
+    assert signals.signed_exit_code(done.returncode) == -signals.KILL
     run = psgdsim.load_run(tmp_path)
     assert (run.summary["status"], run.summary["scenario"]) == ("killed", "killed")
     assert run.steps["rank"].tolist() == [0, 1]
@@ -180,7 +180,7 @@ class Steps:
 def test_writing_takes_a_hundredth_of_the_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run = Steps()
     monkeypatch.setattr(live, "monotonic", lambda: run.now)
-    journal = live.Live(tmp_path, {})
+    journal = live.LiveResultsWriter(tmp_path, {})
     for _ in range(100):
         run.now += 1.0
         assert journal.is_due
@@ -198,7 +198,7 @@ def test_writing_takes_a_hundredth_of_the_time(tmp_path: Path, monkeypatch: pyte
 
 
 def test_a_note_is_replaced_in_place_and_tells_of_its_writer(tmp_path: Path) -> None:
-    note = Note(tmp_path / "note", "a long text\n")
+    note = StatusFile(tmp_path / "note", "a long text\n")
     note.write("short\n")
     assert (tmp_path / "note").read_text(encoding="utf-8").rstrip() == "short"
     assert is_alive(tmp_path / "note")
@@ -208,25 +208,25 @@ def test_a_note_is_replaced_in_place_and_tells_of_its_writer(tmp_path: Path) -> 
 
 @pytest.mark.skipif(os.name == "nt", reason="Windows cannot rename an open file")
 def test_a_status_is_not_there_before_its_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write, was_there = Note.write, []
+    write, was_there = StatusFile.write, []
 
-    def look_and_write(note: Note, text: str) -> None:
+    def look_and_write(note: StatusFile, text: str) -> None:
         was_there.append(note.path.exists())
         write(note, text)
 
-    monkeypatch.setattr(Note, "write", look_and_write)
-    journal = live.Live(tmp_path, {})
+    monkeypatch.setattr(StatusFile, "write", look_and_write)
+    journal = live.LiveResultsWriter(tmp_path, {})
     assert was_there == [False]
     assert psgdsim.load_run(tmp_path).summary["status"] == "running"
     journal.end()
 
 
 def test_a_restarted_run_replaces_the_checkpoints_of_its_first_attempt(tmp_path: Path) -> None:
-    journal = live.Live(tmp_path, {}, num_checkpoints=2)
+    journal = live.LiveResultsWriter(tmp_path, {}, num_checkpoints=2)
     for step in (8, 9):
         journal.save(run_checkpoints.RunState(step, {}, []))
-    journal.spared.add(8)
-    journal.begin_again()
+    journal.protected_steps.add(8)
+    journal.discard_results()
     assert run_checkpoints.saved_steps(tmp_path) == [8, 9]
     journal.save(run_checkpoints.RunState(3, {}, []))
     assert run_checkpoints.saved_steps(tmp_path) == [3, 8]
@@ -234,7 +234,7 @@ def test_a_restarted_run_replaces_the_checkpoints_of_its_first_attempt(tmp_path:
 
 
 def test_a_line_that_found_no_room_comes_later_and_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    table = GrowingTable(tmp_path / "a.csv", ["step", "loss"])
+    table = AppendOnlyTable(tmp_path / "a.csv", ["step", "loss"])
     write, lengths = os.write, itertools.chain([3], itertools.repeat(None))
     monkeypatch.setattr(append.os, "write", lambda handle, data: write(handle, data[: next(lengths)]))
     table.add_rows([{"step": 1, "loss": 0.5}])
@@ -248,7 +248,7 @@ def test_a_line_that_found_no_room_comes_later_and_whole(tmp_path: Path, monkeyp
 
 
 def test_a_new_column_is_empty_in_the_rows_before(tmp_path: Path) -> None:
-    table = GrowingTable(tmp_path / "a.csv", ["step"])
+    table = AppendOnlyTable(tmp_path / "a.csv", ["step"])
     table.add_rows([{"step": 1}])
     table.flush()
     table.add_rows([{"step": 2, "version": 5}])

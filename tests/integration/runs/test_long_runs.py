@@ -12,12 +12,12 @@ from psgdsim.base.errors import PsgdsimError
 from psgdsim.base.io import csv_files, row_series
 from psgdsim.core import run_checkpoints
 from psgdsim.core.evaluation_log import EvaluationLog
-from psgdsim.core.metrics.base import Criterion
+from psgdsim.core.metrics.base import MetricCriterion
 from psgdsim.core.run_checkpoints import RunState
-from psgdsim.core.stop_rules import Schedule, Target
-from psgdsim.runs.execute import continued
-from psgdsim.runs.folder import Start
-from psgdsim.runs.head_start import HeadStart
+from psgdsim.core.stop_rules import Schedule, StopTarget
+from psgdsim.runs.execute import extend_shorter_run
+from psgdsim.runs.folder import RunStart
+from psgdsim.runs.head_start import ReusedRun
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import run as engines
 from psgdsim.sim.arrivals_first import losses
@@ -77,7 +77,7 @@ def test_checkpoints_keep_their_size_and_need_their_rows(case, tmp_path, monkeyp
     monkeypatch.setattr(engines, "pays_off", lambda *_: engine != "event-driven")
     store_early(monkeypatch)
     monkeypatch.setattr(row_series, "BLOCK_ROWS", 1)
-    monkeypatch.setattr(losses, "MAX_HELD", 5)
+    monkeypatch.setattr(losses, "MAX_INLINE_UPDATES", 5)
     psgdsim.run(SCENARIO | changes | {"evaluate": {"every": None}}, out=tmp_path)
     early, late = ((tmp_path / "checkpoints" / f"step-{step}.safetensors").stat().st_size for step in (10, 30))
     assert late < 1.05 * early
@@ -102,8 +102,8 @@ def test_a_run_survives_the_deletion_of_its_checkpoints(tmp_path, monkeypatch):
 def test_a_run_that_continues_another_gets_its_rows(tmp_path, monkeypatch):
     store_early(monkeypatch)
     short = psgdsim.run(SCENARIO | {"max_steps": 30}, out=tmp_path / "short")
-    run = continued(
-        psgdsim.scenario.from_dict(SCENARIO), tmp_path / "long", Start("", head_start=HeadStart(short.folder))
+    run = extend_shorter_run(
+        psgdsim.scenario.from_dict(SCENARIO), tmp_path / "long", RunStart("", reused_run=ReusedRun(short.folder))
     )
     assert tables(run) == tables(psgdsim.run(SCENARIO, out=tmp_path / "whole"))
 
@@ -118,19 +118,19 @@ def test_checkpoints_share_only_the_evaluations_that_they_have_in_common(tmp_pat
     first = [{"step": step, "loss": 1.0} for step in range(600)]
     second = first[:300] + [{"step": step, "loss": 2.0} for step in range(300, 700)]
     log = EvaluationLog(Schedule(1, 700), run_checkpoints.row_file(tmp_path), first)
-    run_checkpoints.save(tmp_path, RunState(600, {}, log.until(600)), 2)
+    run_checkpoints.save(tmp_path, RunState(600, {}, log.rows_until(600)), 2)
     log.rewind(299)
     for row in second[300:]:
         log.add([row])
     size = log.rows.file.path.stat().st_size
-    run_checkpoints.save(tmp_path, RunState(700, {}, log.until(700)), 2)
+    run_checkpoints.save(tmp_path, RunState(700, {}, log.rows_until(700)), 2)
     assert log.rows.file.path.stat().st_size == size
     assert [list(run_checkpoints.load(tmp_path, step).evals) for step in (600, 700)] == [first, second]
     assert list(reversed(log.rows)) == second[::-1]
 
 
 def test_the_patience_counts_evaluations_in_the_order_of_their_steps():
-    log = EvaluationLog(Schedule(1, 9, 1, target=Target(Criterion("loss", "min"), None, 3)), None)
+    log = EvaluationLog(Schedule(1, 9, 1, target=StopTarget(MetricCriterion("loss", "min"), None, 3)), None)
     for step, loss in [(1, 5.0), (3, 4.0), (4, 4.5), (2, 3.0)]:
         log.add([{"step": step, "loss": loss}])
     assert [row["step"] for row in log.rows] == [1, 2, 3, 4]

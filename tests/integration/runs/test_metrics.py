@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.core.metrics.measures import Measures
+from psgdsim.core.metrics.measures import MetricSet
 from psgdsim.errors import PsgdsimError, ScenarioError
 from psgdsim.metrics import Metric, register_metric
 from psgdsim.runs.results import live
@@ -98,7 +98,7 @@ def test_vectorized_workers_each_hand_in_their_model(tiny):
     seen = []
     count = Metric(of_model=lambda view: seen.append(len(view.replicas)) or 0, needs_replicas=True)
     experiment = build(from_dict(tiny | {"evaluate": {"every": "3 steps"}}))
-    task = replace(experiment.task, measures=Measures({"count": count}, needs_replicas=True))
+    task = replace(experiment.task, measures=MetricSet({"count": count}, needs_replicas=True))
     assert Simulation(replace(experiment, task=task), is_vectorized=True).run().error is None
     assert seen == [3, 3]
 
@@ -153,7 +153,7 @@ def test_no_steps_only_evaluates_the_models_that_a_run_begins_with(tiny, tmp_pat
 
 
 def test_partial_results_have_the_values_of_workers(tiny, tmp_path, monkeypatch):
-    monkeypatch.setattr(live, "INTERVAL", 0.0)
+    monkeypatch.setattr(live, "WRITE_INTERVAL", 0.0)
     seen = []
 
     def look(_time, step, *_):

@@ -8,10 +8,10 @@ from finished_run import write_run
 
 import psgdsim
 from psgdsim.report import plot_timeline, rows_per_second
-from psgdsim.report.compare.groups import Run
+from psgdsim.report.compare.groups import LabelledRun
 from psgdsim.report.explain import explain
-from psgdsim.report.explain.limits import limit_of
-from psgdsim.report.explain.timeline import mark
+from psgdsim.report.explain.limits import main_bottleneck
+from psgdsim.report.explain.timeline import mark_critical_path
 from psgdsim.report.plots.colours import curve_style
 from psgdsim.report.series import speedup_curves
 from psgdsim.runs.tracking.points import points
@@ -59,8 +59,8 @@ def test_only_a_slow_rank_is_called_slow_and_its_marks_can_be_drawn(tmp_path):
     run = psgdsim.run({**SCENARIO, "strategy": strategy, "compute": SLOW}, out=tmp_path)
     found = explain(tmp_path)
     assert [bound.what.partition(",")[0] for bound in found.bounds] == ["gradients of rank 1", "gradients"]
-    assert limit_of(run) == found.limit == found.bounds[0]
-    mark(tmp_path, found.marks)
+    assert main_bottleneck(run) == found.limit == found.bounds[0]
+    mark_critical_path(tmp_path, found.marks)
     axes = plot_timeline(run)
     plt.close(axes.figure)
     assert len(axes.get_yticks()) == 5
@@ -71,7 +71,9 @@ def test_all_curves_of_speed_up_have_the_fastest_single_rank_as_baseline(tmp_pat
     folders = {
         key: write_run(tmp_path / str(key), world_size=key[1], samples=rate, time_s=1) for key, rate in rates.items()
     }
-    curves = speedup_curves([Run(psgdsim.load_run(folder), {"name": key[0]}) for key, folder in folders.items()])
+    curves = speedup_curves(
+        [LabelledRun(psgdsim.load_run(folder), {"name": key[0]}) for key, folder in folders.items()]
+    )
     assert {name: curve[4].mean for name, curve in curves.items()} == {"ring": 3, "server": 0.8, "gossip": 2}
 
 

@@ -102,7 +102,9 @@ def test_the_column_of_an_early_release_is_not_taken_for_a_count(tmp_path):
     ("sync", "engine"), [("bsp", "vectorized"), ("async", "arrivals first"), ("ssp", "event-driven")]
 )
 def test_every_engine_writes_a_new_column(sync, engine, tiny, tmp_path, monkeypatch):
-    monkeypatch.setattr(columns, "_COMPUTED", (*columns._COMPUTED, ("bits", lambda step: 8 * step.nbytes)))
+    monkeypatch.setattr(
+        columns, "_COMPUTED_COLUMNS", (*columns._COMPUTED_COLUMNS, ("bits", lambda step: 8 * step.nbytes))
+    )
     strategy = {"kind": "parameter_server", "sync": sync, **({"staleness_bound": 1} if sync == "ssp" else {})}
     result = psgdsim.run(tiny | {"strategy": strategy, "world_size": 33, "execution": "batched"}, out=tmp_path / "run")
     assert result.summary["engine"] == engine

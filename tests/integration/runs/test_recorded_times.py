@@ -71,9 +71,9 @@ def test_factors_repeat(tmp_path):
 @pytest.mark.parametrize("trace", [bandwidth_trace, latency_trace])
 def test_link_traces_repeat(trace):
     rows = ((1.0, "*", 5.0), (2.0, "host0.*", 6.0))
-    times = [moment.time for _, moment in zip(range(5), trace(rows=rows, repeat=4.0).unfold(), strict=False)]
+    times = [moment.time for _, moment in zip(range(5), trace(rows=rows, repeat=4.0).repeated_updates(), strict=False)]
     assert times == [1, 2, 5, 6, 9]
-    assert [moment.time for moment in trace(rows=rows, from_first_row=True).unfold()] == [0, 1]
+    assert [moment.time for moment in trace(rows=rows, from_first_row=True).repeated_updates()] == [0, 1]
 
 
 def test_a_file_that_repeats_is_read_once_and_holds_for_the_whole_run(tmp_path):

@@ -7,10 +7,10 @@ import pytest
 from keeping_containers import assert_continues, containers_after
 
 import psgdsim
-from psgdsim.base.state.snapshots import Snapshots
+from psgdsim.base.state.snapshots import ObjectSnapshotter
 from psgdsim.core import run_checkpoints
 from psgdsim.errors import CheckpointError
-from psgdsim.testing.hand_over import flaw_of_hand_over
+from psgdsim.testing.hand_over import find_resume_problem
 from psgdsim.testing.schedules import RandomSchedules
 
 STRATEGY = {"kind": "keeping_containers"}
@@ -22,14 +22,14 @@ def test_a_checkpoint_keeps_containers_without_an_initial_state():
 
 def test_a_snapshot_keeps_containers_that_were_created_after_the_object():
     codec = SimpleNamespace()
-    snapshots = Snapshots(codec)
+    snapshots = ObjectSnapshotter(codec)
     codec.containers = containers_after(2)
     snapshots.restore(snapshots.take())
     assert_continues(codec.containers, 3)
 
 
 def test_a_program_resumes_with_its_containers():
-    assert flaw_of_hand_over(RandomSchedules.of(STRATEGY, 2, max_steps=4).experiment, [2]) is None
+    assert find_resume_problem(RandomSchedules.of(STRATEGY, 2, max_steps=4).experiment, [2]) is None
 
 
 @pytest.mark.parametrize("is_elastic", [False, True], ids=["restart", "copy for a new member"])

@@ -10,7 +10,7 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.errors import ScenarioError
 from psgdsim.planning.arguments import common_changes
-from psgdsim.runs.retiming import is_time_free
+from psgdsim.runs.retiming import is_timing_independent
 from psgdsim.sim import run as engines
 
 RING = {"kind": "all_reduce", "algorithm": "ring"}
@@ -94,8 +94,8 @@ def test_a_restart_keeps_one_evaluation_per_interval(timed, tmp_path):
 
 def test_runs_share_no_values_and_a_plan_counts_steps(timed):
     base, notes = scenario.read(timed), []
-    assert not is_time_free(base)
-    assert is_time_free(scenario.read(timed, ["evaluate.every=3 steps"]))
+    assert not is_timing_independent(base)
+    assert is_timing_independent(scenario.read(timed, ["evaluate.every=3 steps"]))
     changes, _, _ = common_changes(timed, base, {}, None, notes)
     assert changes["evaluate.every"] == "1 steps"
     assert notes[0].startswith("evaluate.every is ignored")

@@ -64,14 +64,14 @@ def there(tmp_path, monkeypatch):
 @pytest.mark.parametrize("is_missing", [False, True])
 def test_each_stale_or_missing_file_is_named(target, name, is_missing, there, monkeypatch):
     resolved = scenario.from_dict(CASE | {"script": target | {"args": ARGS}})
-    expected = inputs.expected_of_script(resolved)
+    expected = inputs.expected_script_digests(resolved)
     monkeypatch.chdir(there)
     Path("unused.py").write_text("# old")
-    assert inputs.of_script(resolved.script, expected) == expected
+    assert inputs.script_digests(resolved.script, expected) == expected
     Path(name).write_text("# old")
     if is_missing:
         Path(name).unlink()
-    [mismatch] = inputs.mismatches(expected, inputs.of_script(resolved.script, expected))
+    [mismatch] = inputs.find_mismatches(expected, inputs.script_digests(resolved.script, expected))
     assert name in mismatch.description
     assert mismatch.is_code == name.endswith(".py")
 

@@ -17,7 +17,7 @@ from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.real.launchers.slurm import BatchJob
 from psgdsim.real.launchers.survey import Survey
-from psgdsim.runs.of_scripts.allocation import places_in
+from psgdsim.runs.of_scripts.allocation import rank_hosts
 from psgdsim.runs.of_scripts.machines import network_variables
 from psgdsim.scenario.reading import script_files
 from psgdsim.scripts import record
@@ -81,7 +81,7 @@ def test_a_submitted_script_runs_psgdsim_once(tmp_path):
     ],
 )
 def test_ranks_take_the_tasks_of_an_allocation(variables, expected):
-    places = places_in({"SLURM_JOB_NODELIST": "n[1-2]", **variables}, 3)
+    places = rank_hosts({"SLURM_JOB_NODELIST": "n[1-2]", **variables}, 3)
     assert (places and [host.name for host in places]) == expected
 
 
@@ -120,14 +120,14 @@ def test_an_unknown_interface_is_refused():
 def test_each_message_of_gloo_waits_for_a_notification(op, size, nbytes, latencies, tmp_path):
     call = record.Call(op, 0, nbytes, 4, 0, parts=(4,) * size * (op == "all_to_all"))
     same = {
-        "groups": [record.Group("all", tuple(range(size)))],
-        "lines": [record.Line(op, "train.py:1", "")],
+        "groups": [record.RecordedGroup("all", tuple(range(size)))],
+        "lines": [record.SourceLine(op, "train.py:1", "")],
         "patterns": [(call, record.Wait(1))],
-        "steps": [record.Step(0, 0.0, [])],
+        "steps": [record.RecordedStep(0, 0.0, [])],
     }
     ranks = [record.RankRecord(rank, **same) for rank in range(size)]
     record.write(
-        record.Record(world_size=size, has_values=True, torch="", ranks=ranks, copies=[*range(size)]), tmp_path
+        record.ScriptRecord(world_size=size, has_values=True, torch="", ranks=ranks, copies=[*range(size)]), tmp_path
     )
     changes = {"world_size": size, "script": {"record": str(tmp_path), "backend": "gloo"}}
     run = psgdsim.run(CASE | changes, overrides=["topology.bandwidth=null"], out=tmp_path / "run")

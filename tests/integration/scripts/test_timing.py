@@ -8,7 +8,7 @@ import math
 import pytest
 from script_records import MB, alike, call, rank_record, record_of, run_record, work
 
-from psgdsim.scripts.record import Callback, Compute, Follow, Mark, Record, Wait
+from psgdsim.scripts.record import Callback, Compute, Follow, Mark, ScriptRecord, Wait
 
 SUM = call("all_reduce", MB)  # of two ranks: 1 s
 
@@ -74,7 +74,7 @@ def test_no_call_is_faster_than_the_link_of_a_member_allows(run, op, size, backe
     """The bounds are the factors of bus bandwidth in nccl-tests (doc/PERFORMANCE.md)."""
     least = {"all_reduce": 2 * (size - 1) / size, "broadcast": 1, "reduce": 1}.get(op, (size - 1) / size)
     ranks = [rank_record(0, [[call(op, 12 * MB, peer=1), Wait(1)]], [range(size)])]
-    record = Record(world_size=size, has_values=False, torch="2", ranks=ranks, copies=[0] * size)
+    record = ScriptRecord(world_size=size, has_values=False, torch="2", ranks=ranks, copies=[0] * size)
     time = run(record, backend=backend).summary["time_s"] / 12
     assert least <= time < (1.05 * least if backend == "nccl" else math.inf)
 
@@ -190,7 +190,7 @@ def test_copies_of_one_rank_take_the_group_clock_and_the_time_of_all_ranks(run):
         steps = [[work(1), call("all_gather", 8 * MB), Wait(1), call("all_reduce", MB, group=1), Wait(1)]] * 2
         return [rank_record(r, steps, [range(r // 8 * 8, r // 8 * 8 + 8), range(r % 8, 40, 8)]) for r in chosen]
 
-    copied = Record(world_size=40, has_values=False, torch="2", ranks=ranks([0]), copies=[0] * 40)
+    copied = ScriptRecord(world_size=40, has_values=False, torch="2", ranks=ranks([0]), copies=[0] * 40)
     quick, whole = run(copied).summary, run(record_of(*ranks(range(40))), trace="steps").summary
     assert ("group clock" in quick["ways"], "group clock" in whole["ways"]) == (True, False)
     assert quick["time_s"] == pytest.approx(whole["time_s"]) == seconds(2 * (1 + 7 + 1.6))

@@ -11,16 +11,16 @@ from script_records import MB, alike, call, run_record, scenario_of, work
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError, ScenarioError
-from psgdsim.report.next_step import next_step
+from psgdsim.report.next_step import suggest_next_command
 from psgdsim.scripts import record as records
-from psgdsim.scripts.record import Logged, Wait
+from psgdsim.scripts.record import LoggedMetrics, Wait
 
 STEP = [work(1), call("all_reduce", 3 * MB), Wait(1), call("all_gather", 2 * MB, line=1), Wait(1)]  # 5 s
 LOGGED = [
-    Logged(0, {"test_accuracy": 0.1}),
-    Logged(2, {"test_accuracy": 0.5, "val_loss": 2.0}),
-    Logged(3, {"val_loss": 3.0}),
-    Logged(4, {"test_accuracy": 0.9, "val_loss": 2.5}),
+    LoggedMetrics(0, {"test_accuracy": 0.1}),
+    LoggedMetrics(2, {"test_accuracy": 0.5, "val_loss": 2.0}),
+    LoggedMetrics(3, {"val_loss": 3.0}),
+    LoggedMetrics(4, {"test_accuracy": 0.9, "val_loss": 2.5}),
 ]
 
 
@@ -47,7 +47,7 @@ def test_the_tables_have_the_losses_the_metrics_and_the_simulated_times(record, 
 
 
 def test_logged_names_take_no_column_of_psgdsim_and_a_logged_loss_is_not_mixed_with_that_of_the_steps(tmp_path):
-    logged = [Logged(1, {"step": 7.0, "error": 0.25, "train_loss": 9.0})]
+    logged = [LoggedMetrics(1, {"step": 7.0, "error": 0.25, "train_loss": 9.0})]
     run = run_record(alike(2, STEP, steps=2, logged=logged), tmp_path / "run")
     assert (run.evals["step"].tolist(), run.summary["final"]["train_loss"]) == ([1, 2], 9)
     assert run.summary["metrics"] == {"recorded_step": "max", "recorded_error": "min"}
@@ -181,4 +181,4 @@ def test_a_script_gets_the_common_warnings_but_none_about_its_stand_in_model(rec
 
 def test_a_killed_script_is_not_advised_to_resume(record, tmp_path):
     folder = run_record(record, tmp_path / "run").folder
-    assert next_step({"status": "killed"}, folder, has_free_gradients=False) is None
+    assert suggest_next_command({"status": "killed"}, folder, has_free_gradients=False) is None

@@ -11,7 +11,7 @@ import pytest
 import psgdsim
 from psgdsim.errors import ScenarioError
 from psgdsim.scripts import record as records
-from psgdsim.scripts.record import Call, Compute, flattened
+from psgdsim.scripts.record import Call, Compute, flatten_entries
 
 pytestmark = pytest.mark.extra
 
@@ -34,7 +34,7 @@ def work_of(result):
     """Return the calls and the FLOPs of each step of each rank."""
 
     def of_step(own, step):
-        entries = list(flattened(own.patterns[step.pattern]))
+        entries = list(flatten_entries(own.patterns[step.pattern]))
         calls = [each for each in entries if isinstance(each, Call)]
         return calls, sum(each.flops for each in entries if isinstance(each, Compute))
 

@@ -16,11 +16,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from psgdsim.base.errors import CodecError, Deadlock, Interrupted
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.cli.verify.execution import TOLERANCE, compare_outcomes
 from psgdsim.codecs import Codec
-from psgdsim.core.compute_times import ComputeTime, Draw
-from psgdsim.core.trace import Event, Outcome
+from psgdsim.core.compute_times import ComputeTime, DurationSampler
+from psgdsim.core.trace import Outcome, TraceEvent
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import run as driver
@@ -164,7 +164,7 @@ def test_what_a_message_may_decide_is_not_supported(changes: dict[str, Any]) -> 
 def test_networks_with_other_ways_to_meet_take_the_event_driven_engine(changes: dict[str, Any]) -> None:
     experiment = experiment_of(**changes)
     assert ways.ARRIVALS_FIRST.applies(experiment)
-    with pytest.raises(Parted):
+    with pytest.raises(EngineNotApplicable):
         arrivals_first.run(experiment)
     assert run_sim(experiment).error is None
 
@@ -179,8 +179,8 @@ def test_a_run_of_many_workers_takes_the_short_way(monkeypatch: pytest.MonkeyPat
 def test_rows_are_let_go_of_where_only_the_last_ones_are_wanted(monkeypatch: pytest.MonkeyPatch) -> None:
     experiment = experiment_of(trace="off", max_steps=20)
     whole = run_engine(experiment)
-    monkeypatch.setattr(arrivals_first, "MAX_OPEN", 50)
-    monkeypatch.setattr(gradients, "LONGEST", 64)
+    monkeypatch.setattr(arrivals_first, "MAX_PENDING_STEPS", 50)
+    monkeypatch.setattr(gradients, "UPDATES_PER_BATCH", 64)
     parts = run_engine(experiment)
     for report, same in zip(whole.reports, parts.reports, strict=True):
         assert dataclasses.replace(report, rows=[]) == dataclasses.replace(same, rows=[])
@@ -231,12 +231,12 @@ def test_a_signal_counts_though_an_update_must_not_be_used() -> None:
 
 
 def test_a_computation_that_never_ends_is_a_deadlock() -> None:
-    def start(rank: int, _generator: Any) -> Draw:
+    def start(rank: int, _generator: Any) -> DurationSampler:
         times = itertools.chain([1e-3, 2e-3], itertools.repeat(math.inf if rank == 1 else 1e-3))
         return lambda _now, _load: next(times)
 
     experiment = dataclasses.replace(experiment_of(), compute=ComputeTime(start, 1e-3))
-    with pytest.raises(Parted):
+    with pytest.raises(EngineNotApplicable):
         arrivals_first.run(experiment)
     assert isinstance(run_sim(experiment).error, Deadlock)
 
@@ -252,7 +252,7 @@ def codec_of(encode: Any) -> Codec:
 
 def test_an_update_that_must_not_be_used_is_told_with_its_rank_and_step() -> None:
     experiment = with_codec(codec_of(lambda update, state, _key: (jax.tree.map(lambda leaf: leaf / 0, update), state)))
-    with pytest.raises(Parted):
+    with pytest.raises(EngineNotApplicable):
         arrivals_first.run(experiment)
     error = run_sim(experiment).error
     assert isinstance(error, CodecError)
@@ -303,7 +303,7 @@ def test_a_shared_link_is_max_min_fair(messages: list[tuple[float, float]], ceil
         _drain(links, start, expected)
         shared.enter(i, nbits, start)
         links.add(Flow(plain_path((0, 1 + i)), nbits, i), start)
-        links.share(start)
+        links.update_rates(start)
         assert shared.carried(start) == pytest.approx(links.usage(start)[1:, 0], rel=1e-9, abs=1e-6)
     while shared:
         time = shared.next_finish
@@ -317,14 +317,14 @@ def _drain(links: FluidLinks, until: float, ends: Any) -> None:
     """Let flows end up to a time."""
     while links.next_finish() <= until and links.next_finish() < math.inf:
         now = links.next_finish()
-        for flow in links.due(now):
+        for flow in links.due_flows(now):
             links.end(flow, now)
             ends[flow.owner] = now
-        links.share(now)
+        links.update_rates(now)
 
 
 def wires_of(topology: Topology) -> ServerLinks | None:
-    return ServerLinks.of(experiment_of(world_size=4), topology)
+    return ServerLinks.for_experiment(experiment_of(world_size=4), topology)
 
 
 def test_ways_that_meet_on_more_than_the_servers_link_are_none_of_these() -> None:
@@ -367,7 +367,7 @@ def test_the_timeline_is_that_of_the_programs_but_for_what_takes_no_time(changes
         assert sorted(map(timed, other.events)) == events
 
 
-def timed(event: Event) -> tuple[Any, ...]:
+def timed(event: TraceEvent) -> tuple[Any, ...]:
     """Return an event as numbers that can be compared; its tag without the numbers in it."""
     name = event.name.split()[0]
     return event.kind, name, event.peer, event.nbytes, round(event.start * 1e9), round(event.end * 1e9)

@@ -62,7 +62,7 @@ def test_arrivals_first_lists_the_keys_of_the_network_that_it_models():
 
 
 def test_the_engines_list_only_keys_that_exist():
-    listed = ways.OF_VECTORIZED_WITHOUT_SERVERS | ways.OF_ARRIVALS_FIRST
+    listed = ways.SERVERLESS_VECTORIZED_KEYS | ways.ARRIVALS_FIRST_KEYS
     assert {key.partition(".")[0] for key in listed} <= set(Scenario.model_fields)
 
 
@@ -85,7 +85,7 @@ def test_a_bug_in_an_engine_is_named_and_the_result_is_right(name, place, monkey
 
 
 def test_a_bug_in_the_clock_alone_is_named(monkeypatch):
-    monkeypatch.setattr("psgdsim.sim.values.shapes.Shapes.call", broken)
+    monkeypatch.setattr("psgdsim.sim.values.shapes.ShapeBackend.call", broken)
     with pytest.warns(RuntimeWarning, match="the engine 'time only' failed.*KeyError: 'bug'"):
         assert run_clock(experiment_of("ring", execution="exact")).error is None
 

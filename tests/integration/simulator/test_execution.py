@@ -11,7 +11,7 @@ from typing import Any
 import jax
 import pytest
 
-from psgdsim.cli.verify.checks import Check
+from psgdsim.cli.verify.checks import VerifyResult
 from psgdsim.cli.verify.execution import (
     compare_outcomes,
     small_scenario,
@@ -41,7 +41,7 @@ def experiment_of(strategy: str, codec: str = "identity", **changes: Any) -> Exp
     return build(from_dict(small_scenario(strategy=STRATEGIES[strategy], codec=CODECS[codec], **changes)))
 
 
-def wrong(checks: Sequence[Check]) -> list[Check]:
+def wrong(checks: Sequence[VerifyResult]) -> list[VerifyResult]:
     """Return the checks that fail, of some."""
     assert checks
     return [check for check in checks if not check.is_right]

@@ -19,7 +19,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.sim.node.sim_node import SimNode
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import chains
-from psgdsim.sim.values.one_by_one import OneByOne
+from psgdsim.sim.values.one_by_one import EagerBackend
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 2}
 SCENARIO = {
@@ -117,8 +117,8 @@ def test_the_loop_has_the_times_and_values_of_single_steps(case, monkeypatch):
 
 @pytest.mark.parametrize("case", CHAINED)
 def test_chained_steps_have_the_times_and_values_of_single_steps(case, monkeypatch):
-    experiment, lengths, run = build(from_dict(SCENARIO | {"max_steps": 9} | CHAINED[case])), [], chains.Chain.run
-    monkeypatch.setattr(chains.Chain, "run", lambda self: lengths.append(len(self.calls)) or run(self))
+    experiment, lengths, run = build(from_dict(SCENARIO | {"max_steps": 9} | CHAINED[case])), [], chains.CallChain.run
+    monkeypatch.setattr(chains.CallChain, "run", lambda self: lengths.append(len(self.calls)) or run(self))
     at_once = simulate(experiment)
     assert max(lengths) >= min(3, experiment.task.schedule.last_step)
     monkeypatch.setattr(chains, "MAX_CHAINED", 1)  # as in real mode
@@ -135,7 +135,7 @@ def test_a_chain_is_cut_where_a_state_is_still_used():
         return state + np.cumsum([0, *(each for [each] in calls[:-1])]), state + np.sum(calls)
 
     kernel, lengths = Kernel("add", lambda state, more: (state, state + more), "gradient", chained=chained), []
-    deferred, state, numbers = chains.Chains(kernel, 1), np.int64(0), []
+    deferred, state, numbers = chains.ChainScheduler(kernel, 1), np.int64(0), []
     for more in range(1, 7):
         number, state = deferred.call(state, more)
         numbers.append(number)
@@ -147,8 +147,10 @@ def test_a_chain_is_cut_where_a_state_is_still_used():
 
 
 def test_a_client_makes_one_call_per_round(monkeypatch):
-    names, call = [], OneByOne.call
-    monkeypatch.setattr(OneByOne, "call", lambda self, kernel, *a: names.append(kernel.name) or call(self, kernel, *a))
+    names, call = [], EagerBackend.call
+    monkeypatch.setattr(
+        EagerBackend, "call", lambda self, kernel, *a: names.append(kernel.name) or call(self, kernel, *a)
+    )
     simulate(build(from_dict(SCENARIO)))
     assert (names.count("gradients"), names.count("apply")) == (2 * 3, 0)
 

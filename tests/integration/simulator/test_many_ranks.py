@@ -16,9 +16,9 @@ from psgdsim.report.explain.timeline import read_timeline
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim import ways
-from psgdsim.sim.forecast import forecast
+from psgdsim.sim.forecast import slow_run_notice
 from psgdsim.sim.run import run_sim
-from psgdsim.strategies.common.averaging import Algorithm
+from psgdsim.strategies.common.averaging import AllReduceAlgorithm
 from psgdsim.testing.programs import sized, time_program
 from psgdsim.topologies import star
 
@@ -66,7 +66,7 @@ def test_ordinary_keys_keep_the_group_clock(changes):
     assert run(**changes).summary["ways"] == ["no values", "group clock"]
 
 
-@pytest.mark.parametrize("algorithm", get_args(Algorithm))
+@pytest.mark.parametrize("algorithm", get_args(AllReduceAlgorithm))
 def test_every_algorithm_has_the_time_of_its_messages_with_or_without_a_price(algorithm):
     settings = {"hierarchical": {"group_size": 4}, "leaders": {"group_size": 4}, "pipelined_tree": {"segments": 1}}
     strategy = {"kind": "all_reduce", "algorithm": algorithm, **settings.get(algorithm, {})}
@@ -153,14 +153,14 @@ def test_a_rank_that_never_returns_ends_the_run_with_its_name(saved):
 )
 def test_a_run_of_single_messages_names_their_key_and_number(changes, key):
     experiment = build(from_dict(JOB | {"world_size": 128, "max_steps": 100} | changes))
-    line = forecast(experiment, ways.GROUP_CLOCK.obstacle(experiment))
+    line = slow_run_notice(experiment, ways.GROUP_CLOCK.blocking_key(experiment))
     assert line.startswith(f"because of {key}, this run simulates some 3,000,000 single messages")  # 100 x 128 x 254
     assert line.endswith(" min")
 
 
 def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypatch):
-    assert forecast(build(from_dict(JOB | TRAINED | {"world_size": 128, "max_steps": 100})), "") is None
-    monkeypatch.setattr("psgdsim.sim.forecast.SLOW", 0.0)
+    assert slow_run_notice(build(from_dict(JOB | TRAINED | {"world_size": 128, "max_steps": 100})), "") is None
+    monkeypatch.setattr("psgdsim.sim.forecast.SLOW_RUN_SECONDS", 0.0)
     said = []
     redundant = JOB | {"strategy": {"kind": "all_reduce", "algorithm": "tree", "redundancy": 2}, "max_steps": 1}
     psgdsim.run(redundant, out="run", announce=said.append, progress=lambda *_: said.append("a step"))
@@ -168,8 +168,8 @@ def test_the_forecast_comes_before_the_first_step_and_only_in_slow_runs(monkeypa
 
 
 def test_a_long_run_of_random_steps_says_so_once(monkeypatch):
-    monkeypatch.setattr("psgdsim.sim.arrays.run.PATIENCE", 0.0)
-    monkeypatch.setattr("psgdsim.sim.arrays.run.LONG_MINUTES", 0)
+    monkeypatch.setattr("psgdsim.sim.arrays.run.NOTICE_DELAY", 0.0)
+    monkeypatch.setattr("psgdsim.sim.arrays.run.LONG_RUN_MINUTES", 0)
     log = (run(max_steps=None, max_time="5 s").folder / "log.txt").read_text(encoding="utf-8")
     assert log.count("because of compute, no step repeats another; this run takes about") == 1
 

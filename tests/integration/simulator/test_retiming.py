@@ -13,7 +13,7 @@ import psgdsim
 from psgdsim.runs import strategy_workload
 from psgdsim.runs.head_start import TaskCache
 from psgdsim.runs.sweeps.plan import plan
-from psgdsim.runs.sweeps.sharing import grouped
+from psgdsim.runs.sweeps.sharing import group_by_values
 
 SLOW = {"topology": {"kind": "star", "bandwidth": "1 Mbit/s", "latency": "3 ms", "multicast": "native"}}
 EVERYTHING = {"every": "2 steps", "metrics": ["f1"], "per_worker": True, "at_start": True, "keep_best": "test_loss"}
@@ -82,7 +82,7 @@ def test_another_scenario_does_not_get_the_task_of_the_previous_run(tiny, tmp_pa
 
 def test_jobs_with_the_same_values_run_in_a_row(tiny):
     jobs, _ = plan(tiny, {"topology.bandwidth": ["1 Mbit/s", "1 Gbit/s"]}, 2, "sim")
-    assert grouped(jobs) == [jobs[0], jobs[2], jobs[1], jobs[3]]
+    assert group_by_values(jobs) == [jobs[0], jobs[2], jobs[1], jobs[3]]
 
 
 @pytest.mark.real

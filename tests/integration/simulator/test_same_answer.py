@@ -21,7 +21,7 @@ from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.rules import warnings_before
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies.federated.fedopt import fed_adam
-from psgdsim.strategies.federated.server import Rounds
+from psgdsim.strategies.federated.server import RoundSettings
 
 BOWL = {"model": {"kind": "quadratic", "dim": 40, "noise": 0.1}, "data": {"kind": "none", "num_samples": 64}}
 SIZED = {"model": {"kind": "sized", "parameters": 1000}, "data": {"kind": "none"}}
@@ -147,7 +147,9 @@ def test_a_ratio_of_k_over_d_keeps_k(size):
 
 def test_a_quorum_is_the_share_that_was_written():
     for percent in range(1, 101):
-        rounds = Rounds(percent / 100, None, None, None, has_controls=False, selection=None, drops_stragglers=False)
+        rounds = RoundSettings(
+            percent / 100, None, None, None, has_controls=False, selection=None, drops_stragglers=False
+        )
         assert [rounds.num_needed(n) for n in range(1, 101)] == [-(-percent * n // 100) for n in range(1, 101)]
 
 

@@ -14,26 +14,26 @@ from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.values import side_by_side
-from psgdsim.sim.values.side_by_side import Threads, num_at_once
+from psgdsim.sim.values.side_by_side import ThreadDispatcher, max_concurrent_calls
 
 VECTOR = np.ones(1000, np.float32)
 
 
 @pytest.fixture(autouse=True)
 def _three_cores(monkeypatch):
-    monkeypatch.setattr(side_by_side, "own_cores", lambda: 3)
+    monkeypatch.setattr(side_by_side, "core_budget", lambda: 3)
 
 
 @pytest.fixture
 def callers(monkeypatch):
     """Make each result seem unfinished, and collect the threads that gradients are started from."""
-    found, start = set(), Threads.__init__
+    found, start = set(), ThreadDispatcher.__init__
 
     def recording(self, function):
         start(self, lambda *arguments: (found.add(threading.current_thread()), function(*arguments))[1])
 
-    monkeypatch.setattr(Threads, "__init__", recording)
-    monkeypatch.setattr(Threads, "is_behind", True)
+    monkeypatch.setattr(ThreadDispatcher, "__init__", recording)
+    monkeypatch.setattr(ThreadDispatcher, "is_busy", True)
     return found
 
 
@@ -51,7 +51,7 @@ def test_a_run_has_the_same_bits_and_times(tiny, callers, monkeypatch, strategy)
     experiment = build(from_dict(tiny | {"model": model, "strategy": strategy, "max_steps": 4}))
     spread = run_sim(experiment)
     assert len(callers - {threading.current_thread()}) == 3
-    monkeypatch.setattr(side_by_side, "own_cores", lambda: 1)
+    monkeypatch.setattr(side_by_side, "core_budget", lambda: 1)
     alone = run_sim(experiment)
     assert spread.error is alone.error is None
     assert (trees.digest(spread.models), spread.time) == (trees.digest(alone.models), alone.time)
@@ -59,20 +59,20 @@ def test_a_run_has_the_same_bits_and_times(tiny, callers, monkeypatch, strategy)
 
 def test_the_memory_limits_the_calls_at_once(monkeypatch):
     looped = jax.jit(lambda vector: jax.lax.map(jnp.sin, vector))
-    assert num_at_once(looped, (VECTOR,)) == 3
-    monkeypatch.setattr(side_by_side, "own_memory", lambda: 2 * VECTOR.nbytes / side_by_side.MEMORY_SHARE)
-    assert num_at_once(jnp.sin, (VECTOR,)) == 2
-    monkeypatch.setattr(side_by_side, "own_memory", lambda: 1)
-    assert num_at_once(jnp.sin, (VECTOR,)) == 1
+    assert max_concurrent_calls(looped, (VECTOR,)) == 3
+    monkeypatch.setattr(side_by_side, "memory_budget", lambda: 2 * VECTOR.nbytes / side_by_side.MEMORY_SHARE)
+    assert max_concurrent_calls(jnp.sin, (VECTOR,)) == 2
+    monkeypatch.setattr(side_by_side, "memory_budget", lambda: 1)
+    assert max_concurrent_calls(jnp.sin, (VECTOR,)) == 1
 
 
 def test_a_function_that_needs_python_is_not_spread():
     called_back = jax.jit(lambda vector: jax.lax.map(lambda row: jax.pure_callback(np.sin, row, row), vector))
-    assert num_at_once(called_back, (VECTOR,)) == 1
-    assert num_at_once(lambda vector: float(jnp.sum(vector)), (VECTOR,)) == 1
+    assert max_concurrent_calls(called_back, (VECTOR,)) == 1
+    assert max_concurrent_calls(lambda vector: float(jnp.sum(vector)), (VECTOR,)) == 1
 
 
 def test_settings_of_the_calling_thread_are_kept(callers):
     with jax.default_matmul_precision("highest"):
-        Threads(jnp.sin)(VECTOR)
+        ThreadDispatcher(jnp.sin)(VECTOR)
     assert callers == {threading.current_thread()}

@@ -11,7 +11,7 @@ from psgdsim.base.errors import Interrupted
 from psgdsim.runs.retiming import retime
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.run import ArrayRun
+from psgdsim.sim.arrays.run import GroupClockRun
 from psgdsim.sim.run import run_clock, run_sim
 from psgdsim.sim.simulation import Simulation
 
@@ -32,7 +32,7 @@ CRASH = {"faults": [{"kind": "crash", "rank": 1, "at": "2.5 s"}]}
 def signal_in(number, monkeypatch):
     """Raise SIGTERM at the start of the simulation with this number; return the list of simulations."""
     started = []
-    for engine, name in ((Simulation, "_process_events"), (ArrayRun, "_train")):
+    for engine, name in ((Simulation, "_process_events"), (GroupClockRun, "_train")):
 
         def start(self, original=getattr(engine, name)):  # noqa: B008
             if self not in started:

@@ -15,7 +15,7 @@ from systems import needs_unix
 
 import psgdsim
 from psgdsim.base.errors import Deadlock, ProgramError, PsgdsimError, StrategyError
-from psgdsim.core.mailbox import Mailbox, Waiter
+from psgdsim.core.mailbox import Mailbox, PendingReceive
 from psgdsim.core.node import Kernel, Message
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
@@ -376,7 +376,7 @@ def test_an_error_is_not_lost_with_one_who_waited_for_it():
 
 def test_a_message_put_back_keeps_its_place():
     mailbox, got = Mailbox(), []
-    waiters = [Waiter(0, "t", got.append) for _ in range(2)]
+    waiters = [PendingReceive(0, "t", got.append) for _ in range(2)]
     for waiter in waiters:
         mailbox.wait(waiter)
     messages = [Message(0, "t", number) for number in range(4)]
@@ -391,7 +391,7 @@ def test_a_message_put_back_keeps_its_place():
 
 def test_a_message_put_back_goes_to_one_who_waits():
     mailbox, got = Mailbox(), []
-    first, second = Waiter(0, "t", lambda _: None), Waiter(None, "t", got.append)
+    first, second = PendingReceive(0, "t", lambda _: None), PendingReceive(None, "t", got.append)
     mailbox.wait(first)
     mailbox.put(Message(0, "t", 1))
     mailbox.wait(second)

@@ -23,7 +23,7 @@ ASYNC = {"kind": "parameter_server", "sync": "async"}
 
 @pytest.fixture(autouse=True)
 def _few(monkeypatch):
-    monkeypatch.setattr(standstill, "MAX_STEPS", 50)
+    monkeypatch.setattr(standstill, "MAX_STALLED_STEPS", 50)
 
 
 def outcome(**changes):

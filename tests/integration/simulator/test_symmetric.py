@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from psgdsim import collectives
-from psgdsim.base.per_rank import Parted
+from psgdsim.base.per_rank import EngineNotApplicable
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.arrays.run import ArrayRun
+from psgdsim.sim.arrays.run import GroupClockRun
 from psgdsim.sim.run import run_sim
 from psgdsim.strategies import Steps, Strategy, Symmetric, elastic
 
@@ -103,8 +103,8 @@ async def late_in_the_round(node, vector, gradient, step):
 def test_a_broken_promise_is_named_and_every_rank_runs_its_program(extra, reason):
     worker = program(extra)
     marked, unmarked = (experiment_of(Strategy(each, steps=Steps(period=2))) for each in (Symmetric(worker), worker))
-    with pytest.raises(Parted, match=reason):
-        ArrayRun(marked).run()
+    with pytest.raises(EngineNotApplicable, match=reason):
+        GroupClockRun(marked).run()
     assert run_sim(marked).rows == run_sim(unmarked).rows
 
 

@@ -23,7 +23,7 @@ from psgdsim.runs.retiming import retime
 from psgdsim.scenario import read
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_clock, run_sim
-from psgdsim.sim.skipping import Skipping
+from psgdsim.sim.skipping import StepSkipper
 from psgdsim.strategies.base import strategies
 
 LARGE = {"parameters": 1_000_003, "dtype": "bfloat16", "layers": 3, "width": 128}
@@ -251,7 +251,9 @@ def test_a_clock_that_skips_rounds_meets_each_evaluation_in_time(strategy, end_t
     changes = [TIMED, f"strategy={strategy}", "compute={kind: constant, time: 50 ms}", "trace=steps", "max_steps=30"]
     changes += ["evaluate.every=12 steps", "target={metric: test_loss, value: 0.01}"]
     trained, skips = psgdsim.run(tiny, overrides=changes, out=tmp_path / "run"), []
-    monkeypatch.setattr(Skipping, "_skip", lambda *given, skip=Skipping._skip: skips.append(given[2]) or skip(*given))
+    monkeypatch.setattr(
+        StepSkipper, "_skip", lambda *given, skip=StepSkipper._skip: skips.append(given[2]) or skip(*given)
+    )
     retimed = retime(build(read(tiny, changes)), trained.folder, None, may_skip=True)
     assert max(skips) >= 6 if end_together else not skips  # an evaluation makes ranks that are apart wait
     assert [row["time"] for row in retimed.evals] == pytest.approx(trained.evals["time"].tolist(), rel=1e-6)

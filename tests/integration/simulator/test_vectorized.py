@@ -11,17 +11,17 @@ import numpy as np
 import pytest
 
 from psgdsim.base.errors import StrategyError
-from psgdsim.base.per_rank import Each, Parted, PerRank
-from psgdsim.cli.verify.checks import Check
+from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
+from psgdsim.cli.verify.checks import VerifyResult
 from psgdsim.cli.verify.execution import CODED_TOLERANCE, TOLERANCE, compare_outcomes
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.core.trace import Event, Outcome
+from psgdsim.core.trace import Outcome, TraceEvent
 from psgdsim.data.blocks.order import SampleOrder
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import Experiment, build
 from psgdsim.sim import ways
-from psgdsim.sim.clock import Clock
+from psgdsim.sim.clock import VirtualClock
 from psgdsim.sim.run import run_sim
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
@@ -82,7 +82,7 @@ def run_both_ways(experiment: Experiment) -> tuple[Outcome, Outcome]:
     return one, other
 
 
-def wrong(checks: Any) -> list[Check]:
+def wrong(checks: Any) -> list[VerifyResult]:
     """Return the checks that fail."""
     return [check for check in checks if not check.is_right]
 
@@ -119,10 +119,10 @@ def test_the_timeline_is_that_of_the_event_driven_engine(case: str) -> None:
         assert_same_events(report.events, same.events)
 
 
-def assert_same_events(events: list[Event], others: list[Event]) -> None:
+def assert_same_events(events: list[TraceEvent], others: list[TraceEvent]) -> None:
     """A message that comes early belongs to the step in which it was awaited, or in which it came."""
 
-    def key(event: Event) -> tuple[Any, ...]:
+    def key(event: TraceEvent) -> tuple[Any, ...]:
         return event.kind, event.name, event.peer, event.nbytes, 0 if event.kind == "receive" else event.step
 
     for event, same in zip(*(sorted(each, key=lambda e: (key(e), e.end)) for each in (events, others)), strict=True):
@@ -193,7 +193,7 @@ def test_ranks_that_part_take_the_event_driven_engine(
     experiment = dataclasses.replace(
         experiment_of(max_steps=1), strategy=Strategy(program, is_spmd=True, is_replicated=False)
     )
-    with pytest.raises(Parted):
+    with pytest.raises(EngineNotApplicable):
         Simulation(experiment, is_vectorized=True).run()
     outcome, single = run_sim(experiment), Simulation(experiment).run()
     assert outcome.error is None
@@ -259,9 +259,9 @@ def test_without_a_trace_older_rows_are_those_of_the_first_rank() -> None:
 def test_late_steps_draw_no_more_often_than_early_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     order = SampleOrder([np.arange(12 + block % 2) for block in range(4)], [60] * 4, seed=1)
     draws: list[int] = []
-    draw = SampleOrder._draw_anew
+    draw = SampleOrder._generate_draw
     monkeypatch.setattr(
-        SampleOrder, "_draw_anew", lambda self, block, number: (draws.append(number), draw(self, block, number))[1]
+        SampleOrder, "_generate_draw", lambda self, block, number: (draws.append(number), draw(self, block, number))[1]
     )
     for step in range(1000, 1017):
         order.ids(step, PerRank(range(4)))
@@ -303,8 +303,8 @@ def test_updates_that_are_left_out_are_counted_for_each_rank() -> None:
 
 def test_a_run_of_many_ranks_takes_few_events(monkeypatch: pytest.MonkeyPatch) -> None:
     counts: list[int] = []
-    step = Clock.step
-    monkeypatch.setattr(Clock, "step", lambda clock: (counts.append(1), step(clock))[1])
+    step = VirtualClock.step
+    monkeypatch.setattr(VirtualClock, "step", lambda clock: (counts.append(1), step(clock))[1])
     run_sim(experiment_of(strategy=SERVER, compute={"kind": "constant", "time": "1 ms"}))
     assert len(counts) < 7 * 20  # steps, of which each has 40 messages up and down
 
@@ -340,7 +340,7 @@ def test_numbers_of_each_rank_give_one_answer_where_they_have_one() -> None:
     ],
 )
 def test_numbers_of_each_rank_part_where_one_answer_is_asked_for(ask: Callable[[Any], Any]) -> None:
-    with pytest.raises(Parted):
+    with pytest.raises(EngineNotApplicable):
         ask(PerRank(range(4)))
 
 

@@ -11,7 +11,7 @@ from fault_cases import BASE, only, simulate
 import psgdsim
 from psgdsim.base.units import TIME, horizon
 from psgdsim.core.stop_rules import Schedule
-from psgdsim.sim.clock import Clock
+from psgdsim.sim.clock import VirtualClock
 
 STILL = {"kind": "star", "bandwidth": "1000000 Tbit/s", "latency": "0 s"}
 RING, SERVER = {"kind": "all_reduce", "algorithm": "ring"}, {"kind": "parameter_server", "sync": "async"}
@@ -106,10 +106,10 @@ def test_a_slow_rank_is_slow_from_its_time_on():
 
 
 def test_a_written_time_comes_before_a_sum_that_stands_for_it():
-    clock, order = Clock(), []
+    clock, order = VirtualClock(), []
     time = 0.1 + 0.7
     clock.timeout(time).callbacks.append(lambda _: order.append(("sum", clock.now)))
-    clock.at_written(0.8, lambda: order.append(("written", clock.now)))
+    clock.call_first_at(0.8, lambda: order.append(("written", clock.now)))
     clock.run()
     assert time < 0.8 <= horizon(time)
     assert order == [("written", 0.8), ("sum", 0.8)]

@@ -12,7 +12,7 @@ import pytest
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.run import run_sim
-from psgdsim.sim.values.one_by_one import OneByOne
+from psgdsim.sim.values.one_by_one import EagerBackend
 
 SCENARIO = {
     "name": "sums",
@@ -73,7 +73,9 @@ def test_a_donating_step_has_the_same_bits_and_spares_the_parameters(kind):
     ids=str,
 )
 def test_only_equal_shares_without_a_codec_are_weighted_in_the_step(changes, is_fused, monkeypatch):
-    names, call = [], OneByOne.call
-    monkeypatch.setattr(OneByOne, "call", lambda self, kernel, *a: names.append(kernel.name) or call(self, kernel, *a))
+    names, call = [], EagerBackend.call
+    monkeypatch.setattr(
+        EagerBackend, "call", lambda self, kernel, *a: names.append(kernel.name) or call(self, kernel, *a)
+    )
     assert run_sim(build(from_dict(SCENARIO | changes))).error is None
     assert (names.count("apply"), names.count("weighted_sum")) == (3 * 2, 0 if is_fused else 3 * 2)

@@ -15,7 +15,7 @@ from psgdsim.errors import ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.rules import warnings_before
-from psgdsim.strategies.federated.sharing import Sharing
+from psgdsim.strategies.federated.sharing import ParameterSharing
 
 FEDAVG = {"kind": "fedavg", "client_fraction": 1.0, "local_epochs": 1}
 UNEQUAL = {"world_size": 4, "batch_size": 360, "max_steps": 2}
@@ -150,7 +150,7 @@ def test_dropout_leaves_the_times_of_buckets_as_they_are(tiny, tmp_path):
 )
 def test_the_pattern_of_a_layer_takes_its_state(pattern, state):
     others = {"params/head/kernel": 0, state.replace("norm", "other"): 1}
-    assert Sharing((pattern,)).shared({"params/norm/scale": 2, state: 3, **others}) == others
+    assert ParameterSharing((pattern,)).shared_params({"params/norm/scale": 2, state: 3, **others}) == others
 
 
 @pytest.mark.parametrize(("patterns", "is_said"), [(["*.scale"], True), (["*.scale", "state"], False)])

@@ -11,7 +11,7 @@ from fault_cases import BASE
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import from_dict
-from psgdsim.strategies.lazy.laq import from_grid, to_grid
+from psgdsim.strategies.lazy.laq import from_grid_kernel, to_grid_kernel
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
 BOWL = {"kind": "quadratic", "dim": 4}
@@ -63,9 +63,9 @@ def test_what_cannot_be_is_refused(strategy, codec, message):
 def test_a_change_is_rounded_to_the_nearest_point(bits, num):
     generator = np.random.default_rng(bits)
     gradient, held = ({"a": generator.standard_normal(num).astype(np.float32)} for _ in range(2))
-    payload = to_grid(bits).function(gradient, held)
+    payload = to_grid_kernel(bits).function(gradient, held)
     assert sum(np.asarray(leaf).nbytes for leaf in payload.values()) == 4 + -(-bits * num // 8)
-    rounded = np.asarray(from_grid(bits).function(payload, held)["a"])
+    rounded = np.asarray(from_grid_kernel(bits).function(payload, held)["a"])
     change = gradient["a"] - held["a"]
     radius = np.abs(change).max()
     points = np.linspace(-radius, radius, 2**bits)
@@ -78,8 +78,8 @@ def test_a_change_is_rounded_to_the_nearest_point(bits, num):
 
 def test_no_change_is_no_change():
     same = {"a": np.ones(5, np.float32)}
-    payload = to_grid(4).function(same, same)
-    np.testing.assert_array_equal(from_grid(4).function(payload, same)["a"], np.zeros(5))
+    payload = to_grid_kernel(4).function(same, same)
+    np.testing.assert_array_equal(from_grid_kernel(4).function(payload, same)["a"], np.zeros(5))
 
 
 # --- what is sent and what is kept ----------------------------------------------------------------------------

@@ -52,7 +52,7 @@ def test_reports_leave_out_the_time_in_which_the_straggler_catches_up(tmp_path):
     seconds = run.summary["time_s"]
     assert run.explain().seconds == pytest.approx(seconds)
     assert sum(run.summary["seconds"].values()) == pytest.approx(seconds)
-    assert series.losses(run)[0].max() <= seconds
+    assert series.loss_curve(run)[0].max() <= seconds
     busiest = next(iter(run.summary["links"].values()))
     assert busiest["utilisation"] == pytest.approx(8 * busiest["nbytes"] / 100e6 / seconds)
 

@@ -13,8 +13,8 @@ from psgdsim.base.errors import PsgdsimError, ScenarioError
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.warnings.rules import warnings_before
-from psgdsim.strategies.local.async_diloco import Pace
-from psgdsim.strategies.local.chunked_top_k import TopOfChunks, pack_places, unpack_places
+from psgdsim.strategies.local.async_diloco import RoundLengths
+from psgdsim.strategies.local.chunked_top_k import ChunkedTopK, pack_elias_fano, unpack_elias_fano
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_a_period_that_the_models_fragments_do_not_divide_is_named(hidden, perio
 @pytest.mark.parametrize(("rounded", "steps"), [(math.floor, [8, 8, 4, 2, 1]), (math.ceil, [8, 8, 4, 3, 1])])
 def test_the_last_digits_of_a_clock_do_not_change_a_period(rounded, steps):
     seconds = dict(enumerate([0.3, 0.1 + 0.2, 0.6 - 1e-12, 0.9, 30.0]))
-    pace = Pace(8, is_dynamic=True, rounded=rounded, seconds=seconds)
+    pace = RoundLengths(8, is_dynamic=True, rounding=rounded, step_seconds=seconds)
     assert [pace.steps(worker) for worker in seconds] == steps
 
 
@@ -70,14 +70,14 @@ def test_bytes_by_hand(kind, settings, nbytes):
 
 @pytest.mark.parametrize(("size", "count"), [(7, 7), (1000, 31), (2**20, 2)])
 def test_places_come_back(size, count):
-    there_and_back = jax.jit(lambda places: unpack_places(pack_places(places, size), size, count))
+    there_and_back = jax.jit(lambda places: unpack_elias_fano(pack_elias_fano(places, size), size, count))
     drawn = np.sort(np.random.default_rng(0).choice(size, count, replace=False))
     for places in (np.arange(count), np.arange(size - count, size), drawn):
         np.testing.assert_array_equal(there_and_back(places), places)
 
 
 def test_what_is_sent_and_what_is_left_is_all_for_any_shape():
-    top, generator = TopOfChunks(4, k=3, has_dct=True, bits=2), np.random.default_rng(0)
+    top, generator = ChunkedTopK(4, k=3, has_dct=True, bits=2), np.random.default_rng(0)
     update = [generator.standard_normal(shape, np.float32) for shape in ((), (0, 3), (2, 3, 5))]
     message, left = jax.jit(top.extract)(update, update, 0.5, 1.0)
     for sent, rest, array in zip(jax.jit(top.merge)([message], [3], update), left, update, strict=True):

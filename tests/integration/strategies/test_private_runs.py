@@ -56,7 +56,7 @@ def test_what_the_accountant_does_not_cover_is_refused(strategy, changes, words)
 
 def test_a_missing_library_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "dp_accounting", None)
-    privacy._one_round.cache_clear()
+    privacy._rdp_of_round.cache_clear()
     with pytest.raises(ScenarioError, match=r"strategy.privacy: needs dp-accounting: .* install .*dp-accounting"):
         build(from_dict(scenario()))
 
@@ -79,7 +79,7 @@ def test_gaps_are_named(strategy, changes, words):
 def test_a_target_ends_the_run_within_its_budget_and_can_be_raised(tmp_path):
     said, saved = [], {"checkpoint": {"every": "2 steps"}}
     short = psgdsim.run(scenario(**budget(5), **saved), out=tmp_path / "short", announce=said.append).summary
-    accountant = privacy.Accountant(sampling_rate=1.0, noise=2, delta=1e-6)
+    accountant = privacy.PrivacyAccountant(sampling_rate=1.0, noise=2, delta=1e-6)
     assert short["privacy"] == {"sampling_rate": 1.0, "noise": 2, "delta": 1e-6, "epsilon": accountant.epsilon(3)}
     assert (short["steps"], short["ended_by"]) == (3, "target")
     assert short["final"]["epsilon"] == accountant.epsilon(3) <= 5 < accountant.epsilon(4)

@@ -12,7 +12,7 @@ from psgdsim import codecs
 from psgdsim.base.errors import CodecError, ScenarioError
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
-from psgdsim.strategies.server.downlink import Holdings, hold
+from psgdsim.strategies.server.downlink import DownlinkEncoder, make_downlink_decoder
 from psgdsim.testing.training import run_ranks
 
 FREE = {"kind": "star", "bandwidth": None, "latency": "0 s"}
@@ -102,7 +102,7 @@ def test_a_worker_has_what_the_server_thinks_it_has(codec):
 
     async def program(node, task):
         if node.rank == 0:
-            holdings = Holdings(node, task, codec)
+            holdings = DownlinkEncoder(node, task, codec)
             await holdings.begin(models[0])
             for version in range(1, 8):
                 for worker, versions in turns.items():
@@ -112,9 +112,9 @@ def test_a_worker_has_what_the_server_thinks_it_has(codec):
             for worker in turns:
                 expected[worker] = await node.read(holdings.params_of(worker))
         else:
-            mine = await hold(node, task, codec, models[0])
+            mine = await make_downlink_decoder(node, task, codec, models[0])
             for _ in turns[node.rank]:
-                params = await mine.take((await node.recv(0, tag="answer")).payload)
+                params = await mine.apply_reply((await node.recv(0, tag="answer")).payload)
             held[node.rank] = await node.read(params)
 
     assert simulate(program, topology=FREE, execution="exact").error is None

@@ -12,7 +12,7 @@ from psgdsim.base.errors import PeerLost, RankFailed, ScenarioError
 from psgdsim.core import wire
 from psgdsim.scenario import from_dict
 from psgdsim.strategies import parameter_server
-from psgdsim.strategies.server.shards import Shards
+from psgdsim.strategies.server.shards import ServerShards
 from psgdsim.topologies.placement import HostKind, Hosts, Loopback
 
 MODEL = {"kind": "quadratic", "dim": 7, "noise": 0.5}
@@ -66,9 +66,9 @@ def test_a_model_is_cut_where_its_parameters_lie_in_a_row():
     async def worker(node, task):
         if node.rank == 0:
             node.num_servers = 3
-            parts = await Shards(node).cut(tree)
+            parts = await ServerShards(node).cut(tree)
             seen["parts"] = [[float(value) for value in await node.read(part)] for part in parts]
-            seen["whole"] = await node.read(await Shards(node).join(parts, tree))
+            seen["whole"] = await node.read(await ServerShards(node).join(parts, tree))
 
     assert simulate(worker).error is None
     assert seen["parts"] == [[0.0, 1.0], [2.0, 3.0, 4.0], [5.0, 6.0, 7.0]]

@@ -14,7 +14,7 @@ from psgdsim import report
 from psgdsim.base.errors import Deadlock, RankFailed, ScenarioError
 from psgdsim.core.node import Kernel
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.experiment import build, network
+from psgdsim.scenario.experiment import build, placed_topology
 from psgdsim.sim.simulation import Simulation
 from psgdsim.strategies.base import Strategy
 from psgdsim.topologies.placement import HostKind, Hosts
@@ -82,7 +82,7 @@ def test_each_server_lives_on_a_host_of_its_own():
 def test_the_network_has_a_host_for_the_server():
     scenario = from_dict({**BASE, **PARAMETER_SERVER})
     assert (scenario.num_ranks, scenario.num_servers) == (5, 1)
-    assert len(network(scenario).build(scenario.num_ranks).hosts) == 5
+    assert len(placed_topology(scenario).build(scenario.num_ranks).hosts) == 5
     assert from_dict(BASE).num_ranks == 4
 
 

@@ -12,11 +12,11 @@ from psgdsim import scenario
 from psgdsim.core.trace import Outcome
 from psgdsim.errors import ScenarioError
 from psgdsim.report.explain import causes, explain, what_if
-from psgdsim.report.explain.limits import limit_of
-from psgdsim.report.explain.remedies import Advisor
+from psgdsim.report.explain.limits import main_bottleneck
+from psgdsim.report.explain.remedies import RemedyAdvisor
 from psgdsim.report.html.page import page_text
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.rules import divergence
+from psgdsim.scenario.warnings.rules import divergence_warning
 
 GOALS = (causes.SEND_LESS, causes.SEND_LESS_OFTEN, causes.SKIP_STRAGGLERS, causes.RECOVER_SOONER)
 TWO_SITES = {
@@ -48,7 +48,7 @@ def remedies(advice: str) -> list[list[str]]:
 
 
 def all_advice(data) -> str:
-    advisor = Advisor(scenario.read(data).model_dump(mode="json"), None, 1.0)
+    advisor = RemedyAdvisor(scenario.read(data).model_dump(mode="json"), None, 1.0)
     return " ".join(map(advisor.advice, GOALS))
 
 
@@ -99,7 +99,7 @@ def test_a_federated_run_gets_its_advice_in_explain_and_in_the_report(tiny, tmp_
 def test_two_sites_are_told_to_sum_within_each_and_that_helps(tiny, tmp_path, trace):
     tiny |= {"world_size": 8, "topology": TWO_SITES, "trace": trace}
     tiny |= {"model": {"kind": "sized", "parameters": 100_000}, "data": {"kind": "none"}}
-    first = remedies(limit_of(psgdsim.run(tiny, out=tmp_path / "run")).advice)[0]
+    first = remedies(main_bottleneck(psgdsim.run(tiny, out=tmp_path / "run")).advice)[0]
     assert first == ["strategy.algorithm=hierarchical", "strategy.group_size=4"]
     changed = what_if(tmp_path / "run", [*first, "trace=full"])
     assert changed.seconds < 0.7 * changed.seconds_before
@@ -111,7 +111,7 @@ def test_groups_of_shards_count_as_sums_within_a_site(tiny, tmp_path, group, siz
     tiny |= {"world_size": 8, "topology": TWO_SITES, "max_steps": 1}
     tiny |= {"model": {"kind": "sized", "parameters": 100_000}, "data": {"kind": "none"}}
     tiny["strategy"] = {"kind": "all_reduce", "shard": {"stage": 3, "group": group}}
-    advice = limit_of(psgdsim.run(tiny, out=tmp_path / "run")).advice
+    advice = main_bottleneck(psgdsim.run(tiny, out=tmp_path / "run")).advice
     assert f"strategy.group_size={size}" in advice if size else "hierarchical" not in advice
 
 
@@ -119,7 +119,9 @@ def test_advice_needs_no_plugin(tiny):
     data = scenario.read(tiny).model_dump(mode="json") | {"plugins": ["no_such_module"]}
 
     def advice(*keys):
-        return Advisor(data | {key: {"kind": "of_a_plugin"} for key in keys}, None, 1.0).advice(causes.SEND_LESS_OFTEN)
+        return RemedyAdvisor(data | {key: {"kind": "of_a_plugin"} for key in keys}, None, 1.0).advice(
+            causes.SEND_LESS_OFTEN
+        )
 
     assert advice("model", "data", "optimizer", "topology", "compute") == advice()
     assert remedies(advice("codec")) == [["batch_size=16"]]  # other algorithms may refuse it
@@ -129,7 +131,7 @@ def test_advice_needs_no_plugin(tiny):
 def test_any_of_several_models_can_diverge(tiny):
     evals = [{"step": 4, "model": 0, "train_loss": float("nan")}, {"step": 4, "model": 1, "train_loss": 0.5}]
     experiment = build(scenario.read(tiny), is_timed=False)
-    assert "the training loss is NaN" in divergence(experiment, Outcome(1.0, [], evals, []))
+    assert "the training loss is NaN" in divergence_warning(experiment, Outcome(1.0, [], evals, []))
 
 
 @pytest.mark.parametrize(("kind", "is_advised"), [("crash", False), ("freeze", True)])

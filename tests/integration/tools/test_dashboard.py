@@ -11,14 +11,14 @@ import numpy as np
 import pytest
 
 import psgdsim
-from psgdsim.base.io.csv_files import table_text
+from psgdsim.base.io.csv_files import dicts_to_csv
 from psgdsim.cli import main
 from psgdsim.report.html import index
-from psgdsim.report.html.dashboard import Dashboard
-from psgdsim.report.html.server import Server
+from psgdsim.report.html.dashboard import DashboardPages
+from psgdsim.report.html.server import DashboardServer
 from psgdsim.runs.results import live
-from psgdsim.runs.results.tail import LiveRuns
-from psgdsim.runs.sweeps.table import PLAN, TABLE, Record, Table, row_of
+from psgdsim.runs.results.tail import ActiveRunCache
+from psgdsim.runs.sweeps.table import PLAN_FILE, TABLE_FILE, SweepRecord, SweepTableWriter, row_of
 
 ODD = "<b>$x$ 100%25?#ü'\""
 
@@ -30,7 +30,7 @@ def served(tmp_path, tiny):
     psgdsim.run(tiny, out=root / ODD / "one")
     psgdsim.run({**tiny, "max_steps": 1}, out=tmp_path / "secret")
     (root / "link").symlink_to(tmp_path / "secret")
-    server = Server(root)
+    server = DashboardServer(root)
     threading.Thread(target=server.serve_forever, args=(0.01,)).start()
 
     def ask(path, method="GET", **headers):
@@ -83,9 +83,9 @@ def test_it_shows_what_it_has_listed_and_nothing_else(served):
 
 
 def test_a_run_is_shown_while_it_is_under_way(tiny, tmp_path, monkeypatch):
-    monkeypatch.setattr(live, "INTERVAL", 0.0)
-    monkeypatch.setattr(live, "FIRST_SECONDS", 1e9)
-    pages = Dashboard(tmp_path)
+    monkeypatch.setattr(live, "WRITE_INTERVAL", 0.0)
+    monkeypatch.setattr(live, "INITIAL_BUDGET", 1e9)
+    pages = DashboardPages(tmp_path)
     seen = []
 
     def look(_time, step, *_):
@@ -107,9 +107,9 @@ def test_a_run_is_shown_before_its_first_step(tmp_path):
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "scenario.yaml").write_text("name: begins")
     facts = {"scenario": "begins", "world_size": 1, "mode": "sim", "last_step": 9}
-    run = live.Live(tmp_path / "run", facts)
-    run.enter("reading the data")
-    pages = Dashboard(tmp_path)
+    run = live.LiveResultsWriter(tmp_path / "run", facts)
+    run.enter_stage("reading the data")
+    pages = DashboardPages(tmp_path)
     assert "reading the data" in pages.page("/")
     assert "<h1>Overlay</h1>" in pages.page("/overlay", {"run": ["run"]})
     assert "Simulated with 1 worker; still running" in pages.page("/runs/run")
@@ -122,23 +122,23 @@ def test_a_sweep_says_how_many_runs_there_are(tiny, tmp_path):
     for size in ("1", "2"):
         folder = tmp_path / "sizes" / f"world_size={size}"
         psgdsim.run({**tiny, "max_steps": 1, "world_size": int(size)}, out=folder)
-        record = Record(folder, size, {"world_size": size, "seed": "1"}, None)
+        record = SweepRecord(folder, size, {"world_size": size, "seed": "1"}, None)
         record.write()
         rows.append(row_of(record))
-    (tmp_path / "sizes" / TABLE).write_text(table_text([], rows))
-    pages = Dashboard(tmp_path)
+    (tmp_path / "sizes" / TABLE_FILE).write_text(dicts_to_csv([], rows))
+    pages = DashboardPages(tmp_path)
     assert "sweep of 2 runs" in pages.page("/")
     page = pages.page("/runs/sizes")
     assert links(page) == ["/runs/sizes/world_size%3D2", "/runs/sizes/world_size%3D1"]
     assert "Speed-up over one worker" in page
     assert all("Simulated with" in pages.page(unquote(link)) for link in links(page))
-    (tmp_path / "sizes" / PLAN).write_text('{"runs": 8}')
+    (tmp_path / "sizes" / PLAN_FILE).write_text('{"runs": 8}')
     assert "killed at 25 %: 2 of 8 runs" in pages.page("/")
 
 
 def test_of_a_growing_table_only_new_rows_are_read(tmp_path):
     facts = {"scenario": "grows", "world_size": 1, "mode": "sim"}
-    run, runs = live.Live(tmp_path, facts), LiveRuns()
+    run, runs = live.LiveResultsWriter(tmp_path, facts), ActiveRunCache()
 
     def add(*steps, **more):
         run._steps.add_rows([{"rank": 0, "step": step, "loss": 1 / step, **more} for step in steps])
@@ -157,7 +157,7 @@ def test_of_a_growing_table_only_new_rows_are_read(tmp_path):
     assert found["rank"].dtype.kind == "i"
     add(4, version=7)  # another column: the file is written anew
     assert runs.open(tmp_path).steps["version"].tolist()[3:] == [7]
-    run.begin_again()
+    run.discard_results()
     add(1)
     assert runs.open(tmp_path).steps["step"].tolist() == [1]
     run.end()
@@ -173,6 +173,10 @@ def test_a_folder_that_is_not_there_is_one_clear_error(tmp_path, capsys):
 
 
 def test_a_sweep_of_which_no_run_has_ended_says_so(tmp_path):
-    Table(tmp_path, ["one", "two"], ["seed"]).write()
-    (tmp_path / PLAN).write_text('{"runs": 2}')
-    assert index.state(tmp_path)[:3] == ("killed", "sweep of 2 runs", "0 of 2 runs; the same command continues it")
+    SweepTableWriter(tmp_path, ["one", "two"], ["seed"]).write()
+    (tmp_path / PLAN_FILE).write_text('{"runs": 2}')
+    assert index.read_progress(tmp_path)[:3] == (
+        "killed",
+        "sweep of 2 runs",
+        "0 of 2 runs; the same command continues it",
+    )

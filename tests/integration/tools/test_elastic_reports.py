@@ -33,8 +33,8 @@ def test_the_summary_names_the_ranks_that_were_out(tmp_path, on_peer_loss, fault
 
 def test_headlines_have_the_efficiency(tmp_path):
     calm, churned = run(tmp_path / "calm", "drop", []), run(tmp_path / "churned", "drop", [CRASH])
-    assert ("100 %", "efficiency") in answers.of_run(calm.summary)
-    assert ("100 %", "efficiency") in answers.of_settings(psgdsim.compare(calm, churned), [0])
+    assert ("100 %", "efficiency") in answers.run_headline(calm.summary)
+    assert ("100 %", "efficiency") in answers.comparison_headline(psgdsim.compare(calm, churned), [0])
 
 
 def test_runs_of_equal_steps_but_other_samples_rank_by_throughput(tmp_path):

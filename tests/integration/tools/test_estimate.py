@@ -13,8 +13,8 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.cli.app import app
 from psgdsim.errors import PsgdsimError
-from psgdsim.planning.estimates.bandwidth import needed
-from psgdsim.planning.estimates.cluster import _device
+from psgdsim.planning.estimates.bandwidth import required_bandwidth
+from psgdsim.planning.estimates.cluster import _read_device
 from psgdsim.report.fidelity.job import fit_steps
 
 FEW_LAYERS = {"model.layers": 4, "model.width": 4096}
@@ -82,9 +82,9 @@ def test_the_search_passes_a_kink_from_either_side(start: float) -> None:
     def overlapped(rate: float) -> float:
         return 1 / max(1 + 1e7 / rate, 1 / 3 + 7e9 / rate)
 
-    assert needed(overlapped, start, overlapped(start)).bandwidth == pytest.approx(9e9, rel=0.02)
-    assert needed(lambda _: 0.5, start, 0.5) == (None, pytest.approx(0.5))
-    assert needed(lambda _: 0.95, start, 0.95).bandwidth == 0
+    assert required_bandwidth(overlapped, start, overlapped(start)).bandwidth == pytest.approx(9e9, rel=0.02)
+    assert required_bandwidth(lambda _: 0.5, start, 0.5) == (None, pytest.approx(0.5))
+    assert required_bandwidth(lambda _: 0.95, start, 0.95).bandwidth == 0
 
 
 def test_the_baseline_fits_into_memory() -> None:
@@ -233,4 +233,4 @@ def test_bad_input_gets_one_error_and_writes_nothing(model: object, options: dic
 
 def test_a_device_may_have_its_makers_name() -> None:
     names = ["A100-80GB", "NVIDIA H100 80GB HBM3", "Tesla V100-SXM2-32GB", "GeForce RTX 4090", "TPU-v5e", "L40S"]
-    assert list(map(_device, names)) == ["a100", "h100", "v100", "rtx4090", "tpu_v5e", "l40s"]
+    assert list(map(_read_device, names)) == ["a100", "h100", "v100", "rtx4090", "tpu_v5e", "l40s"]

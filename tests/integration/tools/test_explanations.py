@@ -10,10 +10,10 @@ import pytest
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.cli.app import main
-from psgdsim.core.trace import Event
+from psgdsim.core.trace import TraceEvent
 from psgdsim.report.explain import explain, explain_record, what_if
 from psgdsim.report.explain.critical_path import UNRECORDED, CriticalPath
-from psgdsim.report.explain.explanation import Record, Step
+from psgdsim.report.explain.explanation import RunTrace, StepEnd
 
 MS = 10**6
 
@@ -31,8 +31,8 @@ SIZED: dict[str, Any] = {
 }
 
 
-def _path(events: dict[int, list[Event]], rank: int, time: float) -> list[tuple[int, int, int, str]]:
-    pieces = CriticalPath(events).until(rank, time)
+def _path(events: dict[int, list[TraceEvent]], rank: int, time: float) -> list[tuple[int, int, int, str]]:
+    pieces = CriticalPath(events).ending_at(rank, time)
     return [
         (piece.start // MS, piece.end // MS, piece.rank, piece.event.name if piece.event else "") for piece in pieces
     ]
@@ -40,15 +40,15 @@ def _path(events: dict[int, list[Event]], rank: int, time: float) -> list[tuple[
 
 def test_a_path_goes_back_through_messages_and_the_processors_queue():
     slow = [
-        Event("compute", "gradients", 0.0, 0.010, 1),
-        Event("encode", "encode", 0.004, 0.012, 1),  # asked for at 4 ms, while the processor was busy
-        Event("send", "update", 0.012, 0.015, 1, 0, 100),
+        TraceEvent("compute", "gradients", 0.0, 0.010, 1),
+        TraceEvent("encode", "encode", 0.004, 0.012, 1),  # asked for at 4 ms, while the processor was busy
+        TraceEvent("send", "update", 0.012, 0.015, 1, 0, 100),
     ]
     fast = [
-        Event("compute", "gradients", 0.0, 0.003, 1),
-        Event("receive", "update", 0.012, 0.015, 1, 1, 100),
-        Event("compute", "apply", 0.015, 0.015, 1),
-        Event("compute", "gradients", 0.016, 0.020, 2),
+        TraceEvent("compute", "gradients", 0.0, 0.003, 1),
+        TraceEvent("receive", "update", 0.012, 0.015, 1, 1, 100),
+        TraceEvent("compute", "apply", 0.015, 0.015, 1),
+        TraceEvent("compute", "gradients", 0.016, 0.020, 2),
     ]
     assert _path({0: fast, 1: slow}, 0, 0.020) == [
         (0, 10, 1, "gradients"),
@@ -60,8 +60,8 @@ def test_a_path_goes_back_through_messages_and_the_processors_queue():
 
 
 def test_ranks_that_meet_without_a_message_wait_for_the_last():
-    events = {0: [Event("compute", "a", 0.0, 0.001, 1), Event("compute", "b", 0.005, 0.007, 2)]}
-    events[1] = [Event("compute", "c", 0.0, 0.005, 1)]
+    events = {0: [TraceEvent("compute", "a", 0.0, 0.001, 1), TraceEvent("compute", "b", 0.005, 0.007, 2)]}
+    events[1] = [TraceEvent("compute", "c", 0.0, 0.005, 1)]
     assert _path(events, 0, 0.007) == [(0, 5, 1, "c"), (5, 7, 0, "b")]
 
 
@@ -123,14 +123,16 @@ def test_a_run_without_a_timeline_says_what_to_do(tmp_path):
 
 
 def test_the_time_before_a_run_was_resumed_is_no_pause():
-    found = explain_record(Record({0: [Event("compute", "gradients", 5.0, 6.0, 6)]}, [Step(0, 6.0)], None, begin=5.0))
+    found = explain_record(
+        RunTrace({0: [TraceEvent("compute", "gradients", 5.0, 6.0, 6)]}, [StepEnd(0, 6.0)], None, begin=5.0)
+    )
     assert (found.seconds, [bound[:3] for bound in found.bounds]) == (1, [("gradients", 1, 1)])
 
 
-@pytest.mark.parametrize("successor", [{}, {1: [Event("compute", "gradients", 9.0, 14.0, 2)]}])
+@pytest.mark.parametrize("successor", [{}, {1: [TraceEvent("compute", "gradients", 9.0, 14.0, 2)]}])
 def test_the_path_stays_with_the_receiver_of_a_process_whose_events_are_lost(successor):
-    survivor = [Event("compute", "gradients", 0.0, 5.0, 1), Event("receive", "sum", 7.0, 8.0, 1, 1)]
-    found = explain_record(Record({0: survivor, **successor}, [Step(0, 8.0)], None))
+    survivor = [TraceEvent("compute", "gradients", 0.0, 5.0, 1), TraceEvent("receive", "sum", 7.0, 8.0, 1, 1)]
+    found = explain_record(RunTrace({0: survivor, **successor}, [StepEnd(0, 8.0)], None))
     shares = {bound.what: bound.part for bound in found.bounds}
     assert shares == {"gradients": 5 / 8, UNRECORDED: 2 / 8, "messages from rank 1": 1 / 8}
 

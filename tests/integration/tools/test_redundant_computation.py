@@ -5,8 +5,8 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.report.explain.causes import COMPUTE_LESS, REDUNDANCY, SKIP_STRAGGLERS
-from psgdsim.report.explain.limits import limit_of
-from psgdsim.report.explain.remedies import Advisor
+from psgdsim.report.explain.limits import main_bottleneck
+from psgdsim.report.explain.remedies import RemedyAdvisor
 from psgdsim.report.html.page import page_text
 
 CCDC = {"kind": "coded_shuffle", "redundancy": 3}
@@ -24,7 +24,7 @@ def run_with(tiny, tmp_path):
 @pytest.mark.parametrize("trace", ["full", "steps"])
 @pytest.mark.parametrize("strategy", [CCDC, CODING, COPIES])
 def test_two_of_three_copies_are_redundant(run_with, strategy, trace):
-    limit = limit_of(run_with(strategy=strategy, trace=trace))
+    limit = main_bottleneck(run_with(strategy=strategy, trace=trace))
     assert limit.what == REDUNDANCY
     assert limit.advice.startswith(COMPUTE_LESS)
     assert limit.part == pytest.approx(2 / 3, abs=1e-3)
@@ -65,6 +65,6 @@ def test_the_report_names_it(run_with):
 )
 def test_the_advice_lowers_the_redundancy_of_the_same_job(tiny, world_size, strategy, named, absent):
     data = scenario.read(tiny | {"world_size": world_size, "strategy": strategy}).model_dump(mode="json")
-    advice = Advisor(data, None, 1.0, redundancy=3.0).advice(COMPUTE_LESS)
+    advice = RemedyAdvisor(data, None, 1.0, redundancy=3.0).advice(COMPUTE_LESS)
     assert named in advice
     assert absent not in advice

@@ -12,7 +12,7 @@ from sized_scenario import SIZED
 import psgdsim
 from psgdsim.errors import PsgdsimError
 from psgdsim.report import speedups
-from psgdsim.runs.sweeps.table import Record
+from psgdsim.runs.sweeps.table import SweepRecord
 from psgdsim.strategies import Strategy
 from psgdsim.strategies.sync.all_reduce import all_reduce
 
@@ -132,7 +132,7 @@ def test_a_real_run_of_an_object_from_a_file_joins_the_setting_of_one_from_a_cel
         text = SCENARIO.replace("mlp, hidden: [8, 8]", kind).replace("batch_size: 4", f"batch_size: {batch_size}")
         (folder / "scenario.yaml").write_text(text)
         if mode == "sim":
-            Record(folder, "", {"name": name}, None).write()
+            SweepRecord(folder, "", {"name": name}, None).write()
         return folder
 
     runs = [("small", "sim", "<object>", 4), ("large", "sim", "<object>", 8), ("by hand", "real", "mine.model", 8)]

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 import psgdsim
-from psgdsim.base.terminal import Page
+from psgdsim.base.terminal import TextLayout
 from psgdsim.report.html import report
-from psgdsim.report.html.answers import of_settings
+from psgdsim.report.html.answers import comparison_headline
 from psgdsim.runs.results import StoredRun
-from psgdsim.runs.sweeps.table import Record, row_of
+from psgdsim.runs.sweeps.table import SweepRecord, row_of
 
 JOB: dict[str, Any] = {
     "name": "job",
@@ -43,10 +43,10 @@ def test_one_period_ranks_streaming_first_although_it_ends_later(runs: list[Stor
     expected = {"time per step [s]": [0.25, 0.3], "utilisation": [0.4, 1 / 3], "time [s]": [2.4, 1.8]}
     for name, values in expected.items():
         assert [row.measures[name].mean for row in found.rows] == pytest.approx(values, rel=1e-3)
-    assert "time per step  utilisation" in found.text(Page(100))
+    assert "time per step  utilisation" in found.text(TextLayout(100))
     assert "the ranking are those of a long run" in str(found)
-    assert [*of_settings(found, [0])][:2] == [("250 ms", "per step"), ("40 %", "utilisation")]
-    assert row_of(Record(runs[1].folder, "", {}, None))["step_s"] == pytest.approx(0.25, rel=1e-3)
+    assert [*comparison_headline(found, [0])][:2] == [("250 ms", "per step"), ("40 %", "utilisation")]
+    assert row_of(SweepRecord(runs[1].folder, "", {}, None))["step_s"] == pytest.approx(0.25, rel=1e-3)
 
 
 def test_steps_of_different_sizes_are_ranked_by_their_throughput(runs: list[StoredRun], tmp_path: Path) -> None:
@@ -59,12 +59,12 @@ def test_unlike_scenarios_are_listed_by_name(runs: list[StoredRun], tmp_path: Pa
     far["topology"] = {"kind": "wan", "sites": 2, "hosts_per_site": 1, "bandwidth": "1 Gbit/s", "latency": "20 ms"}
     other = psgdsim.run(JOB | far, out=tmp_path / "far")
     found = psgdsim.compare(runs[0], other)
-    head, first, second, note = found.text(Page(100)).splitlines()[:4]
+    head, first, second, note = found.text(TextLayout(100)).splitlines()[:4]
     assert head.startswith("scenario  runs  time per step  utilisation")
     assert (first[:3], second[:3]) == ("job", "far")
     assert note == "the runs also differ in topology, network, max_steps; compare(...).to_pandas() shows how"
     assert [*found.rows[0].settings] == ["topology", "network.tcp", "max_steps"]
-    assert psgdsim.compare(runs, other).text(Page(100)).split()[:3] == ["scenario", "strategy", "runs"]
+    assert psgdsim.compare(runs, other).text(TextLayout(100)).split()[:3] == ["scenario", "strategy", "runs"]
     assert "The best result is that of job" in report(runs[0], other, out=tmp_path / "report.html").read_text()
     assert [label.get_text() for label in psgdsim.plot(runs[0], other).get_yticklabels()] == ["job", "far"]
 

@@ -6,7 +6,7 @@ import pytest
 
 import psgdsim
 from psgdsim.report import series
-from psgdsim.report.explain.limits import limit_of
+from psgdsim.report.explain.limits import main_bottleneck
 from psgdsim.report.metrics import worker_seconds
 
 COMPUTING = {
@@ -21,7 +21,7 @@ def test_idle_servers_are_no_waiting_workers(tiny, tmp_path):
     run = psgdsim.run(tiny | COMPUTING | {"strategy": SHARDED, "trace": "off"}, out=tmp_path / "run")
     assert series.breakdown([[run]])["compute"][0] > 99
     assert psgdsim.compare(run).rows[0].measures["waiting"].mean < 0.01
-    assert limit_of(run) is None
+    assert main_bottleneck(run) is None
 
 
 def test_dismissed_workers_do_not_wait_for_a_stragglers_last_gradient(tiny, tmp_path):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from systems import needs_linux, needs_unix
 
-from psgdsim.base.io.atomic import write_whole
+from psgdsim.base.io.atomic import write_atomically
 
 
 def names(folder: Path) -> list[str]:
@@ -24,7 +24,7 @@ def test_a_write_that_breaks_leaves_nothing(tmp_path: Path) -> None:
         raise RuntimeError("disk on fire")
 
     with pytest.raises(RuntimeError, match="disk on fire"):
-        write_whole(tmp_path / "a.bin", write)
+        write_atomically(tmp_path / "a.bin", write)
     assert names(tmp_path) == []
 
 
@@ -37,7 +37,7 @@ def test_a_write_that_is_interrupted_leaves_the_old_file(tmp_path: Path) -> None
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        write_whole(path, write)
+        write_atomically(path, write)
     assert path.read_bytes() == b"old"
     assert names(tmp_path) == ["a.bin"]
 
@@ -47,8 +47,8 @@ def test_a_process_that_dies_while_it_writes_leaves_the_old_file(tmp_path: Path)
     path.write_bytes(b"old")
     code = """
 import os, pathlib, sys
-from psgdsim.base.io.atomic import write_whole
-write_whole(pathlib.Path(sys.argv[1]), lambda file: (file.write(b"half"), file.flush(), os._exit(9)))
+from psgdsim.base.io.atomic import write_atomically
+write_atomically(pathlib.Path(sys.argv[1]), lambda file: (file.write(b"half"), file.flush(), os._exit(9)))
 """
     ended = subprocess.run([sys.executable, "-c", code, str(path)], check=False)
     assert ended.returncode == 9
@@ -66,7 +66,7 @@ def test_the_file_and_then_its_name_are_on_the_disk(tmp_path: Path, monkeypatch:
         synced.append((target.is_dir(), path.read_bytes()))
 
     monkeypatch.setattr(os, "fsync", fsync)
-    write_whole(path, lambda file: file.write(b"new"))
+    write_atomically(path, lambda file: file.write(b"new"))
     assert synced == [(False, b"old"), (True, b"new")]
 
 
@@ -74,7 +74,7 @@ def test_the_file_and_then_its_name_are_on_the_disk(tmp_path: Path, monkeypatch:
 def test_others_may_read_what_the_umask_lets_them(tmp_path):
     before = os.umask(0o027)
     try:
-        write_whole(tmp_path / "file", lambda file: file.write(b"x"))
+        write_atomically(tmp_path / "file", lambda file: file.write(b"x"))
     finally:
         os.umask(before)
     assert (tmp_path / "file").stat().st_mode & 0o777 == 0o640

@@ -10,7 +10,7 @@ from itertools import cycle
 
 from systems import needs_unix
 
-from psgdsim.base.xla.compile_cache import remove_damaged, shrink
+from psgdsim.base.xla.compile_cache import evict_oldest, remove_damaged
 
 RUN = """
 import jax
@@ -66,8 +66,8 @@ def test_programs_that_were_not_used_for_the_longest_time_make_room(tmp_path):
         path = folder / f"{number}-cache"
         path.write_bytes(bytes(100))
         os.utime(path, (100 if number == 0 else 0, number))  # when it was read, and written
-    shrink(tmp_path, limit=800)
+    evict_oldest(tmp_path, limit=800)
     assert len(list(folder.iterdir())) == 8
-    shrink(tmp_path, limit=799)
+    evict_oldest(tmp_path, limit=799)
     assert sorted(path.name for path in folder.iterdir()) == ["0-cache", "4-cache", "5-cache", "6-cache", "7-cache"]
     assert data.exists()

@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from psgdsim.base.io.csv_files import plain_text, read_table, table_text
+from psgdsim.base.io.csv_files import dicts_to_csv, read_table, rows_to_csv
 
 
 def _through_a_file(folder: Path, text: str) -> dict[str, np.ndarray]:
@@ -16,7 +16,7 @@ def _through_a_file(folder: Path, text: str) -> dict[str, np.ndarray]:
 
 def test_a_table_is_read_back_with_its_types(tmp_path: Path) -> None:
     rows = [{"rank": 0, "loss": 0.1, "time": 1e-17}, {"rank": 1, "loss": None, "time": 2.0, "extra": 5}]
-    table = _through_a_file(tmp_path, table_text(("rank", "time", "loss"), rows))
+    table = _through_a_file(tmp_path, dicts_to_csv(("rank", "time", "loss"), rows))
     assert list(table) == ["rank", "time", "loss", "extra"]
     assert table["rank"].dtype.kind == "i"
     np.testing.assert_array_equal(table["rank"], [0, 1])
@@ -31,26 +31,26 @@ def test_an_empty_file_is_no_table(tmp_path: Path) -> None:
 
 
 def test_a_table_without_rows_keeps_its_columns(tmp_path: Path) -> None:
-    table = _through_a_file(tmp_path, table_text(("rank", "step"), []))
+    table = _through_a_file(tmp_path, dicts_to_csv(("rank", "step"), []))
     assert list(table) == ["rank", "step"]
     assert all(len(column) == 0 for column in table.values())
 
 
 def test_floats_survive_the_table_to_the_last_bit(tmp_path: Path) -> None:
     values = [0.1 + 0.2, 1 / 3, 5e-324, 1.7976931348623157e308]
-    table = _through_a_file(tmp_path, table_text(("x",), [{"x": value} for value in values]))
+    table = _through_a_file(tmp_path, dicts_to_csv(("x",), [{"x": value} for value in values]))
     assert table["x"].tolist() == values
 
 
 def test_a_column_that_is_no_number_is_text(tmp_path: Path) -> None:
-    table = _through_a_file(tmp_path, plain_text(("name", "n"), [("a, b", 1), ("c", None), ("3", 2)]))
+    table = _through_a_file(tmp_path, rows_to_csv(("name", "n"), [("a, b", 1), ("c", None), ("3", 2)]))
     assert table["name"].tolist() == ["a, b", "c", "3"]
     np.testing.assert_array_equal(table["n"], [1, np.nan, 2])
 
 
 @pytest.mark.parametrize("text", ["=1+1", "+a", "-", "@x, y", "\t=1", "'=1", "=a'", "'@x'", "''=a'", "-1-1", "'tis"])
 def test_no_text_is_a_formula_and_all_come_back(text: str, tmp_path: Path) -> None:
-    written = plain_text((text, "n"), [(text, -1.5e-7), ("a", "-3")])
+    written = rows_to_csv((text, "n"), [(text, -1.5e-7), ("a", "-3")])
     cells = list(csv.reader(written.splitlines()))
     assert not any(row[0].startswith(tuple("=+-@\t")) for row in cells)
     assert [row[1] for row in cells] == ["n", "-1.5e-07", "-3"]

@@ -38,7 +38,7 @@ def test_a_sum_has_the_bits_of_jax_or_is_left_to_it():
     rng, add, outcomes = np.random.default_rng(0), lazy_jit(jnp.add), set()
     for first, second, _ in itertools.product([*range(32), 127, 254], [0, 1, 26, 27], range(20)):
         one, other = floats(rng, first), floats(rng, second)
-        found = host_arrays.added(one, other)
+        found = host_arrays.try_add(one, other)
         outcomes.add(found is NotImplemented)
         assert found is NotImplemented or found.tobytes() == np.asarray(add(one, other)).tobytes()
     assert outcomes == {False, True}
@@ -49,7 +49,7 @@ def test_a_product_has_the_bits_of_jax_or_is_left_to_it():
     factors = [0.0, 1e-40, 2.0**-100, 1e-9, -0.3, 1.0, 2.0**20, 1e30]
     for exponent, factor, _ in itertools.product([*range(32), 127, 254], factors, range(10)):
         one = floats(rng, exponent)
-        found = host_arrays.scaled([one], factor)
+        found = host_arrays.try_scale([one], factor)
         outcomes.add(found is NotImplemented)
         assert found is NotImplemented or found[0].tobytes() == np.asarray(multiply(one, np.float32(factor))).tobytes()
     assert outcomes == {False, True}
@@ -58,13 +58,13 @@ def test_a_product_has_the_bits_of_jax_or_is_left_to_it():
 def test_zeros_are_added_on_the_host_and_one_subnormal_number_anywhere_is_not():
     values = np.zeros((3, 100_000), np.float32)
     values[0] = 1.5
-    assert np.array_equal(host_arrays.added(values, values), 2 * values)
+    assert np.array_equal(host_arrays.try_add(values, values), 2 * values)
     values[-1, -1] = 1e-40
-    assert host_arrays.added(values, values) is NotImplemented
+    assert host_arrays.try_add(values, values) is NotImplemented
 
 
 def test_arrays_side_by_side_are_joined_without_a_copy():
-    arrays = host_arrays.side_by_side([np.empty((1000, 300), np.float32), np.empty(5, np.float32)])
+    arrays = host_arrays.allocate_adjacent([np.empty((1000, 300), np.float32), np.empty(5, np.float32)])
     for i, array in enumerate(arrays):
         array[...] = i
     vector = host_arrays.join([array.reshape(-1) for array in arrays])

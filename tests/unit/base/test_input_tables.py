@@ -8,14 +8,14 @@ import io
 import pytest
 
 from psgdsim.base.tables.keyed import read_keyed
-from psgdsim.base.tables.schema import Column, read_table
+from psgdsim.base.tables.schema import ColumnSpec, read_table
 from psgdsim.base.units import BANDWIDTH, TIME
 
 COLUMNS = (
-    Column("time", TIME.parse, ("t",)),
-    Column("link", str, has_numbers=False),
-    Column("bandwidth", BANDWIDTH.parse, ("capacity",)),
-    Column("note", str, has_numbers=False, default="-"),
+    ColumnSpec("time", TIME.parse, ("t",)),
+    ColumnSpec("link", str, has_numbers=False),
+    ColumnSpec("bandwidth", BANDWIDTH.parse, ("capacity",)),
+    ColumnSpec("note", str, has_numbers=False, default="-"),
 )
 TEXT = 'time,link,bandwidth\n0 s,*,1 Mbit/s\n1.5 s,"a, b",2.5 Mbit/s\n'
 ROWS = [(0.0, "*", 1e6, "-"), (1.5, "a, b", 2.5e6, "-")]

@@ -9,7 +9,7 @@ import sys
 import pytest
 from systems import needs_unix
 
-from psgdsim.base.xla.jit import own_cache
+from psgdsim.base.xla.jit import compile_cache_root
 
 SHOW = """
 import jax
@@ -39,7 +39,7 @@ def test_the_cache_is_where_the_user_says(settings, expected, tmp_path, monkeypa
         monkeypatch.delenv(name, raising=False)
     for name, value in settings.items():
         monkeypatch.setenv(name, value)
-    assert str(own_cache()) == expected.format(tmp_path)
+    assert str(compile_cache_root()) == expected.format(tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -45,8 +45,8 @@ LAYOUTS = {
 @pytest.fixture(autouse=True)
 def _eight_cores(tmp_path, monkeypatch):
     monkeypatch.setattr(control_groups, "ROOT", tmp_path)
-    monkeypatch.setattr(control_groups, "MEMBERSHIP", tmp_path / "own")
-    monkeypatch.setattr(affinity, "allowed", lambda: range(8))
+    monkeypatch.setattr(control_groups, "MEMBERSHIP_FILE", tmp_path / "own")
+    monkeypatch.setattr(affinity, "allowed_cores", lambda: range(8))
     monkeypatch.delenv("SLURM_CPUS_ON_NODE", raising=False)
 
 
@@ -67,10 +67,10 @@ def test_without_control_groups_the_affinity_and_the_job_count(monkeypatch):
 
 @needs_linux("only there does ulimit -u count threads")
 def test_a_users_other_threads_count_against_ulimit(monkeypatch):
-    assert limits._threads_of_user() >= 1
+    assert limits._count_user_threads() >= 1
     monkeypatch.setattr("os.getuid", lambda: 1000)
     monkeypatch.setattr(limits, "_soft_limit", lambda _: 1024)
-    monkeypatch.setattr(limits, "_threads_of_user", lambda: 24)
+    monkeypatch.setattr(limits, "_count_user_threads", lambda: 24)
     assert limits.free_threads() == 1000
 
 
@@ -79,7 +79,7 @@ def test_the_limit_on_open_files_is_raised():
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (256, before[1]))
-        limits.allow_many_files()
-        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] in (limits.MANY_FILES, before[1])
+        limits.raise_open_file_limit()
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] in (limits.MAX_OPEN_FILES, before[1])
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, before)

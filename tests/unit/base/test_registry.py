@@ -7,8 +7,8 @@ from typing import Annotated, get_args
 import pytest
 from pydantic import Field
 
-from psgdsim.base.errors import PsgdsimError, nearest, shown
-from psgdsim.base.registry import REQUIRED, Family
+from psgdsim.base.errors import PsgdsimError, format_value, name_hint
+from psgdsim.base.registry import REQUIRED, PartRegistry
 
 
 class Thing:
@@ -16,11 +16,11 @@ class Thing:
 
 
 @pytest.fixture
-def things() -> Family:
-    return Family("thing", product=Thing)
+def things() -> PartRegistry:
+    return PartRegistry("thing", product=Thing)
 
 
-def test_parameters_come_from_signature_and_docstring(things: Family) -> None:
+def test_parameters_come_from_signature_and_docstring(things: PartRegistry) -> None:
     @things.register("round")
     def make_round(radius: Annotated[float, Field(gt=0)], *, sides: int = 3) -> Thing:
         """Make it round.
@@ -44,7 +44,7 @@ def test_parameters_come_from_signature_and_docstring(things: Family) -> None:
     assert isinstance(part.build(radius=1.0), Thing)
 
 
-def test_a_part_without_docstring_has_no_help(things: Family) -> None:
+def test_a_part_without_docstring_has_no_help(things: PartRegistry) -> None:
     def bare(size: int) -> Thing:
         return Thing()
 
@@ -53,19 +53,19 @@ def test_a_part_without_docstring_has_no_help(things: Family) -> None:
     assert [each.help for each in things["bare"].parameters] == [""]
 
 
-def test_unknown_name_proposes_the_nearest(things: Family) -> None:
+def test_unknown_name_proposes_the_nearest(things: PartRegistry) -> None:
     things.register("square")(Thing)
     with pytest.raises(PsgdsimError, match=r"no thing is called 'squar'; did you mean 'square'\? \(valid: square\)"):
         things["squar"]
 
 
 @pytest.mark.parametrize("name", ["", "Round", "2d", "a-b", "a b", "_x"])
-def test_names_are_snake_case(things: Family, name: str) -> None:
+def test_names_are_snake_case(things: PartRegistry, name: str) -> None:
     with pytest.raises(PsgdsimError, match="expected snake_case, such as 'my_thing'"):
         things.register(name)
 
 
-def test_second_part_of_one_name_names_both(things: Family) -> None:
+def test_second_part_of_one_name_names_both(things: PartRegistry) -> None:
     def first() -> Thing:
         return Thing()
 
@@ -80,13 +80,13 @@ def test_second_part_of_one_name_names_both(things: Family) -> None:
 
 
 @pytest.mark.parametrize(("made", "got"), [(None, "nothing"), (3, "3")])
-def test_a_factory_that_returns_something_else_is_told(made: object, got: str, things: Family) -> None:
+def test_a_factory_that_returns_something_else_is_told(made: object, got: str, things: PartRegistry) -> None:
     things.register("odd")(lambda: made)
     with pytest.raises(PsgdsimError, match=rf"thing 'odd' \(.*<lambda>\) returns {got}; expected a Thing"):
         things["odd"].build()
 
 
-def test_a_factory_that_fails_is_told_with_the_line(things: Family) -> None:
+def test_a_factory_that_fails_is_told_with_the_line(things: PartRegistry) -> None:
     def failing() -> Thing:
         raise KeyError("x")
 
@@ -97,7 +97,7 @@ def test_a_factory_that_fails_is_told_with_the_line(things: Family) -> None:
         things["failing"].build()
 
 
-def test_parts_are_listed_by_name(things: Family) -> None:
+def test_parts_are_listed_by_name(things: PartRegistry) -> None:
     for name in ("b", "c", "a"):
         things.register(name)(Thing)
     assert [part.name for part in things] == ["a", "b", "c"]
@@ -105,7 +105,7 @@ def test_parts_are_listed_by_name(things: Family) -> None:
     assert "z" not in things
 
 
-def test_annotation_that_is_only_there_for_type_checkers(things: Family) -> None:
+def test_annotation_that_is_only_there_for_type_checkers(things: PartRegistry) -> None:
     def make(size: NotImported) -> Thing:  # type: ignore[name-defined]  # noqa: F821
         return Thing()
 
@@ -115,9 +115,9 @@ def test_annotation_that_is_only_there_for_type_checkers(things: Family) -> None
 
 
 def test_a_plugin_takes_the_name_of_a_part_that_gives_way_but_only_once():
-    family = Family("optimizer", product=str)
+    family = PartRegistry("optimizer", product=str)
     family.register("late", gives_way=True)(lambda: "built in")
-    family.register("late")(shown)
-    assert family["late"].factory is shown
+    family.register("late")(format_value)
+    assert family["late"].factory is format_value
     with pytest.raises(PsgdsimError, match="registered twice"):
-        family.register("late")(nearest)
+        family.register("late")(name_hint)

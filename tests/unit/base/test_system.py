@@ -28,7 +28,7 @@ lifetime.end_with_parent()
 file = open(sys.argv[1], "w+")
 locks.try_lock(file)
 locks.ByteLocks(os.open(sys.argv[1] + ".bytes", os.O_RDWR | os.O_CREAT)).try_lock(5)
-with signals.signals_to(lambda signum: sys.exit(100 + signum)):
+with signals.route_interrupts(lambda signum: sys.exit(100 + signum)):
     print(os.getpid())
     for _ in range(6000):
         time.sleep(0.01)

@@ -9,9 +9,9 @@ from finished_run import write_run
 import psgdsim
 from psgdsim.base.errors import Interrupted
 from psgdsim.base.system import platforms
-from psgdsim.base.wording import on_the_command_line
+from psgdsim.base.wording import cli_wording
 from psgdsim.cli import output
-from psgdsim.runs.restarts import for_resuming
+from psgdsim.runs.restarts import resume_command
 
 
 @pytest.mark.parametrize(("is_windows", "quote"), [(False, "'"), (True, '"')], ids=["unix", "windows"])
@@ -23,8 +23,8 @@ def test_words_with_spaces_are_quoted(is_windows, quote, tmp_path, monkeypatch, 
     monkeypatch.setattr(output, "saved_steps", lambda _: [3])
     monkeypatch.setattr(platforms, "IS_WINDOWS", is_windows)
     resume = f"psgdsim resume {quote}{run.folder}{quote}"
-    with on_the_command_line():
-        assert resume in for_resuming(run.folder)
+    with cli_wording():
+        assert resume in resume_command(run.folder)
         with pytest.raises(Interrupted) as raised:
             output.finish(replace(run, error=Interrupted(2)), is_json=False)
     assert raised.value.__notes__[-1].endswith(resume)

@@ -200,10 +200,10 @@ def test_list_prints_a_part_once_for_all_its_names(call: Any) -> None:
 
 
 def test_every_list_fits_the_terminal(call: Any) -> None:
-    from psgdsim.cli.listing import USUAL
+    from psgdsim.cli.listing import EXAMPLE_ENTRIES
 
     parts = [row["kind"] for row in json.loads(call("list", "--json")[1]) if row["module"].startswith("psgdsim.")]
-    lines = call("list", *USUAL, *set(parts), "real", "network")[1].splitlines()
+    lines = call("list", *EXAMPLE_ENTRIES, *set(parts), "real", "network")[1].splitlines()
     assert [line for line in lines if len(line) > 80] == []
 
 
@@ -438,7 +438,7 @@ def test_no_progress_in_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_a_file_says_what_a_run_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("FIRST_SECONDS", "LONGEST_SECONDS", "REFRESH_SECONDS"):
+    for name in ("FIRST_INTERVAL", "MAX_INTERVAL", "REFRESH_SECONDS"):
         monkeypatch.setattr(progress_module, name, 0.001)
     path = tmp_path / "log"
 
@@ -509,9 +509,9 @@ def test_help_says_in_a_line_each_what_the_commands_do(call: Any) -> None:
 
 
 def test_the_index_names_all_families_and_only_what_exists(call: Any) -> None:
-    from psgdsim.cli.listing import USUAL
+    from psgdsim.cli.listing import EXAMPLE_ENTRIES
     from psgdsim.scenario.parts.families import FAMILIES
 
-    assert set(USUAL) == {*FAMILIES, "scenarios", "keys"}
-    for name, usual in USUAL.items():
+    assert set(EXAMPLE_ENTRIES) == {*FAMILIES, "scenarios", "keys"}
+    for name, usual in EXAMPLE_ENTRIES.items():
         assert set(usual.split(", ")) <= {line.partition(" ")[0] for line in call("list", name)[1].splitlines()}

@@ -12,7 +12,7 @@ import pytest
 from psgdsim import codecs
 from psgdsim.base.errors import ScenarioError
 from psgdsim.cli import main
-from psgdsim.cli.codecs.bench import Measurement, built_in, measure_all, read_codec
+from psgdsim.cli.codecs.bench import CodecMeasurement, default_specs, measure_all, read_codec
 from psgdsim.report import plot_codecs
 
 
@@ -38,7 +38,9 @@ def test_codecs_that_look_at_shapes_get_a_matrix():
 
 
 def test_when_a_codec_pays():
-    row = Measurement("one", 1000, bits=8.0, error=0.1, bias=0.0, encode_time=3e-6, decode_time=1e-6, copy_time=1e-6)
+    row = CodecMeasurement(
+        "one", 1000, bits=8.0, error=0.1, bias=0.0, encode_time=3e-6, decode_time=1e-6, copy_time=1e-6
+    )
     assert row.break_even == pytest.approx(24 * 1000 / 4e-6)
     assert row.speedup(row.break_even) == pytest.approx(1)
     assert row.speedup(1.0) == pytest.approx(4)
@@ -47,8 +49,8 @@ def test_when_a_codec_pays():
 
 
 def test_all_with_defaults_are_measured():
-    assert {"qsgd", "sign", "top_k"} <= set(built_in())
-    assert "error_feedback" not in built_in()
+    assert {"qsgd", "sign", "top_k"} <= set(default_specs())
+    assert "error_feedback" not in default_specs()
 
 
 @pytest.mark.parametrize(

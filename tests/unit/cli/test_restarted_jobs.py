@@ -8,7 +8,7 @@ import pytest
 from small_scenario import SMALL
 
 from psgdsim import scenario
-from psgdsim.cli.launched import is_to_resume
+from psgdsim.cli.launched import should_resume
 from psgdsim.core import run_checkpoints
 from psgdsim.runs.results.identity import identify
 
@@ -30,7 +30,7 @@ def test_an_attempt_without_a_checkpoint_is_moved_aside(folder, status):
     if status:
         end(folder, status)
         (folder / "checkpoints").mkdir()
-    assert not is_to_resume(folder)
+    assert not should_resume(folder)
     assert not folder.exists()
     assert (folder.parent / "run.attempt1" / "scenario.yaml").exists()
 
@@ -38,7 +38,7 @@ def test_an_attempt_without_a_checkpoint_is_moved_aside(folder, status):
 def test_an_attempt_with_a_checkpoint_is_resumed(folder, monkeypatch):
     end(folder, "failed")
     monkeypatch.setattr(run_checkpoints, "saved_steps", lambda _: [2])
-    assert is_to_resume(folder)
+    assert should_resume(folder)
 
 
 @pytest.mark.parametrize("why", ["completed", "first start", "no run"])
@@ -49,7 +49,7 @@ def test_other_folders_stay(folder, monkeypatch, why):
         monkeypatch.setenv("SLURM_RESTART_COUNT", "0")
     else:
         (folder / "thesis.tex").touch()
-    assert not is_to_resume(folder)
+    assert not should_resume(folder)
     assert folder.exists()
 
 
@@ -93,5 +93,5 @@ def test_torchrun_resumes_only_the_folder_of_its_job(folder, monkeypatch, earlie
     end(folder, "stopped")
     for name, value in now.items():
         monkeypatch.setenv(name, value)
-    assert is_to_resume(folder, file, changes) == is_resumed
+    assert should_resume(folder, file, changes) == is_resumed
     assert folder.exists()

@@ -30,26 +30,26 @@ def sleeper() -> Iterator[subprocess.Popen[bytes]]:
 
 def named(child: subprocess.Popen[bytes]) -> dict[str, Any]:
     """Return what a run folder would say of a process."""
-    known = pid.this_process()
+    known = pid.describe_process()
     assert known is not None
     return {**known, "id": child.pid, "started": pid._start_time(child.pid)}
 
 
 def test_only_the_process_that_is_meant_gets_a_signal(sleeper: subprocess.Popen[bytes]) -> None:
     meant = named(sleeper)
-    pid.ask_to_end({**meant, "started": meant["started"] - 1})  # one with the same number, before
+    pid.request_termination({**meant, "started": meant["started"] - 1})  # one with the same number, before
     with pytest.raises(PsgdsimError, match=r"^it runs on elsewhere: use this command there$"):
-        pid.ask_to_end({**meant, "machine": "elsewhere"})
+        pid.request_termination({**meant, "machine": "elsewhere"})
     with pytest.raises(subprocess.TimeoutExpired):
         sleeper.wait(0.1)
-    pid.ask_to_end(meant)
+    pid.request_termination(meant)
     assert sleeper.wait(10) == -signal.SIGTERM
-    pid.ask_to_end(meant)  # it has ended: nothing happens
+    pid.request_termination(meant)  # it has ended: nothing happens
 
 
 def test_a_run_in_a_thread_of_a_larger_program_names_no_process() -> None:
     with ThreadPoolExecutor(1) as executor:
-        assert executor.submit(pid.this_process).result() is None
+        assert executor.submit(pid.describe_process).result() is None
 
 
 def test_a_run_is_watched_and_stopped_from_outside(

@@ -16,7 +16,7 @@ from psgdsim import codecs
 from psgdsim.cli.codecs.bench import measure_all
 from psgdsim.codecs import Codec, flat, leafwise, on_host
 from psgdsim.codecs.shapes import check_functions
-from psgdsim.core.codec_kernels import Coding
+from psgdsim.core.codec_kernels import CodecKernels
 from psgdsim.errors import CodecError
 from psgdsim.testing import check_codec
 
@@ -105,7 +105,7 @@ def test_an_update_that_overflows_the_codec_is_skipped_with_its_state():
             self.total = getattr(self, "total", 1) + update
             return np.where(self.total > 100, np.inf, self.total)
 
-    coding = Coding(on_host(Squares), 0, "codec", on_nonfinite="skip")
+    coding = CodecKernels(on_host(Squares), 0, "codec", on_nonfinite="skip")
     (payload, state), mark = coding.encode.function(1000 * UPDATE, coding.init.function(UPDATE), 0, 1)
     assert (list(payload), mark) == ([1] * 12, -1)
     np.testing.assert_array_equal(coding.encode.function(UPDATE, state, 0, 2)[0][0], 1 + UPDATE)

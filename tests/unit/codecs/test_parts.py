@@ -9,7 +9,7 @@ import pytest
 from psgdsim import codecs
 from psgdsim.base.errors import CodecError
 from psgdsim.codecs.base import without_momentum
-from psgdsim.codecs.parts import Parts, in_parts, parts_of, stacked
+from psgdsim.codecs.parts import UpdateSplitter, in_parts, splitter_for, stacked
 
 UPDATE = {
     "empty": np.zeros((0, 3), np.float32),
@@ -22,18 +22,21 @@ UPDATE = {
 @pytest.mark.parametrize("is_by_array", [False, True])
 @pytest.mark.parametrize("num", [1, 3, 20])
 def test_joining_undoes_cutting(num, is_by_array):
-    parts = Parts(num, is_by_array)
+    parts = UpdateSplitter(num, is_by_array)
     joined = jax.jit(lambda update: parts.join(parts.cut(update), update))(UPDATE)
     jax.tree.map(lambda got, given: np.testing.assert_array_equal(got, given, strict=True), joined, UPDATE)
 
 
 def test_a_codec_of_columns_gets_each_array_cut_along_its_longest_axis():
-    cut = jax.jit(parts_of(codecs.one_bit(), 3).cut)(UPDATE)
+    cut = jax.jit(splitter_for(codecs.one_bit(), 3).cut)(UPDATE)
     assert cut["matrix"].tolist() == [[[1, 2, 3], [8, 9, 10]], [[4, 5, 0], [11, 12, 0]], [[6, 7, 0], [13, 14, 0]]]
 
 
 def test_each_part_has_its_own_random_numbers():
-    codec, update = in_parts(codecs.qsgd(levels=1), Parts(2)), np.tile(np.linspace(0, 1, 64, dtype=np.float32), 2)
+    codec, update = (
+        in_parts(codecs.qsgd(levels=1), UpdateSplitter(2)),
+        np.tile(np.linspace(0, 1, 64, dtype=np.float32), 2),
+    )
     codes = jax.jit(codec.encode)(update, codec.init(update), jax.random.key(0))[0]["codes"]
     assert codes[0].tolist() != codes[1].tolist()
 

@@ -24,7 +24,7 @@ def test_no_codec_enlarges_a_single_number():
 def test_small_arrays_are_not_packed_but_checked():
     codec = codecs.unless_larger(codecs.qsgd(coding="elias"))
     payload, _ = jax.jit(codec.encode)(UPDATE, codec.init(UPDATE), jax.random.key(0))
-    small, large = codec.pack(trees.numbers(payload), UPDATE)
+    small, large = codec.pack(trees.to_host(payload), UPDATE)
     assert small == UPDATE[0]
     assert wire.tensor_nbytes(large) < UPDATE[1].nbytes
     with pytest.raises(CodecError, match=r"truncated or damaged: expected shape \[1\]"):

@@ -103,7 +103,7 @@ def test_deep_trees_are_refused_on_both_sides():
     with pytest.raises(CodecError, match="at most 32 levels of nested containers"):
         wire.nbytes(tree)
     spec = (b"L\1\0\0\0" * 33 + b"N").ljust(168, b"\0")
-    header = wire.Header(1, 1, 0, 0, len(spec), 0, 0, "")
+    header = wire.FrameHeader(1, 1, 0, 0, len(spec), 0, 0, "")
     frame = header.pack(header.compute_checksum(spec)) + spec
     with pytest.raises(ProtocolError, match="more than 32 levels of nested containers"):
         wire.unpack_frame(frame)
@@ -117,7 +117,7 @@ def test_tags_that_do_not_fit_are_refused(tag):
 
 def _with_spec(spec: bytes, body: bytes = b"") -> bytes:
     spec = spec.ljust(-(-len(spec) // 8) * 8, b"\0")
-    header = wire.Header(1, 1, 0, 0, len(spec), len(body), 0, "")
+    header = wire.FrameHeader(1, 1, 0, 0, len(spec), len(body), 0, "")
     return header.pack(header.compute_checksum(spec, body)) + spec + body
 
 

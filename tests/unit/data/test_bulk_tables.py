@@ -66,9 +66,9 @@ def test_pyarrow_gives_the_same_table(name, tmp_path, monkeypatch):
     settings = [{}, {"as_text": ("zip",), "target": "y", "predict": "class"}][: 1 + ("zip" in path.read_text())]
     expected = [facts(path, **options) for options in settings]
     monkeypatch.setattr(bulk, "MIN_NBYTES", 0)
-    monkeypatch.setattr(cells, "PIECE_NBYTES", 500)
+    monkeypatch.setattr(cells, "CHUNK_NBYTES", 500)
     if name in REGULAR:
-        forbid(monkeypatch, (delimited, "pieces_of"), (json_tables, "_pieces"))
+        forbid(monkeypatch, (delimited, "rows_to_chunks"), (json_tables, "_records_to_chunks"))
     for options, (arrays, source) in zip(settings, expected, strict=True):
         found = facts(path, **options)
         assert found[1] == source
@@ -132,9 +132,9 @@ def test_an_old_file_is_read_again_only_if_it_has_changed(cache, tmp_path, monke
 
 def test_a_new_file_is_always_read(cache, tmp_path, monkeypatch):
     monkeypatch.setattr(table_cache, "MIN_AGE", 3600)
-    first = table_cache.entry_of([tmp_path / "t.csv"], None)
+    first = table_cache.entry_path([tmp_path / "t.csv"], None)
     monkeypatch.setattr(table_cache, "_checksums", lambda _: [0])
-    assert table_cache.entry_of([tmp_path / "t.csv"], None) != first
+    assert table_cache.entry_path([tmp_path / "t.csv"], None) != first
 
 
 def test_statistics_are_computed_once_per_table_and_rows(cache, tmp_path):
@@ -152,17 +152,17 @@ def test_statistics_are_computed_once_per_table_and_rows(cache, tmp_path):
 
 
 def test_notes_are_replaced_if_damaged_and_make_room(cache, monkeypatch):
-    table_cache.remembered("one", lambda: [1])
+    table_cache.get_or_compute("one", lambda: [1])
     [note] = cache.with_name("table_notes").iterdir()
     note.write_text("[1")
-    assert [table_cache.remembered("one", lambda num=num: [num]) for num in (2, 3)] == [[2], [2]]
-    monkeypatch.setattr(table_cache, "NOTES_LIMIT", 0)
-    table_cache.remembered("other", list)
+    assert [table_cache.get_or_compute("one", lambda num=num: [num]) for num in (2, 3)] == [[2], [2]]
+    monkeypatch.setattr(table_cache, "MAX_RESULTS_NBYTES", 0)
+    table_cache.get_or_compute("other", list)
     assert not note.exists()
 
 
 def test_old_entries_make_room(cache, tmp_path, monkeypatch):
-    monkeypatch.setattr(table_cache, "LIMIT", 8000)
+    monkeypatch.setattr(table_cache, "MAX_TABLES_NBYTES", 8000)
     for target in ("x", "y", "word"):
         facts(tmp_path / "t.csv", target=target)
     assert len(list(cache.iterdir())) == 1

@@ -10,9 +10,9 @@ import pytest
 from psgdsim.base.tables import json_tables
 from psgdsim.cli.scenarios import check
 from psgdsim.data import chat, report, text
-from psgdsim.data.language.messages import messages_in
+from psgdsim.data.language.messages import parse_messages
 from psgdsim.errors import PsgdsimError
-from psgdsim.scenario.stored import old_overrides
+from psgdsim.scenario.stored import legacy_overrides
 
 HI, HELLO = {"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}
 CALL = {"role": "assistant", "content": None, "tool_calls": [{"function": {"name": "f", "arguments": '{"a": 1}'}}]}
@@ -71,13 +71,13 @@ def test_the_targets_are_the_answers(row, inputs, targets, tmp_path):
 
 def test_a_function_call_of_sharegpt_is_a_tool_call():
     function = {"name": "f", "arguments": {"a": 1}}
-    [found] = messages_in([{"from": "function_call", "value": json.dumps(function)}])
+    [found] = parse_messages([{"from": "function_call", "value": json.dumps(function)}])
     assert found == {"role": "assistant", "content": "", "tool_calls": [{"type": "function", "function": function}]}
 
 
 def test_ratings_that_are_not_used_are_named(tmp_path):
     data = chat(written(tmp_path / "a.jsonl", [{"messages": [HI, HELLO], "label": False}])).load(0)
-    assert "whatever the column label says" in report.warnings(data)[0]
+    assert "whatever the column label says" in report.dataset_warnings(data)[0]
 
 
 def test_a_row_with_a_history_still_needs_a_prompt(tmp_path):
@@ -94,7 +94,7 @@ def test_data_text_keeps_a_cell_that_only_looks_like_a_history(tmp_path, cell):
 def test_columns_that_are_not_used_are_named(tmp_path):
     row = {"id": 1, "question": "Why?", "history": "A fall in May", "answer": "So"}
     data = chat(written(tmp_path / "a.jsonl", [row])).load(0)
-    assert report.warnings(data) == ["data: columns that are not used: history; prompt may name several"]
+    assert report.dataset_warnings(data) == ["data: columns that are not used: history; prompt may name several"]
 
 
 @pytest.mark.parametrize(
@@ -121,9 +121,9 @@ def test_a_long_array_is_read_in_blocks_and_streamed(tmp_path, monkeypatch):
     rows = [{"prompt": "p" * (1 + i % 9), "completion": f"{i}]" * (1 + i % 40)} for i in range(50)]
     (tmp_path / "a.json").write_text(text := json.dumps(rows, indent=1), encoding="utf-8")
     whole = chat(str(tmp_path / "a.json")).load(0)
-    monkeypatch.setattr(json_tables, "_BLOCK", 37)
+    monkeypatch.setattr(json_tables, "_BLOCK_LENGTH", 37)
     streamed = chat(str(tmp_path / "a.json"), stream=True).load(0)
-    assert "read batch by batch" in " ".join(report.lines(streamed))
+    assert "read batch by batch" in " ".join(report.summary_lines(streamed))
     assert streamed.train_targets[:].tolist() == whole.train_targets.tolist()
     (tmp_path / "a.json").write_text(text.replace('"49]', "49]"), encoding="utf-8")
     with pytest.raises(PsgdsimError, match=r"a\.json:198: expected an object of JSON"):
@@ -144,8 +144,8 @@ def test_cut_and_dropped_samples_and_guesses_are_reported(tmp_path):
     rows = [{"prompt": "p" * num, "completion": "abc"} for num in (1, 3, 5)]
     data = chat(written(tmp_path / "a.jsonl", rows), length=6, test_share=0).load(0)
     assert sorted(map(read, data.train_targets)) == ["ab", "abc\0"]
-    assert report.warnings(data) == ["data: 1 of 2 samples are cut to length: 6"]
-    assert "data: dropped, no token of an answer within length: 1" in report.lines(data)
+    assert report.dataset_warnings(data) == ["data: 1 of 2 samples are cut to length: 6"]
+    assert "data: dropped, no token of an answer within length: 1" in report.summary_lines(data)
     assert data.source.guesses[:2] == ["prompt: [prompt]", "completion: completion"]
 
 
@@ -179,4 +179,4 @@ def test_data_text_refuses_objects_but_stored_runs_keep_them(tmp_path):
         text(written(tmp_path / "a.jsonl", [{"c": {"a": 1}}]), column="c").load(0)
     stored = {"model": {"kind": "transformer"}, "strategy": {}, "data": {"kind": "text", "column": "c"}}
     (tmp_path / "scenario.yaml").write_text(json.dumps(stored), encoding="utf-8")
-    assert old_overrides(tmp_path) == ["data.raw_cells=true", "data.quoting=true"]
+    assert legacy_overrides(tmp_path) == ["data.raw_cells=true", "data.quoting=true"]

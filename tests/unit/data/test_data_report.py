@@ -7,7 +7,7 @@ import json
 import pytest
 
 from psgdsim import data
-from psgdsim.data.report import describe, lines, warnings
+from psgdsim.data.report import dataset_warnings, describe_dataset, summary_lines
 
 
 @pytest.fixture(autouse=True)
@@ -17,7 +17,7 @@ def _here(tmp_path, monkeypatch):
 
 def test_built_in_data_says_nothing():
     dataset = data.text(context=8).load(0)
-    assert (lines(dataset), warnings(dataset), list(describe(dataset))) == ([], [], ["samples"])
+    assert (summary_lines(dataset), dataset_warnings(dataset), list(describe_dataset(dataset))) == ([], [], ["samples"])
 
 
 def test_a_folder_with_splits(tmp_path):
@@ -25,7 +25,7 @@ def test_a_folder_with_splits(tmp_path):
     (tmp_path / "test.csv").write_text("x,y\n1,a\n2,c\n")
     (tmp_path / "README.md").write_text("# Data")
     dataset = data.table(".").load(0)
-    assert lines(dataset)[:-1] == [
+    assert summary_lines(dataset)[:-1] == [
         "data: train: 12 samples from train.csv",
         "data: test: 2 samples from test.csv",
         "data: inputs: 1 from x",
@@ -33,9 +33,9 @@ def test_a_folder_with_splits(tmp_path):
         "data: skipped, not a table: README.md",
         "data: dropped, no value in the column 'y': 1",
     ]
-    assert "the target is the last column, 'y'" in lines(dataset)[-1]
-    assert warnings(dataset) == ["data: 1 of 2 test samples have classes that training lacks: c"]
-    assert describe(dataset)["files"]["test"] == {"count": 1, "names": ["test.csv"]}
+    assert "the target is the last column, 'y'" in summary_lines(dataset)[-1]
+    assert dataset_warnings(dataset) == ["data: 1 of 2 test samples have classes that training lacks: c"]
+    assert describe_dataset(dataset)["files"]["test"] == {"count": 1, "names": ["test.csv"]}
 
 
 @pytest.mark.parametrize(
@@ -52,13 +52,13 @@ def test_a_folder_with_splits(tmp_path):
 )
 def test_suspicious_columns(header, row, warning, tmp_path):
     (tmp_path / "a.csv").write_text("\n".join([header, *(row.format(i=i, odd=i % 2) for i in range(40))]))
-    assert warning in warnings(data.table("a.csv").load(0))[0]
+    assert warning in dataset_warnings(data.table("a.csv").load(0))[0]
 
 
 def test_the_description_of_many_files_is_short(tmp_path):
     for i in range(300):
         (tmp_path / f"{i}.txt").write_text("some words")
     dataset = data.text(".", context=4).load(0)
-    assert describe(dataset)["files"]["train"]["count"] == 300
-    assert len(json.dumps(describe(dataset))) < 2000
-    assert lines(dataset)[0].endswith("and 297 more")
+    assert describe_dataset(dataset)["files"]["train"]["count"] == 300
+    assert len(json.dumps(describe_dataset(dataset))) < 2000
+    assert summary_lines(dataset)[0].endswith("and 297 more")

@@ -17,13 +17,13 @@ from pyarrow import parquet
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.tables import cells, lines
 from psgdsim.base.tables.arrow import map_table
-from psgdsim.base.tables.reading import read_pieces, read_texts
+from psgdsim.base.tables.reading import read_chunks, read_texts
 from psgdsim.data import table
 
 
 @pytest.fixture(autouse=True)
 def _small_pieces(monkeypatch):
-    monkeypatch.setattr(cells, "PIECE_NBYTES", 64)
+    monkeypatch.setattr(cells, "CHUNK_NBYTES", 64)
     monkeypatch.setattr(lines, "_BLOCK_NBYTES", 101)
 
 
@@ -59,7 +59,7 @@ def test_rows_in_pieces_are_those_that_numpy_makes_of_the_whole(form, stream, tm
     when = (np.datetime64("2024-01-31T12:00:00") + seconds).astype(str)
     columns = {"size": size, "colour": colour, "when": when, "same": np.full(60, 0.1), "label": label}
     file = write(tmp_path / f"a.{form}", columns)
-    assert len(list(read_pieces(file, bool))) > 10
+    assert len(list(read_chunks(file, bool))) > 10
     data = load(file, test_share=0.25, stream=stream)
     size, seconds = (np.nan_to_num((each - np.nanmean(each[:45])) / np.nanstd(each[:45])) for each in (size, seconds))
     expected = np.column_stack([size, colour[:, None] == np.unique(colour), seconds, np.zeros(60)])
@@ -70,7 +70,7 @@ def test_rows_in_pieces_are_those_that_numpy_makes_of_the_whole(form, stream, tm
 
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet", "npz"])
 def test_memory_does_not_grow_with_the_cells(form, tmp_path, monkeypatch):
-    monkeypatch.setattr(cells, "PIECE_NBYTES", 2**15)
+    monkeypatch.setattr(cells, "CHUNK_NBYTES", 2**15)
     monkeypatch.setattr(lines, "_BLOCK_NBYTES", 2**15)
     peaks = []
     for num_rows in (10, 500, 1500):  # the first imports what is needed

@@ -25,7 +25,7 @@ def texts_of(rows):
 
 def test_femnist_has_images_and_writers(tmp_path, monkeypatch):
     monkeypatch.setattr(table_cache, "MIN_NBYTES", 0)
-    monkeypatch.setattr(table_cache, "own_cache", lambda: tmp_path / ".cache")
+    monkeypatch.setattr(table_cache, "compile_cache_root", lambda: tmp_path / ".cache")
     pixels = np.random.default_rng(0).integers(256, size=(7, 28, 28)) / 255
     x = pixels.reshape(7, -1).tolist()
     write(tmp_path, "train", 0, {"b": (x[:2], [0, 61]), "empty": ([], [])})

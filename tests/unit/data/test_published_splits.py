@@ -17,7 +17,7 @@ from systems import needs_unix
 
 from psgdsim import data
 from psgdsim.base.errors import DatasetError
-from psgdsim.data.report import warnings
+from psgdsim.data.report import dataset_warnings
 
 
 @pytest.fixture(autouse=True)
@@ -96,7 +96,7 @@ def test_libsvm_files_share_their_features():
     put("a9a.t", "-1 0:1\n")
     dataset = data.table(".").load(0)
     assert (dataset.train_inputs.shape, dataset.test_inputs.tolist()) == ((2, 4), [[1, -1, -1, -1]])
-    assert "a9a.t beside a9a is not read" in warnings(data.table("a9a").load(0))[0]
+    assert "a9a.t beside a9a is not read" in dataset_warnings(data.table("a9a").load(0))[0]
 
 
 def test_leaf_has_its_users_as_groups():

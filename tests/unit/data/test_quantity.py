@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.data import quantity_skew
-from psgdsim.data.blocks.order import share_rows
+from psgdsim.data.blocks.order import apportion_rows
 
 
 def sizes(alpha, rows=1000, num_blocks=10, seed=0):
@@ -47,10 +47,10 @@ def test_fewer_rows_than_blocks_are_refused():
 @given(st.lists(st.integers(1, 1000), min_size=1, max_size=20), st.integers(0, 3000))
 def test_rows_are_shared_in_proportion(sizes, more):
     total = len(sizes) + more
-    shares = share_rows(total, sizes)
+    shares = apportion_rows(total, sizes)
     assert sum(shares) == total
     assert min(shares) >= 1
-    assert share_rows(sum(sizes), sizes) == tuple(sizes)
+    assert apportion_rows(sum(sizes), sizes) == tuple(sizes)
 
 
 @pytest.mark.parametrize("execution", ["exact", "batched"])

@@ -7,7 +7,7 @@ import pytest
 
 from psgdsim.base.errors import DatasetError
 from psgdsim.base.per_rank import PerRank
-from psgdsim.data.blocks.stream_order import Length, StreamOrder
+from psgdsim.data.blocks.stream_order import StreamLength, StreamOrder
 
 
 def test_the_ids_of_a_step_name_its_micro_batches():
@@ -18,7 +18,7 @@ def test_the_ids_of_a_step_name_its_micro_batches():
 
 
 def test_the_last_batch_of_each_pass_has_its_own_size():
-    order = StreamOrder([Length(3, 2, 10)], batch_size=4)
+    order = StreamOrder([StreamLength(3, 2, 10)], batch_size=4)
     assert [len(order.batch(0, position)) for position in range(6)] == [4, 4, 2] * 2
     assert order.locate(order.batch(0, 5)) == order.locate(order.ids(6, 0)) == (0, 5)
     assert len(order.shard(0)) == order.num_samples == 10

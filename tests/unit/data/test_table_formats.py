@@ -170,6 +170,6 @@ def test_limits_of_memory_are_named(read, monkeypatch):
         read("x,y\n" + "1," * 20)
     for module in (memory, streams):
         monkeypatch.setattr(module, "address_limit", lambda: 2_500_000_000)
-    assert isinstance(streams.some_rows(lambda ids: np.zeros((len(ids), 2**17)), np.arange(100)), streams.Streamed)
+    assert isinstance(streams.some_rows(lambda ids: np.zeros((len(ids), 2**17)), np.arange(100)), streams.StreamedRows)
     with pytest.raises(DatasetError, match=r"limit of 2\.5 GB \(ulimit -v\)"), memory.within_memory("data"):
         raise MemoryError

@@ -10,7 +10,7 @@ from tokenizers import Tokenizer, models, pre_tokenizers, trainers
 from psgdsim.base.errors import DatasetError
 from psgdsim.data import text
 from psgdsim.data.language import tokens
-from psgdsim.data.language.text import stories
+from psgdsim.data.language.text import generate_stories
 
 TEXTS = ["a cat sat", "a mat"]
 
@@ -51,9 +51,9 @@ def test_tokens_are_those_of_the_tokenizer(folder):
     ids=["metaspace", "bytes", "none"],
 )
 def test_chunks_give_the_tokens_of_the_whole_text(splitter, tmp_path, monkeypatch):
-    monkeypatch.setattr(tokens, "CHUNK", 500)
-    monkeypatch.setattr(tokens, "OVERLAP", 32)
-    content = stories(4000).replace("Ben", "Bén\n\n")
+    monkeypatch.setattr(tokens, "CHUNK_CHARS", 500)
+    monkeypatch.setattr(tokens, "OVERLAP_TOKENS", 32)
+    content = generate_stories(4000).replace("Ben", "Bén\n\n")
     tokenizer = Tokenizer(models.BPE())
     if splitter is not None:
         tokenizer.pre_tokenizer = splitter
@@ -68,4 +68,4 @@ def test_chunks_give_the_tokens_of_the_whole_text(splitter, tmp_path, monkeypatc
 
 def test_a_model_has_an_output_for_the_largest_token(tmp_path):
     Tokenizer(models.WordLevel({"?": 0, "a": 5}, unk_token="?")).save(str(tmp_path / "t.json"))
-    assert tokens.Vocabulary(str(tmp_path / "t.json"), tokens.Source()).size == 6
+    assert tokens.Vocabulary(str(tmp_path / "t.json"), tokens.DataProvenance()).size == 6

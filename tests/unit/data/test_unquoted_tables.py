@@ -65,7 +65,7 @@ def test_quoted_files_lose_their_quotes(tmp_path, quoting, odd, order):
 
 def test_the_key_decides_also_for_a_cached_table(tmp_path, monkeypatch):
     monkeypatch.setattr(table_cache, "MIN_NBYTES", 0)
-    monkeypatch.setattr(table_cache, "own_cache", lambda: tmp_path / "cache")
+    monkeypatch.setattr(table_cache, "compile_cache_root", lambda: tmp_path / "cache")
     texts, keys = write(tmp_path / "a.tsv", "SST-2", {3: '"Yes, all"'})
     for quoting, expected in [(None, "Yes, all"), (False, texts[3]), (True, "Yes, all"), (False, texts[3])]:
         assert texts_in(tmp_path / "a.tsv", quoting=quoting, **keys)[0][3] == expected

@@ -12,7 +12,7 @@ import pytest
 
 from psgdsim.models import fast_layers
 from psgdsim.scenario import from_dict
-from psgdsim.scenario.building.calibration import TaskOnThisMachine
+from psgdsim.scenario.building.calibration import GradientProfiler
 from psgdsim.scenario.experiment import build
 
 
@@ -27,7 +27,7 @@ def on_accelerator(mixed):
 
 ATTENTION = partial(fast_layers.causal_attention, heads=2)
 LAYERS = {
-    "product": (lambda values: fast_layers.product(values, values[0].T), None, drawn(2, 3, 4)),
+    "product": (lambda values: fast_layers.flat_matmul(values, values[0].T), None, drawn(2, 3, 4)),
     "group norm": (partial(fast_layers.group_norm, groups=2, epsilon=1e-5), None, 3 + drawn(2, 3, 5, 6)),
     "pooling with ties and an odd side": (fast_layers.max_pool, None, drawn(3, 5, 6, 4).round()),
     "attention": (ATTENTION, None, drawn(2, 5, 18)),
@@ -45,7 +45,7 @@ def with_gradient(layer, inputs):
 
 @pytest.mark.parametrize(("layer", "fast", "inputs"), LAYERS.values(), ids=LAYERS)
 def test_a_fast_form_equals_the_definition(layer, fast, inputs):
-    with fast_layers.as_defined():
+    with fast_layers.reference_layers():
         expected = with_gradient(layer, inputs)
     for got, want in zip(with_gradient(fast or layer, inputs), expected, strict=True):
         np.testing.assert_allclose(got, want, atol=1e-5)
@@ -55,7 +55,7 @@ def test_a_fast_form_equals_the_definition(layer, fast, inputs):
 def test_no_fast_form_is_counted(tiny, monkeypatch, model, data):
     small = {"transformer": {"depth": 1}, "cnn": {}, "resnet": {"depth": 8}}[model]
     task = build(from_dict(tiny | {"model": {"kind": model, **small}, "data": {"kind": data}})).task
-    counted = TaskOnThisMachine(task, 4, None).flops()
-    with fast_layers.as_defined():
-        monkeypatch.setattr("psgdsim.scenario.building.calibration.as_defined", nullcontext)
-        assert counted == TaskOnThisMachine(task, 4, None).flops()
+    counted = GradientProfiler(task, 4, None).flops()
+    with fast_layers.reference_layers():
+        monkeypatch.setattr("psgdsim.scenario.building.calibration.reference_layers", nullcontext)
+        assert counted == GradientProfiler(task, 4, None).flops()

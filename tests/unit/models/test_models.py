@@ -233,7 +233,7 @@ def test_quadratic_noise_in_parts_is_the_same(monkeypatch):
 
     whole = losses_and_gradient()
     for numbers in (1, 15, 50):
-        monkeypatch.setitem(quadratic.__globals__, "MAX_DRAWN", numbers)
+        monkeypatch.setitem(quadratic.__globals__, "MAX_NOISE_VALUES", numbers)
         for part, expected in zip(losses_and_gradient(), whole, strict=True):
             np.testing.assert_allclose(part, expected, rtol=1e-5, atol=1e-6)
 

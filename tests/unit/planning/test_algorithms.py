@@ -9,16 +9,16 @@ import pytest
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.core.metrics.base import Criterion
+from psgdsim.core.metrics.base import MetricCriterion
 from psgdsim.planning.algorithms import algorithm_of, choose_exchanges
-from psgdsim.planning.axis import Axis, read_axis
-from psgdsim.planning.candidates import Candidates
-from psgdsim.planning.methods import Variant
-from psgdsim.planning.networks import about_sites
-from psgdsim.planning.search import Search
-from psgdsim.planning.sites import sites_of
-from psgdsim.planning.tcp import about_tcp
-from psgdsim.planning.trials import Runs, Trials
+from psgdsim.planning.axis import PlanAxis, read_axis
+from psgdsim.planning.candidates import PlanVariants
+from psgdsim.planning.methods import MethodVariant
+from psgdsim.planning.networks import site_notes
+from psgdsim.planning.search import MethodSearch
+from psgdsim.planning.sites import site_sizes
+from psgdsim.planning.tcp import tcp_notes
+from psgdsim.planning.trials import PlanRunStore, TrialRunner
 from psgdsim.scenario.experiment import build
 from psgdsim.sim.step_time import SteadyStep, StepTimer
 
@@ -45,8 +45,8 @@ LINE = [{"src": a, "dst": b, **(FAR if a == "c" else NEAR)} for a, b in zip("abc
 )
 def test_the_sites_of_a_network(topology, per_host, sizes, tiny):
     settings = tiny | {"world_size": 8, "topology": topology, "hosts": {"ranks_per_host": per_host}}
-    assert sites_of(scenario.read(settings)) == sizes
-    assert "warning" not in "".join(about_sites(scenario.read(settings)))
+    assert site_sizes(scenario.read(settings)) == sizes
+    assert "warning" not in "".join(site_notes(scenario.read(settings)))
 
 
 @pytest.mark.parametrize("per_host", [1, 2])
@@ -56,27 +56,27 @@ def test_scattered_sites_get_the_line_that_orders_their_hosts(per_host, tiny, tm
     nx.write_edgelist(graph, file := tmp_path / "caves.edges")
     tiny |= {"world_size": 12 * per_host, "batch_size": 1, "hosts": {"ranks_per_host": per_host}}
     tiny["topology"] = {"kind": "custom", "file": str(file)}
-    [warning] = about_sites(scenario.read(tiny))
+    [warning] = site_notes(scenario.read(tiny))
     ordered = scenario.read(tiny, ["topology." + warning.partition("; in topology, write ")[2].replace(": ", "=")])
-    assert [*about_sites(ordered)] == [f"the network has 3 sites of {4 * per_host} workers"]
+    assert [*site_notes(ordered)] == [f"the network has 3 sites of {4 * per_host} workers"]
     for hosts, why in (("['3', '3']", "got '3'; it is listed twice"), ("[x]", "got 'x'")):
         with pytest.raises(ScenarioError, match=f"hosts: expected different hosts of the file; {why}"):
             scenario.read(tiny, [f"topology.hosts={hosts}"])
 
 
 def test_a_site_of_one_worker_is_named(tiny):
-    [line] = about_sites(scenario.read(tiny | {"world_size": 7, "topology": WAN | {"hosts_per_site": [3, 3, 1]}}))
+    [line] = site_notes(scenario.read(tiny | {"world_size": 7, "topology": WAN | {"hosts_per_site": [3, 3, 1]}}))
     assert line.startswith("the network has 3 sites of 3, 3, 1 workers; islands must be equal")
 
 
 def test_an_island_grows_with_its_site(tiny):
     base = scenario.read(settings := tiny | {"world_size": 4, "topology": DUMBBELL})
-    found = Candidates(settings, {}, base, build(base, is_timed=False), read_axis("world_size", "4,6"))
+    found = PlanVariants(settings, {}, base, build(base, is_timed=False), read_axis("world_size", "4,6"))
     assert {(each.method, each.replicas) for each in found.variants if each.replicas} == {("DiLoCo per site", (2, 3))}
 
 
 def trials_of(settings, axis, folder):
-    return Trials(settings, {}, axis, Runs(folder, list), Criterion("test_loss", "min"), 10)
+    return TrialRunner(settings, {}, axis, PlanRunStore(folder, list), MetricCriterion("test_loss", "min"), 10)
 
 
 def on_two_sites(settings, folder):
@@ -87,7 +87,7 @@ def on_two_sites(settings, folder):
 
 @pytest.fixture
 def exchanges_of(tmp_path):
-    return lambda settings: choose_exchanges(on_two_sites(settings, tmp_path), Variant("own"))
+    return lambda settings: choose_exchanges(on_two_sites(settings, tmp_path), MethodVariant("own"))
 
 
 def test_each_value_gets_its_fastest_algorithm_and_is_timed_once(tiny, exchanges_of, tmp_path, monkeypatch):
@@ -111,15 +111,15 @@ def test_after_the_budget_only_algorithms_that_have_won_are_timed(tiny, tmp_path
         return SteadyStep(1.0 if algorithm_of(own) == "direct" else 2.0, 1.0)
 
     monkeypatch.setattr(StepTimer, "__call__", timer)
-    variants = [Variant(kind, setting={"strategy": f"{{kind: {kind}}}"}) for kind in ("all_reduce", "diloco")]
-    Search(trials_of(tiny, Axis(), tmp_path), 10, "time", lambda: True).choose_algorithms(variants)
+    variants = [MethodVariant(kind, setting={"strategy": f"{{kind: {kind}}}"}) for kind in ("all_reduce", "diloco")]
+    MethodSearch(trials_of(tiny, PlanAxis(), tmp_path), 10, "time", lambda: True).choose_algorithms(variants)
     assert {algorithm for kind, algorithm in timed if kind == "diloco"} == {"direct", "ring", "tree", "pipelined_tree"}
 
 
 def test_a_library_has_a_ring_of_islands_not_of_their_ranks(tiny, tmp_path):
     tiny |= {"world_size": 6, "topology": WAN | {"hosts_per_site": 2, "latency": "1 s"}}
     tiny["strategy"] = {"kind": "diloco", "period": 2, "replicas": 2}
-    [found] = choose_exchanges(trials_of(tiny, Axis(), tmp_path), Variant("own"), ["broadcast"])
+    [found] = choose_exchanges(trials_of(tiny, PlanAxis(), tmp_path), MethodVariant("own"), ["broadcast"])
     # Three islands need four phases per round, and a broadcast one.
     assert found.library_algorithm == "hierarchical in groups of 2"
     assert found.library_delay == pytest.approx(3 / 2, rel=0.01)
@@ -128,7 +128,9 @@ def test_a_library_has_a_ring_of_islands_not_of_their_ranks(tiny, tmp_path):
 def test_power_sgd_keeps_its_two_sums(tiny, tmp_path):
     tiny |= {"world_size": 2, "topology": STAR | {"latency": "1 s"}}
     tiny |= {"strategy": {"kind": "all_reduce"}, "codec": {"kind": "power_sgd"}}
-    [found] = choose_exchanges(trials_of(tiny, Axis(), tmp_path), Variant("own"), ["broadcast", "recursive_doubling"])
+    [found] = choose_exchanges(
+        trials_of(tiny, PlanAxis(), tmp_path), MethodVariant("own"), ["broadcast", "recursive_doubling"]
+    )
     assert (found.name, found.seconds) == ("recursive_doubling", pytest.approx(2, rel=0.05))
 
 
@@ -149,9 +151,9 @@ def test_a_plan_warns_of_slow_start_on_a_link_that_no_window_limits(changes, fac
     job["strategy"] = {"kind": "all_reduce", "algorithm": "broadcast"}
     job["topology"] = {"kind": "star", "bandwidth": "100 Mbit/s", "latency": "100 ms"}
     job["compute"] = {"kind": "constant", "time": "1 s"}
-    search = Search(trials_of(job | changes, Axis(), tmp_path), 1, "time", bool)
-    search.admit([Variant("all-reduce")])
-    said = "".join(about_tcp(search))
+    search = MethodSearch(trials_of(job | changes, PlanAxis(), tmp_path), 1, "time", bool)
+    search.admit([MethodVariant("all-reduce")])
+    said = "".join(tcp_notes(search))
     assert ("how TCP slows down long links" in said) == (factor is not None)
     found = [float(each) for each in re.findall(r"^warning: .* takes (\S+) times as long", said)]
     assert found == pytest.approx([factor] if (factor or 1) > 1 else [], rel=0.05)
@@ -170,5 +172,5 @@ def test_no_algorithm_for_powers_of_two_is_chosen_if_workers_may_be_dropped(tiny
     tiny |= {"model": {"kind": "quadratic", "dim": 8}, "data": {"kind": "none"}, "batch_size": 1}
     tiny["strategy"] = {"kind": "all_reduce", "on_peer_loss": "drop"}
     for faults in ([], [{"kind": "crash", "rank": 1, "at": "1 s"}]):
-        trials = trials_of(tiny | {"faults": faults}, Axis(), tmp_path)
-        assert choose_exchanges(trials, Variant("own"))[0].name.endswith("doubling") == (not faults)
+        trials = trials_of(tiny | {"faults": faults}, PlanAxis(), tmp_path)
+        assert choose_exchanges(trials, MethodVariant("own"))[0].name.endswith("doubling") == (not faults)

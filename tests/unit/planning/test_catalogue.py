@@ -40,7 +40,9 @@ def test_a_title_is_drawn_in_its_own_colour():
 def test_a_new_entry_joins_the_shortlist(monkeypatch):
     entry = MethodEntry("BMUF", strategy={"kind": "bmuf"}, plan=PlanSettings(over_periods(8)))
     monkeypatch.setattr(shortlist, "METHODS", (*METHODS, entry))
-    tried_first = [candidate for candidate in shortlist.entries(read("ring_8nodes")) if not candidate.is_reserve]
+    tried_first = [
+        candidate for candidate in shortlist.shortlist_entries(read("ring_8nodes")) if not candidate.is_reserve
+    ]
     assert tried_first[-1].strategy == {"kind": "bmuf", "period": 8}
 
 

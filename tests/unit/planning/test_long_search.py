@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from psgdsim import scenario
-from psgdsim.core.metrics.base import Criterion
-from psgdsim.planning.axis import Axis
-from psgdsim.planning.lengths import Lengths
-from psgdsim.planning.long_search import LongSearch
-from psgdsim.planning.methods import Variant
-from psgdsim.planning.trials import Arm, Cost, Progress, Runs, Trial, Trials
+from psgdsim.core.metrics.base import MetricCriterion
+from psgdsim.planning.axis import PlanAxis
+from psgdsim.planning.lengths import LongRuns
+from psgdsim.planning.long_search import LargeModelSearch
+from psgdsim.planning.methods import MethodVariant
+from psgdsim.planning.trials import PlanRunStore, SearchArm, Trial, TrialCost, TrialResult, TrialRunner
 from psgdsim.runs.sweeps.plan import as_assignments
 
 LOST = 1000
@@ -21,12 +21,17 @@ LOST = 1000
 
 
 def local(method, period, **keys):
-    return Variant(method, str(period), {"strategy": f"{{kind: local_sgd, period: {period}}}"}, **keys)
+    return MethodVariant(method, str(period), {"strategy": f"{{kind: local_sgd, period: {period}}}"}, **keys)
 
 
 def trials_of(settings):
-    return Trials(
-        settings, {"evaluate.every": "1 step"}, Axis(), Runs(Path(), list), Criterion("test_loss", "min"), 200
+    return TrialRunner(
+        settings,
+        {"evaluate.every": "1 step"},
+        PlanAxis(),
+        PlanRunStore(Path(), list),
+        MetricCriterion("test_loss", "min"),
+        200,
     )
 
 
@@ -41,20 +46,20 @@ def searched(tiny, monkeypatch):
                 needed = math.inf if math.isnan(self.target) else 100 + lost
                 steps = min(length, needed)
                 cost, merit = (
-                    Cost(steps * seconds[trial.arm.variant.name], 1),
+                    TrialCost(steps * seconds[trial.arm.variant.name], 1),
                     math.log(min(most, max(1, steps - lost))),
                 )
-                self.progress[trial] = Progress(steps, steps == needed, merit, cost, None, 0 if is_probe else length)
+                self.progress[trial] = TrialResult(steps, steps == needed, merit, cost, None, 0 if is_probe else length)
 
-        monkeypatch.setattr(Trials, "_run", run)
-        monkeypatch.setattr(LongSearch, "choose_algorithms", lambda *_: None)
-        found = LongSearch(trials_of(tiny), 200, "time", lambda: False, {})
-        found.trials.aim(-math.log(100))
-        variants = [Variant("dense"), local("slow", 30), local("rare", 30), local("rare", 100, is_reserve=True)]
+        monkeypatch.setattr(TrialRunner, "_run", run)
+        monkeypatch.setattr(LargeModelSearch, "choose_algorithms", lambda *_: None)
+        found = LargeModelSearch(trials_of(tiny), 200, "time", lambda: False, {})
+        found.trials.set_target(-math.log(100))
+        variants = [MethodVariant("dense"), local("slow", 30), local("rare", 30), local("rare", 100, is_reserve=True)]
         found.tune(found.admit(variants[:-1]), 25)
         found.race()
-        found.widen(variants, 25)
-        found.decide("dense", 2)
+        found.try_reserves(variants, 25)
+        found.settle_finalists("dense", 2)
         return found
 
     return search
@@ -80,6 +85,10 @@ def test_there_is_no_band_if_the_baseline_has_stopped_learning(searched):
 def test_each_length_has_a_whole_schedule(length, warmup, tiny):
     tiny["optimizer"]["schedule"] = {"kind": "cosine", "total_steps": 200, "warmup_steps": 20}
     tiny["strategy"] = {"kind": "sparse_loco"}  # its `chunk` is not that of a ring, which long runs leave out
-    setting = Lengths(trials_of(tiny), {}).at(length).setting(Trial(Arm(Variant("own"), 0.1), 0), length)
+    setting = (
+        LongRuns(trials_of(tiny), {})
+        .trials_of_length(length)
+        .setting(Trial(SearchArm(MethodVariant("own"), 0.1), 0), length)
+    )
     schedule = scenario.read(tiny, as_assignments(setting)).optimizer.document()["schedule"]
     assert (schedule["total_steps"], schedule["warmup_steps"]) == (length, warmup)

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 from psgdsim.base.log import messages_to
-from psgdsim.planning.meter import Meter
+from psgdsim.planning.meter import PlanProgress
 
 
 def test_the_time_left_follows_the_pace_of_the_computed_runs():
     now, lines = [0.0], []
-    meter = Meter(lambda: now[0])
-    meter.expect(30)
+    meter = PlanProgress(lambda: now[0])
+    meter.expect_work(30)
     meter.queue(dict.fromkeys("abcdefghij", 1))
     with messages_to(lines.append):
-        meter.enter("one")
+        meter.start_stage("one")
         for key in "abcde":
             now[0] += 2
             meter.finish(key)
-        meter.reuse_rest()
-        meter.enter("two")
+        meter.mark_rest_reused()
+        meter.start_stage("two")
         meter.queue({"long": 45})
-        meter.enter("three")
+        meter.start_stage("three")
     assert lines == [
         "runs: 0; one",
         "runs: 5, about 50 s left; one",
@@ -30,8 +30,8 @@ def test_the_time_left_follows_the_pace_of_the_computed_runs():
 
 def test_no_work_is_expected_after_the_budget():
     now, lines = [0.0], []
-    meter = Meter(lambda: now[0], deadline=25)
-    meter.expect(1000)
+    meter = PlanProgress(lambda: now[0], deadline=25)
+    meter.expect_work(1000)
     meter.queue(dict.fromkeys("abcdefg", 1))
     with messages_to(lines.append):
         for key, time in zip("abcdef", (2, 4, 6, 8, 10, 30), strict=True):

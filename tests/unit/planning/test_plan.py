@@ -11,15 +11,15 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.core.metrics.base import Criterion
+from psgdsim.core.metrics.base import MetricCriterion
 from psgdsim.planning.answer import Plan
-from psgdsim.planning.axis import Axis, read_axis
-from psgdsim.planning.candidates import Candidates
-from psgdsim.planning.methods import Variant, neighbour, of_sweep
-from psgdsim.planning.notes import UNSTEADY, cautions
-from psgdsim.planning.search import Band, Search
-from psgdsim.planning.standings import Point
-from psgdsim.planning.trials import Arm, Cost, Progress, Runs, Trial, Trials
+from psgdsim.planning.axis import PlanAxis, read_axis
+from psgdsim.planning.candidates import PlanVariants
+from psgdsim.planning.methods import MethodVariant, neighbour_rate, sweep_variants
+from psgdsim.planning.notes import UNSTEADY_WARNING, realism_warnings
+from psgdsim.planning.search import MethodSearch, StepRatioBand
+from psgdsim.planning.standings import CandidatePoint
+from psgdsim.planning.trials import PlanRunStore, SearchArm, Trial, TrialCost, TrialResult, TrialRunner
 from psgdsim.runs.sweeps.plan import as_assignments
 from psgdsim.scenario.experiment import build
 from psgdsim.scenario.sweep_section import Sweep
@@ -70,7 +70,7 @@ def test_bad_arguments_are_refused_before_any_run(arguments, message, tiny, tmp_
 def candidates_of(settings):
     """Return the candidates of a scenario, and each one's scenario by name."""
     base = scenario.read(settings)
-    found = Candidates(settings, {}, base, build(base, is_timed=False), Axis())
+    found = PlanVariants(settings, {}, base, build(base, is_timed=False), PlanAxis())
     return found, {each.name: scenario.read(settings, as_assignments(each.setting)) for each in found.variants}
 
 
@@ -82,7 +82,7 @@ def having(scenarios, key):
 
 def test_the_shortlist_fits_an_ordinary_scenario_whose_method_is_the_baseline(tiny):
     found, scenarios = candidates_of(tiny)
-    assert found.own == found.variants[0] == Variant("all-reduce")
+    assert found.scenario_variant == found.variants[0] == MethodVariant("all-reduce")
     assert {"8-bit all-reduce", "SparseLoCo", "DeMo", "4-bit streaming DiLoCo"} < {
         each.method for each in found.variants
     }
@@ -96,8 +96,8 @@ def test_candidates_inherit_what_they_can_of_the_scenarios_own_method(tiny):
     own = {"kind": "slow_mo", "algorithm": "hierarchical", "group_size": 3, "on_peer_loss": "wait"}
     faults = [{"kind": "crash", "rank": 1, "at": "1 s", "restart_after": "1 s"}]
     found, scenarios = candidates_of(tiny | {"strategy": own, "faults": faults})
-    assert scenarios[found.own.name].strategy.kind == "slow_mo"
-    assert found.own.name == "your slow_mo"
+    assert scenarios[found.scenario_variant.name].strategy.kind == "slow_mo"
+    assert found.scenario_variant.name == "your slow_mo"
     algorithms, survival = having(scenarios, "algorithm"), having(scenarios, "on_peer_loss")
     assert [algorithms[each] for each in ("all-reduce", "DiLoCo", "8-bit all-reduce")] == ["hierarchical"] * 3
     assert not any(each.has_default_algorithm for each in found.variants)
@@ -110,7 +110,7 @@ def test_a_large_model_has_buckets_the_periods_of_practice_and_a_rank_that_follo
     found, scenarios = candidates_of(tiny | {"timed_as": {"parameters": 10**7}, "max_steps": 480})
     assert having(scenarios, "bucket_size").keys() >= {"float16", "8-bit all-reduce", "PowerSGD", "top-k"}
     assert scenarios["all-reduce"].strategy.parameters["bucket_size"] == 25 * 2**20
-    assert found.own == Variant("all-reduce", "your keys")
+    assert found.scenario_variant == MethodVariant("all-reduce", "your keys")
     assert {each.strategy.parameters.get("period") for each in scenarios.values()} == {None, 30, 32, 100}
     assert {name for name, each in scenarios.items() if each.timed_as.scale_rank} == {
         f"PowerSGD, rank {r}" for r in (1, 4, 16)
@@ -133,7 +133,7 @@ def test_a_method_that_cannot_shard_is_left_out_of_a_sharded_plan(tiny):
 @pytest.mark.parametrize("kind", ["fedavg", "fedbuff"])
 def test_a_federated_scenario_gets_federated_methods_with_its_clients(kind, tiny):
     found, scenarios = candidates_of(tiny | {"strategy": {"kind": kind, "client_fraction": 0.7, "local_epochs": 4}})
-    assert (found.variants[0].name, found.own.name) == (
+    assert (found.variants[0].name, found.scenario_variant.name) == (
         "FedAvg",
         "FedAvg" if kind == "fedavg" else "your fedbuff",
     )
@@ -158,7 +158,7 @@ def test_no_method_without_privacy_competes_with_a_private_one(tiny):
 @pytest.mark.parametrize("rate", [0.1, 3e-4, 0.05, 0.002, 1.0, 0.0015, 0.7])
 def test_rates_move_by_about_a_factor_of_three(rate):
     for direction in (-1, 1):
-        assert 2 <= (neighbour(rate, direction) / rate) ** direction <= 4.01
+        assert 2 <= (neighbour_rate(rate, direction) / rate) ** direction <= 4.01
 
 
 def test_a_sweep_gives_methods_with_their_variants_and_rates():
@@ -166,8 +166,8 @@ def test_a_sweep_gives_methods_with_their_variants_and_rates():
         settings=[{"name": "local", "strategy.kind": "local_sgd"}, {"name": "outer", "strategy.kind": "diloco"}],
         grid={"strategy.period": [2, 8], "optimizer.learning_rate": [0.3, 0.1], "topology.latency": ["1 ms", "2 ms"]},
     )
-    baseline, *variants = of_sweep(section, "topology.latency", Variant("all-reduce"))
-    assert baseline == Variant("all-reduce")
+    baseline, *variants = sweep_variants(section, "topology.latency", MethodVariant("all-reduce"))
+    assert baseline == MethodVariant("all-reduce")
     assert [each.name for each in variants] == [f"{name}, period {n}" for name in ("local", "outer") for n in (2, 8)]
     assert variants[1].setting == {"strategy.kind": "local_sgd", "strategy.period": "8"}
     assert variants[1].rates == (0.1, 0.3)
@@ -175,7 +175,7 @@ def test_a_sweep_gives_methods_with_their_variants_and_rates():
 
 def test_a_setting_with_the_name_of_the_baseline_takes_its_place():
     section = Sweep(settings=[{"name": "signs", "codec.kind": "sign"}, {"name": "all-reduce", "strategy.buckets": 2}])
-    assert [each.setting for each in of_sweep(section, "", Variant("all-reduce"))] == [
+    assert [each.setting for each in sweep_variants(section, "", MethodVariant("all-reduce"))] == [
         {"strategy.buckets": "2"},
         {"codec.kind": "sign"},
     ]
@@ -183,17 +183,19 @@ def test_a_setting_with_the_name_of_the_baseline_takes_its_place():
 
 def test_outer_settings_are_tuned_unless_a_sweep_names_them():
     section = Sweep(settings=[{"name": "a", "strategy": {"kind": "diloco", "outer_momentum": 0.8}}])
-    _, variant = of_sweep(section, "", Variant("all-reduce"))
+    _, variant = sweep_variants(section, "", MethodVariant("all-reduce"))
     knobs = variant.knobs({"strategy": {"outer_momentum": 0.8, "outer_learning_rate": 0.7}})
     assert [(knob.label, value) for knob, value in knobs] == [("outer rate", 0.7)]
 
 
-class Curves(Trials):
+class Curves(TrialRunner):
     """Trials that need `needed(trial)` steps of `seconds[method]`, and whose merit until then is `early(arm)`."""
 
     def __init__(self, source, needed, early, seconds=None, common=None):
         common = {"evaluate.every": "1 step", **(common or {})}
-        super().__init__(source, common, Axis(), Runs(Path(), list), Criterion("test_loss", "min"), 1000)
+        super().__init__(
+            source, common, PlanAxis(), PlanRunStore(Path(), list), MetricCriterion("test_loss", "min"), 1000
+        )
         self._needed, self._early, self._seconds = needed, early, seconds or {}
         self.target, self.gain = -1.0, 1.0
 
@@ -202,37 +204,37 @@ class Curves(Trials):
             needed = self._needed(trial)
             steps = min(most, needed)
             self.runs.samples += steps - is_probe * self[trial].steps
-            cost = Cost(steps * self._seconds.get(trial.arm.variant.method, 1), 1)
-            cost, length = (Cost(), 0) if is_probe else (cost, most)
-            self.progress[trial] = Progress(
+            cost = TrialCost(steps * self._seconds.get(trial.arm.variant.method, 1), 1)
+            cost, length = (TrialCost(), 0) if is_probe else (cost, most)
+            self.progress[trial] = TrialResult(
                 steps, steps == needed, self._early(trial.arm), cost, None, length, self.gain
             )
 
 
 @pytest.fixture(autouse=True)
 def _without_timing(monkeypatch):
-    monkeypatch.setattr(Search, "choose_algorithms", lambda *_: None)
+    monkeypatch.setattr(MethodSearch, "choose_algorithms", lambda *_: None)
 
 
 def test_an_override_within_a_part_does_not_reach_the_methods_that_replace_it(tiny):
     trials = Curves(tiny | {"strategy": {"kind": "local_sgd"}}, None, None, common={"strategy.period": "4"})
-    other = Variant("other", setting={"strategy": "{kind: all_reduce}"})
-    assert "strategy.period" not in trials.setting(Trial(Arm(other, 0.1), 0), 10)
-    assert trials.setting(Trial(Arm(Variant("own"), 0.1), 0), 10)["strategy.period"] == "4"
+    other = MethodVariant("other", setting={"strategy": "{kind: all_reduce}"})
+    assert "strategy.period" not in trials.setting(Trial(SearchArm(other, 0.1), 0), 10)
+    assert trials.setting(Trial(SearchArm(MethodVariant("own"), 0.1), 0), 10)["strategy.period"] == "4"
 
 
 @pytest.mark.parametrize(("length", "total"), [(500, 900), (1000, 900), (1500, 1350)])
 def test_a_longer_run_stretches_the_decay(length, total, tiny):
     tiny["optimizer"]["schedule"] = {"kind": "cosine", "total_steps": 900}
-    setting = Curves(tiny, None, None).setting(Trial(Arm(Variant("own"), 0.1), 0), length)
+    setting = Curves(tiny, None, None).setting(Trial(SearchArm(MethodVariant("own"), 0.1), 0), length)
     assert scenario.read(tiny, as_assignments(setting)).optimizer.document()["schedule"]["total_steps"] == total
 
 
 def search_on(trials, *names, is_late=False):
-    search = Search(trials, 1000, "time", lambda: is_late)
-    search.tune(search.admit(map(Variant, names)), 25)
+    search = MethodSearch(trials, 1000, "time", lambda: is_late)
+    search.tune(search.admit(map(MethodVariant, names)), 25)
     search.race()
-    search.decide(names[0], 3)
+    search.settle_finalists(names[0], 3)
     return search
 
 
@@ -249,7 +251,7 @@ def distance(rate, best):
 def test_the_grid_grows_towards_the_best_rate_and_bad_rates_stop_early(best, tiny):
     search = searched(tiny, lambda rate, _: round(100 + 900 * distance(rate, best)), lambda rate: -distance(rate, best))
     [arm] = search.ranking(0)
-    assert (arm.rate, len(search.measured(arm, 0))) == (best, 3)
+    assert (arm.rate, len(search.seed_results(arm, 0))) == (best, 3)
     assert search.trials.runs.samples <= 3 * 100 + 50 + 2 * 100 + 3 * 25
 
 
@@ -275,7 +277,7 @@ def test_the_rate_is_tuned_again_after_the_proximal_term(tiny):
         return round(20 + 60 * proximal + 20 * distance(trial.arm.rate, 0.1 if proximal == 1 else 1.0))
 
     trials = Curves(tiny | {"strategy": {"kind": "fedavg", "proximal": 1.0}}, needed, lambda _: 0)
-    [best] = Search(trials, 1000, "time", lambda: False).tuning.tune([(Variant("own"), 0)], 100)
+    [best] = MethodSearch(trials, 1000, "time", lambda: False).tuning.tune([(MethodVariant("own"), 0)], 100)
     assert best.arm.rate == 1.0
 
 
@@ -287,7 +289,7 @@ def test_a_lucky_seed_does_not_win(tiny):
 
 def test_a_late_search_still_has_an_answer(tiny):
     search = searched(tiny, lambda *_: 100, lambda rate: rate, is_late=True)
-    assert (search.was_late, len(search.trials.progress), len(search.ranking(0))) == (True, 3, 1)
+    assert (search.was_cut_short, len(search.trials.progress), len(search.ranking(0))) == (True, 3, 1)
 
 
 def test_outer_rate_and_momentum_climb_to_their_best(tiny):
@@ -316,13 +318,14 @@ def test_a_candidate_continues_while_it_is_ahead_on_the_clock(seconds, gain, len
     trials.gain = gain
     search = search_on(trials, "dense", "rare")
     assert search.ranking(0)[0].variant.method == winner
-    assert trials[Trial(Arm(Variant("rare"), 0.1), 0)].length == length
-    assert bool(search.ahead()) == (gain == 0)
+    assert trials[Trial(SearchArm(MethodVariant("rare"), 0.1), 0)].length == length
+    assert bool(search.unfinished_leads()) == (gain == 0)
 
 
 def plan_of(*values):
     points = [
-        {name: Point(f"{name}, rate 1", {}, each, (1e9,) * len(each)) for name, each in at.items()} for at in values
+        {name: CandidatePoint(f"{name}, rate 1", {}, each, (1e9,) * len(each)) for name, each in at.items()}
+        for at in values
     ]
     axis = read_axis("topology.bandwidth", [f"{10**i} Mbit/s" for i in range(len(values))])
     return Plan(Path("runs"), "test_loss ≤ 2", "time", axis, tuple(points), "all-reduce")
@@ -378,7 +381,7 @@ def test_the_answer_has_no_room_for_many_notes_and_names_values_without_a_winner
 
 def test_each_range_names_the_candidate_that_wins_in_all_of_it():
     def point(period, time):
-        return Point(f"local SGD, period {period}", {}, (time,), (1e9,))
+        return CandidatePoint(f"local SGD, period {period}", {}, (time,), (1e9,))
 
     every = [point(16, 10), point(4, 40)], [point(4, 1), point(16, 2)]
     plan = replace(plan_of({}, {}), points=tuple({"local SGD": each[0]} for each in every))
@@ -394,8 +397,10 @@ def test_each_range_names_the_candidate_that_wins_in_all_of_it():
 def timed_plan(seconds, wider):
     """All-reduce needs 100 steps of 3.1 s; PowerSGD 130 of the given seconds, or `wider` with the second model."""
     points = {
-        "PowerSGD": Point("PowerSGD, rank 4, rate 1", {}, (130 * seconds,), (1.0,), (130,), (), wider, (5.7, 7.3)),
-        "all-reduce": Point("all-reduce, rate 1", {}, (310.0,), (9.0,), (100,)),
+        "PowerSGD": CandidatePoint(
+            "PowerSGD, rank 4, rate 1", {}, (130 * seconds,), (1.0,), (130,), (), wider, (5.7, 7.3)
+        ),
+        "all-reduce": CandidatePoint("all-reduce, rate 1", {}, (310.0,), (9.0,), (100,)),
     }
     return replace(plan_of({}), points=(points,), missed=({},), is_timed=True)
 
@@ -416,13 +421,15 @@ def test_a_large_models_answer_has_both_factors_and_the_break_even():
 def test_a_plan_warns_that_faults_are_in_its_times_per_step(tiny):
     plan = timed_plan(1.0, 190)
     faults = [{"kind": "freeze", "rank": 0, "at": "1 s", "for": "1 s"}]
-    assert UNSTEADY in cautions(plan, scenario.from_dict(tiny | {"faults": faults}), 100, {})
-    assert UNSTEADY not in cautions(plan, scenario.from_dict(tiny), 100, {})
+    assert UNSTEADY_WARNING in realism_warnings(plan, scenario.from_dict(tiny | {"faults": faults}), 100, {})
+    assert UNSTEADY_WARNING not in realism_warnings(plan, scenario.from_dict(tiny), 100, {})
 
 
 def test_a_candidate_has_one_row_although_the_baselines_steps_differ():
     plan = timed_plan(1.0, 190)
-    other = plan.points[0] | {"all-reduce": Point("all-reduce, your keys, rate 1", {}, (260.0,), (9.0,), (130,))}
+    other = plan.points[0] | {
+        "all-reduce": CandidatePoint("all-reduce, your keys, rate 1", {}, (260.0,), (9.0,), (130,))
+    }
     plan = replace(plan, axis=plan_of({}, {}).axis, points=(plan.points[0], other), missed=({}, {}))
     assert "PowerSGD, rank 4 1.00 to 1.90 short run 1 s (3.1) 1 s (2)" in [
         " ".join(x.split()) for x in str(plan).splitlines()
@@ -438,14 +445,14 @@ def test_a_winner_is_named_only_if_it_wins_over_its_whole_band(wider, is_named):
 
 
 def test_without_a_setting_the_plot_has_the_methods_side_by_side():
-    axes = replace(plan_of({"first": (0.02,), "equal": (0.02,), "last": (3,)}), axis=Axis()).plot()
+    axes = replace(plan_of({"first": (0.02,), "equal": (0.02,), "last": (3,)}), axis=PlanAxis()).plot()
     assert [label.get_text() for label in axes.get_xticklabels()] == ["first", "equal", "last"]
     assert [line.get_xydata().tolist() for line in axes.lines[:3]] == [[[0, 0.02]], [[1, 0.02]], [[2, 3]]]
 
 
 def test_the_plot_shows_missed_methods_and_single_seeds():
     plan = plan_of({"first": (1, 2, 3), "second": (4,)})
-    axes = replace(plan, missed=({"slow": Point("slow", {}, (9.0,), (1.0,))},)).plot()
+    axes = replace(plan, missed=({"slow": CandidatePoint("slow", {}, (9.0,), (1.0,))},)).plot()
     legend = [text.get_text() for text in axes.get_legend().get_texts()]
     assert legend[:4] == ["first", "second", "slow (missed)", "one seed"]
     marks = {
@@ -460,7 +467,7 @@ def test_the_plot_shows_missed_methods_and_single_seeds():
 
 def test_a_band_replaces_the_steps_of_the_short_run():
     plan = timed_plan(1.0, None)
-    point = plan.points[0]["PowerSGD"]._replace(band=Band((4.0, 1.0), (100, 200)), steady_seconds=0.5)
+    point = plan.points[0]["PowerSGD"]._replace(band=StepRatioBand((4.0, 1.0), (100, 200)), steady_seconds=0.5)
     plan = replace(plan, points=(plan.points[0] | {"PowerSGD": point},))
     assert (*plan.band("PowerSGD", 0), plan.mean("PowerSGD", 0)) == pytest.approx((50, 200, 100))
     assert "PowerSGD, rank 4 1.00 to 4.00 100, 200 500 ms (6.2)" in " ".join(str(plan).split())

@@ -10,7 +10,7 @@ import pytest
 
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.worker import barriers
-from psgdsim.real.worker.barriers import AsyncStop, DeferredEvaluations, Snapshot, SyncBarrier
+from psgdsim.real.worker.barriers import AsyncStop, DeferredEvaluations, PendingEvalSnapshot, SyncBarrier
 
 
 class Node:
@@ -20,7 +20,7 @@ class Node:
         self.step_time, self.now, self.models, self.was = now, now + 0.25, ["model"], []
 
     @contextmanager
-    def meeting(self):
+    def at_barrier(self):
         self.was.append("meeting")
         yield
 
@@ -48,7 +48,7 @@ def schedule(**more):
 
 def decide(ends, step, now=0.0):
     node = Node(now)
-    return asyncio.run(ends.decide(node, step)), node.was
+    return asyncio.run(ends.should_continue(node, step)), node.was
 
 
 def test_in_lock_step_ranks_meet_where_the_schedule_says_so():
@@ -70,11 +70,11 @@ def test_models_are_kept_up_to_a_limit_and_evaluated_in_order(monkeypatch, limit
 
     async def main():
         pictures, told = deferred()
-        found = [await pictures.take(Snapshot(step, float(step), models)) for step in (1, 2, 3)]
+        found = [await pictures.submit(PendingEvalSnapshot(step, float(step), models)) for step in (1, 2, 3)]
         assert (list(map(len, found)), told) == ([0, 0, 2], [(3, 3.0, 2)])
         await pictures.evaluate_all()
         assert told == [(3, 3.0, 2), (1, 1.0, 2), (2, 2.0, 2)]
-        assert await pictures.take(Snapshot(4, 4.0, [])) == []
+        assert await pictures.submit(PendingEvalSnapshot(4, 4.0, [])) == []
 
     asyncio.run(main())
 

@@ -12,8 +12,8 @@ from psgdsim.base.system.platforms import IS_WINDOWS
 from psgdsim.cli.certs import certs
 from psgdsim.real.doctor.examine import HostReport
 from psgdsim.real.doctor.facts import Facts
-from psgdsim.real.doctor.findings import findings
-from psgdsim.real.doctor.visits import Way
+from psgdsim.real.doctor.findings import diagnose
+from psgdsim.real.doctor.visits import ConnectResult
 from psgdsim.real.net import tls
 from psgdsim.scenario.cluster.hosts import Host
 
@@ -63,9 +63,9 @@ def test_hosts_look_where_this_machine_does_unless_they_name_a_folder(monkeypatc
 
 
 def test_the_doctor_names_the_machine_with_the_wrong_certificate_and_no_other():
-    facts, refused = Facts("m", "", {}, 1, 0, False, []), Way("untrusted", "its certificate is refused")
-    good = HostReport(Host(name="good"), facts=facts, home=Way(), ways={1: refused})
+    facts, refused = Facts("m", "", {}, 1, 0, False, []), ConnectResult("untrusted", "its certificate is refused")
+    good = HostReport(Host(name="good"), facts=facts, home=ConnectResult(), ways={1: refused})
     bad = HostReport(Host(name="bad"), facts=replace(facts, identity="other"), home=refused, ways={0: refused})
-    [found] = findings([good, bad], facts, 0)
+    [found] = diagnose([good, bad], facts, 0)
     assert found.where == "bad"
     assert "`psgdsim certs`" in found.advice

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from psgdsim.real import clock as clock_module
-from psgdsim.real.clock import Clock
+from psgdsim.real.clock import TrainingClock
 
 
 @pytest.fixture
@@ -17,7 +17,7 @@ def hands(monkeypatch):
 
 
 def test_it_stands_at_zero_until_started(hands):
-    clock = Clock()
+    clock = TrainingClock()
     hands[0] += 5
     assert clock() == 0.0
     clock.start()
@@ -26,7 +26,7 @@ def test_it_stands_at_zero_until_started(hands):
 
 
 def test_a_pause_does_not_count_but_the_wait_before_it_does(hands):
-    clock = Clock()
+    clock = TrainingClock()
     clock.start()
     hands[0] += 1
     clock.hold()
@@ -39,7 +39,7 @@ def test_a_pause_does_not_count_but_the_wait_before_it_does(hands):
 
 
 def test_it_never_goes_back_even_if_the_pause_was_longer_than_the_hold(hands):
-    clock = Clock()
+    clock = TrainingClock()
     clock.start()
     hands[0] += 1
     clock.hold()

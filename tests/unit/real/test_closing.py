@@ -10,9 +10,9 @@ import no_waiting
 import pytest
 
 from psgdsim.real.control import messages
-from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
-from psgdsim.real.net.mesh import TRAINING, Mesh
-from psgdsim.real.worker.lifecycle import Participant
+from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks
+from psgdsim.real.net.mesh import TRAINING, PeerMesh
+from psgdsim.real.worker.lifecycle import RankSession
 
 
 def connected() -> tuple[Connection, socket.socket]:
@@ -30,7 +30,7 @@ def test_a_connection_that_is_closed_during_a_read_frees_its_descriptor_for_the_
         new, peer = connected()
         reading = asyncio.create_task(new.read(1))
         await asyncio.sleep(0)
-        await cancel(abandoned)
+        await cancel_tasks(abandoned)
         with old_peer, peer:
             peer.send(b"x")
             assert await asyncio.wait_for(reading, 10) == b"x"
@@ -41,13 +41,13 @@ def test_a_connection_that_is_closed_during_a_read_frees_its_descriptor_for_the_
 
 def test_a_replaced_peer_is_lost_until_it_has_connected():
     async def main():
-        mesh = Mesh(0, 2, 100, 60.0, absent=[1])
-        mesh.renew(1)
+        mesh = PeerMesh(0, 2, 100, 60.0, absent=[1])
+        mesh.expect_replacement(1)
         with pytest.raises(ConnectionEnded):
             mesh.send(1, [b"x"], TRAINING)
         connection, peer = connected()
         with peer:
-            mesh.take(1, connection)
+            mesh.add_connection(1, connection)
             await mesh.send(1, [b"x"], TRAINING).wait()
             assert peer.recv(1) == b"x"
         await mesh.close()
@@ -59,8 +59,8 @@ def test_an_aborted_rank_stays_until_the_coordinator_has_its_report():
     async def main():
         inbox = asyncio.Queue()
         channel = SimpleNamespace(receive=inbox.get, post=print)
-        running = asyncio.create_task(Participant(channel, None, b"", None, None).run())
-        inbox.put_nowait(messages.Abort("interrupted by Ctrl-C", is_heir=False))
+        running = asyncio.create_task(RankSession(channel, None, b"", None, None).run())
+        inbox.put_nowait(messages.AbortRun("interrupted by Ctrl-C", is_heir=False))
         await asyncio.sleep(20)
         assert not running.done()
         inbox.put_nowait(messages.Shutdown())

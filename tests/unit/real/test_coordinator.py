@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control.messages import Heartbeat
-from psgdsim.real.coordinator.members import Signalled
+from psgdsim.real.coordinator.members import SignalReceived
 from psgdsim.real.coordinator.run import Coordinator
 from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
@@ -39,12 +39,12 @@ def test_progress_is_that_of_rank_0_with_the_bytes_of_all():
     run = conductor(lambda *values: told.append(values))
     beats = [Heartbeat(step=2, time=1.5, loss=0.5, nbytes=nbytes) for nbytes in (10, 20)]
     zero, one = (
-        SimpleNamespace(name=f"rank {i}", is_lost=False, is_returning=False, is_server=False, progress=beat)
+        SimpleNamespace(name=f"rank {i}", is_lost=False, is_rejoining=False, is_server=False, progress=beat)
         for i, beat in enumerate(beats)
     )
     run._membership.workers |= {0: zero, 1: one}
-    run._note_heartbeat(one)
-    run._note_heartbeat(zero)
+    run._on_heartbeat(one)
+    run._on_heartbeat(zero)
     assert told == [(1.5, 2, 6, 0.5, 30)]
 
 
@@ -57,7 +57,7 @@ def test_an_interrupt_is_an_event_at_any_time():
         run.interrupt(signal.SIGTERM)
         return [await run._membership.events.get() for _ in range(2)]
 
-    assert asyncio.run(main()) == [Signalled(signal.SIGINT), Signalled(signal.SIGTERM)]
+    assert asyncio.run(main()) == [SignalReceived(signal.SIGINT), SignalReceived(signal.SIGTERM)]
     run.interrupt(signal.SIGTERM)
     assert run._membership.events.empty()
 

@@ -32,7 +32,7 @@ def test_cores_that_a_launcher_has_dealt_out_are_not_divided_again(monkeypatch, 
     monkeypatch.setattr(os, "cpu_count", lambda: num_cores)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0, 1, 2, 3}, raising=False)
     monkeypatch.setattr(os, "sched_setaffinity", lambda _, cores: chosen.add(tuple(cores)), raising=False)
-    RankCores(0, [0, 1]).keep_apart()
+    RankCores(0, [0, 1]).pin_threads()
     assert chosen == expected
 
 
@@ -40,7 +40,7 @@ def test_cores_that_a_launcher_has_dealt_out_are_not_divided_again(monkeypatch, 
 def test_all_threads_of_a_process_keep_to_its_share():
     script = (
         "import os; from psgdsim.real.launchers import cores; before = sorted(os.sched_getaffinity(0)); "
-        "cores.RankCores(0, range(len(before))).keep_apart(); "
+        "cores.RankCores(0, range(len(before))).pin_threads(); "
         "found = {tuple(os.sched_getaffinity(int(thread))) for thread in os.listdir('/proc/self/task')}; "
         "assert found == {(before[0],)} or len(before) == 1, found"
     )

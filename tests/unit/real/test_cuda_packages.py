@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from psgdsim.real.doctor.examine import HostReport
-from psgdsim.real.doctor.facts import look_around
-from psgdsim.real.doctor.findings import findings
+from psgdsim.real.doctor.facts import collect_facts
+from psgdsim.real.doctor.findings import diagnose
 from psgdsim.real.launchers import cuda_packages, devices
 from psgdsim.runs.gpu_check.checks import check_packages
 from psgdsim.scenario.cluster.hosts import Host
@@ -74,15 +74,15 @@ def test_an_installed_jax_is_not_advised_again(install, monkeypatch):
 
 def test_packages_with_libraries_of_their_own_do_not_clash(install):
     install("nvidia-cublas-cu12", "nvidia-nccl-cu13", "nvidia-cudnn-cu13", torch=13)
-    assert cuda_packages.clashing() == []
+    assert cuda_packages.clashing_packages() == []
     assert check_packages().status == "works"
 
 
 @pytest.mark.parametrize("num_gpus", [0, 2])
 def test_doctor_finds_two_versions_in_one_folder(install, num_gpus):
     install(*MIXED, torch=13)
-    facts = msgspec.structs.replace(look_around(), num_gpus=num_gpus)
-    [found] = findings([HostReport(Host(name="a", address="a"), facts=facts)], facts, 0)
+    facts = msgspec.structs.replace(collect_facts(), num_gpus=num_gpus)
+    [found] = diagnose([HostReport(Host(name="a", address="a"), facts=facts)], facts, 0)
     assert found.what.startswith(f"{', '.join(CLASHING)} overwrite each other")
     assert (found.advice, found.is_serious) == (f"run `{REPAIR}` there", num_gpus > 0)
     assert check_packages()[1:] == ("fails", found.what, f"run `{REPAIR}`")
@@ -91,5 +91,6 @@ def test_doctor_finds_two_versions_in_one_folder(install, num_gpus):
 def test_a_repair_keeps_the_cuda_12_of_an_older_pytorch(install):
     install("jax-cuda13-plugin", "jax-cuda12-plugin", torch=12)
     assert (
-        cuda_packages.repair(["a", "b"]) == 'pip uninstall -y jax-cuda13-plugin a b && pip install torch "jax[cuda12]"'
+        cuda_packages.repair_command(["a", "b"])
+        == 'pip uninstall -y jax-cuda13-plugin a b && pip install torch "jax[cuda12]"'
     )

@@ -9,8 +9,8 @@ import quiet_group
 
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.barriers import Training
-from psgdsim.real.coordinator.members import Left, Said
+from psgdsim.real.coordinator.barriers import TrainingController
+from psgdsim.real.coordinator.members import MemberLeft, MessageReceived
 from psgdsim.strategies.base import Strategy
 
 
@@ -26,10 +26,10 @@ def test_a_worker_that_is_cut_off_from_the_server_is_named_and_one_that_died_is_
             is_server_driven=True,
         )
         silence, death = "it sent no heartbeat for 5 s", "its connection ended"
-        group.membership.events.put_nowait(Left(workers[0], death))
+        group.membership.events.put_nowait(MemberLeft(workers[0], death))
         for rank, lost in ((1, {3: silence, 0: death}), (2, {0: death}), (3, {0: death, 1: silence})):
-            group.membership.events.put_nowait(Said(workers[rank], messages.Finished(1.0, lost)))
-        await Training(experiment, group.supervisor).run()
+            group.membership.events.put_nowait(MessageReceived(workers[rank], messages.ProgramFinished(1.0, lost)))
+        await TrainingController(experiment, group.supervisor).run()
         return group.membership.warnings
 
     assert asyncio.run(main()) == [

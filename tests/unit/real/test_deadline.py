@@ -19,21 +19,21 @@ SCHEDULE = Schedule(1, last_step=100, max_time=10.0)
 
 def ranks(num, frozen=()):
     membership, loop = group(num).membership, asyncio.get_running_loop()
-    center, sent = coordinator.Deadline(membership), []
+    center, sent = coordinator.DeadlineCoordinator(membership), []
 
     def post(member, message):
         sent.append(message)
         loop.call_soon(center.on_message, member, message)
 
-    own = [worker.Deadline(partial(post, member)) for member in membership.present]
+    own = [worker.RankDeadline(partial(post, member)) for member in membership.present]
     for member in membership.present:
         if member.rank not in frozen:
             member.channel.post = partial(loop.call_soon, own[member.rank].on_message)
-    return own, sent, lambda rank: center.forget(membership.workers[rank])
+    return own, sent, lambda rank: center.stop_waiting_for(membership.workers[rank])
 
 
 def is_last(deadline, step, now):
-    return deadline.is_last(SimpleNamespace(now=now, meeting=nullcontext), SCHEDULE, step)
+    return deadline.is_last(SimpleNamespace(now=now, at_barrier=nullcontext), SCHEDULE, step)
 
 
 def test_the_last_step_is_the_first_that_no_rank_has_passed():

@@ -6,7 +6,7 @@ import pytest
 from psgdsim import scenario
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.real.launchers import devices
-from psgdsim.real.launchers.devices import SAME_KERNELS, SAME_ORDER, environments
+from psgdsim.real.launchers.devices import DETERMINISTIC_OPS_FLAG, NO_AUTOTUNE_FLAG, environments
 from psgdsim.runs.sweeps.executors import use_executor
 
 SHARE = "XLA_CLIENT_MEM_FRACTION"
@@ -79,7 +79,7 @@ def test_visible_gpus_are_dealt_out_and_must_be_used(monkeypatch, visible, chose
 def test_without_gpus_jax_decides(monkeypatch, variables):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    assert environments([], 2, [SAME_ORDER]) == [{"XLA_PYTHON_CLIENT_PREALLOCATE": "false"}] * 2
+    assert environments([], 2, [DETERMINISTIC_OPS_FLAG]) == [{"XLA_PYTHON_CLIENT_PREALLOCATE": "false"}] * 2
     devices.check("cpu")
 
 
@@ -96,8 +96,12 @@ def test_the_gpus_of_a_container_are_numbered_from_0(monkeypatch, tmp_path, has_
 @pytest.mark.parametrize(
     ("change", "real", "simulated"),
     [
-        ("strategy={kind: coded_shuffle, redundancy: 2}", [SAME_KERNELS, SAME_ORDER], [SAME_KERNELS, SAME_ORDER]),
-        ("real.replicas=exact", [SAME_KERNELS, SAME_ORDER], []),
+        (
+            "strategy={kind: coded_shuffle, redundancy: 2}",
+            [NO_AUTOTUNE_FLAG, DETERMINISTIC_OPS_FLAG],
+            [NO_AUTOTUNE_FLAG, DETERMINISTIC_OPS_FLAG],
+        ),
+        ("real.replicas=exact", [NO_AUTOTUNE_FLAG, DETERMINISTIC_OPS_FLAG], []),
         ("strategy={kind: all_reduce}", [], []),
         ("strategy={kind: d_psgd}", [], []),
     ],
@@ -110,15 +114,15 @@ def test_equal_bits_are_asked_for_where_they_are_needed(tiny, change, real, simu
 def test_the_users_flags_stay(monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
     monkeypatch.setenv("XLA_FLAGS", "--xla_gpu_autotune_level=4")
-    (found,) = environments(None, 1, [SAME_KERNELS, SAME_ORDER])
-    assert found["XLA_FLAGS"] == f"--xla_gpu_autotune_level=4 {SAME_ORDER}"
+    (found,) = environments(None, 1, [NO_AUTOTUNE_FLAG, DETERMINISTIC_OPS_FLAG])
+    assert found["XLA_FLAGS"] == f"--xla_gpu_autotune_level=4 {DETERMINISTIC_OPS_FLAG}"
 
 
 def test_sweep_workers_take_the_gpus_in_turn(monkeypatch, tiny, tmp_path):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0,1")
     job = type("Job", (), {"resolved": scenario.read(tiny, [])})
     with use_executor("local") as executor, (tmp_path / "lock").open("w") as lock:
-        found = [worker._variables_for(job, "sim") for worker in [executor.worker(lock) for _ in range(3)]]
+        found = [worker._variables_for(job, "sim") for worker in [executor.make_worker(lock) for _ in range(3)]]
     assert [(each["CUDA_VISIBLE_DEVICES"], each.get(SHARE)) for each in found] == [
         ("0", "0.450"),
         ("1", None),

@@ -15,27 +15,29 @@ import msgspec
 import pytest
 
 from psgdsim.real.doctor import visits
-from psgdsim.real.doctor.examine import Examination, HostReport, Unreachable, rounds
-from psgdsim.real.doctor.facts import Facts, look_around
-from psgdsim.real.doctor.findings import findings
-from psgdsim.real.doctor.visits import Reception, Visitor, Way
-from psgdsim.real.net.tcp import Listener
+from psgdsim.real.doctor.examine import ClusterExamination, HostReport, HostUnreachable, round_robin
+from psgdsim.real.doctor.facts import Facts, collect_facts
+from psgdsim.real.doctor.findings import diagnose
+from psgdsim.real.doctor.visits import ConnectResult, ReachabilityClient, ReachabilityServer
+from psgdsim.real.net.tcp import TcpListener
 from psgdsim.scenario.cluster.hosts import Host
 
-HERE = look_around()
+HERE = collect_facts()
 
 
 # --- how machines reach each other ------------------------------------------------------------------------------------
 
 
-def visit(number: int, address: tuple[str, int], then: Callable[[Visitor], Awaitable[Any]] | None = None) -> Any:
+def visit(
+    number: int, address: tuple[str, int], then: Callable[[ReachabilityClient], Awaitable[Any]] | None = None
+) -> Any:
     """Go from machine 0 to an address where another machine should be; `node2` and `node3` are there."""
 
     async def run() -> Any:
-        receptions = [Reception(Listener("127.0.0.1", 0), i, b"secret") for i in (2, 3)]
-        visitor = Visitor(0, b"secret", {2: "node2", 3: "node3"})
+        receptions = [ReachabilityServer(TcpListener("127.0.0.1", 0), i, b"secret") for i in (2, 3)]
+        visitor = ReachabilityClient(0, b"secret", {2: "node2", 3: "node3"})
         try:
-            way = await visitor.visit(number, address if address[1] else ("127.0.0.1", receptions[0].port))
+            way = await visitor.check_host(number, address if address[1] else ("127.0.0.1", receptions[0].port))
             return way if then is None else (way, await then(visitor))
         finally:
             await visitor.close()
@@ -46,7 +48,7 @@ def visit(number: int, address: tuple[str, int], then: Callable[[Visitor], Await
 
 
 def test_a_machine_that_is_reached() -> None:
-    way, rate = visit(2, ("127.0.0.1", 0), lambda visitor: visitor.measure(2))
+    way, rate = visit(2, ("127.0.0.1", 0), lambda visitor: visitor.measure_bandwidth(2))
     assert (way.trouble, way.detail) == ("", "")
     assert way.seconds > 0
     assert rate > 0
@@ -55,28 +57,28 @@ def test_a_machine_that_is_reached() -> None:
 def test_troubles_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     assert visit(3, ("127.0.0.1", 0)).trouble == "wrong host"  # it is node2
     with socket.create_server(("127.0.0.1", 0)) as silent, monkeypatch.context() as patch:
-        patch.setattr(visits, "VISIT_SECONDS", 0.2)  # only here: the other visits must not run out of time
+        patch.setattr(visits, "CHECK_TIMEOUT", 0.2)  # only here: the other visits must not run out of time
         port = silent.getsockname()[1]
         way = visit(2, ("127.0.0.1", port))
-        assert way == Way("wrong host", f"the listener at 127.0.0.1:{port} says nothing")
+        assert way == ConnectResult("wrong host", f"the listener at 127.0.0.1:{port} says nothing")
     assert visit(2, ("127.0.0.1", port)).trouble == "refused"
 
 
 def test_a_machine_that_stops_to_answer_does_not_end_the_examination() -> None:
     class Gone:
         async def ask(self, *_: object) -> None:
-            raise Unreachable("Connection to b closed by remote host.")
+            raise HostUnreachable("Connection to b closed by remote host.")
 
-    examination = Examination([Host(name="a", address="a"), Host(name="b", address="b")], ("127.0.0.1", 0), "")
-    examination._lines[1] = Gone()  # type: ignore[assignment]
-    asyncio.run(examination._visit(1, {0: ("10.0.0.1", 1), 1: ("10.0.0.2", 1)}))
-    assert examination.patients[1].ways == {}
-    assert examination.patients[1].trouble == "it has stopped to answer: Connection to b closed by remote host."
+    examination = ClusterExamination([Host(name="a", address="a"), Host(name="b", address="b")], ("127.0.0.1", 0), "")
+    examination._channels[1] = Gone()  # type: ignore[assignment]
+    asyncio.run(examination._check_peers(1, {0: ("10.0.0.1", 1), 1: ("10.0.0.2", 1)}))
+    assert examination.reports[1].ways == {}
+    assert examination.reports[1].trouble == "it has stopped to answer: Connection to b closed by remote host."
 
 
 @pytest.mark.parametrize("num", [0, 1, 2, 5, 6])
 def test_everybody_meets_everybody_once(num: int) -> None:
-    found = rounds(range(num))
+    found = round_robin(range(num))
     pairs = [pair for pairs in found for pair in pairs]
     assert {frozenset(pair) for pair in pairs} == set(map(frozenset, combinations(range(num), 2)))
     assert len(pairs) == num * (num - 1) // 2
@@ -90,16 +92,18 @@ def test_everybody_meets_everybody_once(num: int) -> None:
 def patient(name: str, *, changes: dict[str, Any] | None = None, **options: Any) -> HostReport:
     facts: Facts = msgspec.structs.replace(HERE, **{"identity": name, **(changes or {})})
     host = Host(name=name, devices=options.pop("devices", "auto"))
-    return HostReport(host, **{"facts": facts, "home": Way(), **options})
+    return HostReport(host, **{"facts": facts, "home": ConnectResult(), **options})
 
 
 def said(*patients: HostReport, port: int = 0) -> list[tuple[str, str, bool]]:
-    return [(each.where, each.what, each.is_serious) for each in findings(patients, HERE, port)]
+    return [(each.where, each.what, each.is_serious) for each in diagnose(patients, HERE, port)]
 
 
 def test_nothing_is_wrong() -> None:
-    ways = {1: Way(seconds=0.1)}
-    assert said(patient("a", ways=ways, rates={1: 1e9}), patient("b", ways={0: Way()}, clock_offset=0.9)) == []
+    ways = {1: ConnectResult(seconds=0.1)}
+    assert (
+        said(patient("a", ways=ways, rates={1: 1e9}), patient("b", ways={0: ConnectResult()}, clock_offset=0.9)) == []
+    )
 
 
 @pytest.mark.parametrize(
@@ -132,7 +136,7 @@ def test_nothing_is_wrong() -> None:
         ),
         (patient("b", missing="no file x"), "no file x", True),
         (
-            patient("b", home=Way("refused", "10.0.0.1:5 refuses")),
+            patient("b", home=ConnectResult("refused", "10.0.0.1:5 refuses")),
             "cannot reach the coordinator, on this machine: 10.0.0.1:5 refuses",
             True,
         ),
@@ -149,16 +153,16 @@ def test_one_thing_is_wrong(sick: HostReport, what: str, is_serious: bool) -> No
 
 
 def test_machines_that_are_closed_to_each_other() -> None:
-    closed = Way("filtered", "it does not answer")
+    closed = ConnectResult("filtered", "it does not answer")
     first = patient("a", ways={1: closed, 2: closed})
-    second = patient("b", ways={0: Way(), 2: closed})
-    third = patient("c", ways={0: Way(), 1: closed})
+    second = patient("b", ways={0: ConnectResult(), 2: closed})
+    third = patient("c", ways={0: ConnectResult(), 1: closed})
     no_way = ", so that the run would send through the coordinator"
     assert said(first, second, third, port=5000) == [
         ("b", f"a and c cannot connect to it: it does not answer; nor can it to c{no_way}", True),
         ("c", f"a and b cannot connect to it: it does not answer; nor can it to b{no_way}", True),
     ]
-    assert {finding.advice for finding in findings([first, second, third], HERE, 5000)} == {
+    assert {finding.advice for finding in diagnose([first, second, third], HERE, 5000)} == {
         "open ports 5000 to 5063 there"
     }
 
@@ -170,7 +174,7 @@ from psgdsim.real.doctor import facts
 
 register_dataset("endless")(lambda: DatasetPart(lambda seed: time.sleep(3600)))
 facts.LOAD_SECONDS = 0.1
-print(repr(facts.what_is_missing(sys.argv[1])))
+print(repr(facts.scenario_load_error(sys.argv[1])))
 """
 
 

@@ -18,5 +18,5 @@ def test_a_worker_restarts_when_the_cut_ends():
     notices = []
     cluster.start(lambda rank, notice, due: notices.append((rank, type(notice), due)))
     cluster.advance(10.0)
-    fates = [notice for notice in notices if notice[1] is not emulation.Parted]
-    assert fates == [(1, emulation.Crash, 4.0), (1, emulation.Restart, 6.0)]
+    fates = [notice for notice in notices if notice[1] is not emulation.PeerPartitioned]
+    assert fates == [(1, emulation.CrashRank, 4.0), (1, emulation.RestartRank, 6.0)]

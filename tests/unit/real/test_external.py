@@ -7,7 +7,7 @@ import pytest
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.real.launchers.external import find_group
-from psgdsim.real.worker.launched import _variables
+from psgdsim.real.worker.launched import _rank_environment
 
 MPIRUN = {
     "OMPI_COMM_WORLD_RANK": "3",
@@ -114,7 +114,7 @@ def test_a_group_on_one_machine_stays_on_it():
 
 
 def test_the_first_task_must_be_where_the_others_look_for_it(monkeypatch):
-    monkeypatch.setattr("psgdsim.real.launchers.external.is_here", lambda host: False)
+    monkeypatch.setattr("psgdsim.real.launchers.external.is_local_address", lambda host: False)
     with pytest.raises(ScenarioError, match=r"rank 0 is not on 192.0.2.2: set MASTER_ADDR"):
         find_group(MPIRUN).settings(8)
 
@@ -134,5 +134,5 @@ def test_the_tasks_of_a_machine_share_out_its_gpus(monkeypatch, gpus, own, share
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", gpus)
     monkeypatch.delenv("JAX_PLATFORMS", raising=False)
     uneven = {"SLURM_STEP_TASKS_PER_NODE": "1(x2),4,2", "SLURM_NODEID": "2", "SLURM_LOCALID": "3"}
-    found = _variables(find_group(SRUN | uneven))
+    found = _rank_environment(find_group(SRUN | uneven))
     assert (found.get("CUDA_VISIBLE_DEVICES"), found.get("XLA_CLIENT_MEM_FRACTION")) == (own, share)

@@ -9,19 +9,28 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.real.net import handshake
-from psgdsim.real.net.handshake import Acceptor, Claim, Initiator, Protection, Role
+from psgdsim.real.net.handshake import (
+    ConnectionRole,
+    HandshakeAcceptor,
+    HandshakeInitiator,
+    IdentityClaim,
+    ProtectionLevel,
+)
 from psgdsim.real.net.seal import RECORD_NBYTES, BrokenSeal, TokenSeal
 
 
 def shake(accepting: bytes, initiating: bytes):
-    acceptor, initiator = Acceptor(accepting), Initiator(initiating, Claim(Role.PEER, 3))
+    acceptor, initiator = (
+        HandshakeAcceptor(accepting),
+        HandshakeInitiator(initiating, IdentityClaim(ConnectionRole.PEER, 3)),
+    )
     accepted, verdict, reason = acceptor.check(initiator.answer(acceptor.greeting))
     return accepted, verdict, reason, initiator
 
 
 def test_both_sides_accept_the_same_secret():
     claim, verdict, reason, initiator = shake(b"secret", b"secret")
-    assert (claim, reason) == (Claim(Role.PEER, 3), "")
+    assert (claim, reason) == (IdentityClaim(ConnectionRole.PEER, 3), "")
     initiator.finish(verdict)
 
 
@@ -39,21 +48,30 @@ def test_an_acceptor_that_only_pretends_is_found_out():
 
 
 def test_a_recorded_claim_proves_nothing_to_another_acceptor():
-    acceptor, initiator = Acceptor(b"secret"), Initiator(b"secret", Claim(Role.WORKER))
+    acceptor, initiator = (
+        HandshakeAcceptor(b"secret"),
+        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.WORKER)),
+    )
     claim = initiator.answer(acceptor.greeting)
-    assert acceptor.check(claim)[0] == Claim(Role.WORKER)
-    assert Acceptor(b"secret").check(claim)[0] is None
+    assert acceptor.check(claim)[0] == IdentityClaim(ConnectionRole.WORKER)
+    assert HandshakeAcceptor(b"secret").check(claim)[0] is None
 
 
 def test_a_reflected_proof_proves_nothing():
-    acceptor, initiator = Acceptor(b"secret"), Initiator(b"secret", Claim(Role.WORKER))
+    acceptor, initiator = (
+        HandshakeAcceptor(b"secret"),
+        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.WORKER)),
+    )
     claim = initiator.answer(acceptor.greeting)
     with pytest.raises(ProtocolError, match="wrong token"):
         initiator.finish(b"\0" + claim[-32:])
 
 
 def test_role_and_rank_are_part_of_the_proof():
-    acceptor, initiator = Acceptor(b"secret"), Initiator(b"secret", Claim(Role.PEER, 1))
+    acceptor, initiator = (
+        HandshakeAcceptor(b"secret"),
+        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.PEER, 1)),
+    )
     claim = bytearray(initiator.answer(acceptor.greeting))
     claim[43] ^= 2
     assert acceptor.check(bytes(claim))[0] is None
@@ -61,7 +79,7 @@ def test_role_and_rank_are_part_of_the_proof():
 
 def test_another_version_is_refused_with_both_versions_named(monkeypatch):
     ours = handshake.PROTOCOL_VERSION
-    acceptor, initiator = Acceptor(b""), Initiator(b"", Claim(Role.WORKER))
+    acceptor, initiator = HandshakeAcceptor(b""), HandshakeInitiator(b"", IdentityClaim(ConnectionRole.WORKER))
     claim = bytearray(initiator.answer(acceptor.greeting))
     claim[8:10] = (7).to_bytes(2, "little")
     _, verdict, reason = acceptor.check(bytes(claim))
@@ -74,21 +92,26 @@ def test_another_version_is_refused_with_both_versions_named(monkeypatch):
 
 
 def test_other_protocols_are_told_apart():
-    assert Acceptor(b"").check(b"GET / HTTP/1.1\r\n".ljust(handshake.CLAIM_NBYTES)) == (
+    assert HandshakeAcceptor(b"").check(b"GET / HTTP/1.1\r\n".ljust(handshake.CLAIM_NBYTES)) == (
         None,
         b"",
         "it does not speak psgdsim's protocol",
     )
     with pytest.raises(ProtocolError, match="does not speak psgdsim's protocol"):
-        Initiator(b"", Claim(Role.WORKER)).answer(b"SSH-2.0-x".ljust(handshake.GREETING_NBYTES))
+        HandshakeInitiator(b"", IdentityClaim(ConnectionRole.WORKER)).answer(
+            b"SSH-2.0-x".ljust(handshake.GREETING_NBYTES)
+        )
 
 
 def test_the_claim_fits_what_may_be_read_before_authentication():
     assert handshake.CLAIM_NBYTES <= 512
 
 
-def seals(accepting=Protection.TOKEN, initiating=Protection.TOKEN, secret=b"secret"):
-    acceptor, initiator = Acceptor(secret, accepting), Initiator(secret, Claim(Role.WORKER), initiating)
+def seals(accepting=ProtectionLevel.TOKEN, initiating=ProtectionLevel.TOKEN, secret=b"secret"):
+    acceptor, initiator = (
+        HandshakeAcceptor(secret, accepting),
+        HandshakeInitiator(secret, IdentityClaim(ConnectionRole.WORKER), initiating),
+    )
     initiator.finish(acceptor.check(initiator.answer(acceptor.greeting))[1])
     return acceptor.seal, initiator.seal
 
@@ -122,8 +145,8 @@ def unwrap(seal, records):
 
 
 def test_messages_are_sealed_if_either_side_asks_for_it():
-    assert seals(Protection.NONE, Protection.NONE) == (None, None)
-    for one, other in (seals(accepting=Protection.NONE), seals(initiating=Protection.NONE)):
+    assert seals(ProtectionLevel.NONE, ProtectionLevel.NONE) == (None, None)
+    for one, other in (seals(accepting=ProtectionLevel.NONE), seals(initiating=ProtectionLevel.NONE)):
         assert unwrap(other, wrap(one, b"there")) == b"there"
         assert unwrap(one, wrap(other, b"and ") + wrap(other, b"back")) == b"and back"
 
@@ -149,13 +172,16 @@ def test_a_record_that_fits_is_received_in_place():
 
 
 def test_the_protection_is_part_of_the_proof():
-    acceptor, initiator = Acceptor(b"secret", Protection.TOKEN), Initiator(b"secret", Claim(Role.WORKER))
-    assert acceptor.check(initiator.answer(acceptor.greeting[:-1] + bytes([Protection.NONE])))[0] is None
+    acceptor, initiator = (
+        HandshakeAcceptor(b"secret", ProtectionLevel.TOKEN),
+        HandshakeInitiator(b"secret", IdentityClaim(ConnectionRole.WORKER)),
+    )
+    assert acceptor.check(initiator.answer(acceptor.greeting[:-1] + bytes([ProtectionLevel.NONE])))[0] is None
 
 
 def test_nobody_joins_another_machine_without_a_token():
     with pytest.raises(ProtocolError, match="no token, and it is another machine"):
-        seals(accepting=Protection.NONE, secret=b"")
+        seals(accepting=ProtectionLevel.NONE, secret=b"")
 
 
 @pytest.mark.parametrize("fault", ["repeated", "left out", "reflected", "of another connection", "too long"])

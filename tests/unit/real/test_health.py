@@ -17,8 +17,8 @@ def test_who_is_slow_silent_or_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     ranks = group(5).membership
     for member in ranks.workers.values():
         member.last_heartbeat = now
-    training: Any = SimpleNamespace(evals=[], first=0)
-    known = health.Findings(ranks, training, None)
+    training: Any = SimpleNamespace(evals=[], lead_rank=0)
+    known = health.LiveRunStatus(ranks, training, None)
     for rank, member in ranks.workers.items():
         seconds = 0.3 if rank == 2 else 0.1
         member.rows = [{"compute_s": 9.0, "encode_s": 0.0}, *[{"compute_s": seconds, "encode_s": 0.02}] * 20]

@@ -8,13 +8,13 @@ import pytest
 
 from psgdsim.base import trees
 from psgdsim.base.xla import host_arrays
-from psgdsim.base.xla.blocks import BLOCKS, Blocks
+from psgdsim.base.xla.blocks import BUFFER_POOL, BufferPool
 from psgdsim.core.collectives import ADD, CUT, FROM_VECTORS, JOIN, TO_SUM, VECTORS
-from psgdsim.real.in_place import on_host
+from psgdsim.real.in_place import run_on_host
 
 
 def compute(kernel, *arguments):
-    result = on_host(kernel, arguments)
+    result = run_on_host(kernel, arguments)
     return kernel.function(*arguments) if result is NotImplemented else result
 
 
@@ -29,7 +29,7 @@ def ring_of_two(first, tree, other):
 
 @pytest.fixture(params=[True, False], ids=["in blocks", "on the heap"])
 def has_blocks(request, monkeypatch):
-    monkeypatch.setattr(BLOCKS, "is_on", request.param)
+    monkeypatch.setattr(BUFFER_POOL, "is_enabled", request.param)
     monkeypatch.setattr(host_arrays, "MIN_NBYTES", 1)
     return request.param
 
@@ -57,14 +57,14 @@ def test_other_vectors_and_a_finished_sum_are_not_overwritten():
 
 
 def test_a_block_is_reused_once_it_is_free_and_released_after_an_idle_step():
-    blocks = Blocks()
-    first = blocks.take(1000)
+    blocks = BufferPool()
+    first = blocks.allocate(1000)
     first[:] = 7
-    second = blocks.take(1000)
+    second = blocks.allocate(1000)
     assert not np.shares_memory(first, second)
     del first
     blocks.release_idle()
-    assert blocks.take(900)[0] == 7
+    assert blocks.allocate(900)[0] == 7
     blocks.release_idle()
     blocks.release_idle()
-    assert blocks.take(900)[0] == 0
+    assert blocks.allocate(900)[0] == 0

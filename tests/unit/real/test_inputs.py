@@ -13,7 +13,7 @@ from churn import scenario
 from psgdsim.base.log import messages_to
 from psgdsim.real import inputs
 from psgdsim.real.coordinator.inputs import InputCheck
-from psgdsim.real.coordinator.members import Left
+from psgdsim.real.coordinator.members import MemberLeft
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
 
@@ -23,7 +23,9 @@ def test_a_latecomer_with_another_plugin_is_refused_and_the_run_continues():
         membership = quiet_group.group(2).membership
         late = quiet_group.member(1, incarnation=2)
         InputCheck({"plugin mine": {"mine.py": "new"}}, membership).compare(late, {"plugin mine": {"mine.py": "old"}})
-        assert membership.events.get_nowait() == Left(late, "plugin mine (mine.py) differs from the coordinator's")
+        assert membership.events.get_nowait() == MemberLeft(
+            late, "plugin mine (mine.py) differs from the coordinator's"
+        )
         return membership.warnings
 
     [warning] = asyncio.run(main())
@@ -35,7 +37,7 @@ def digests_of(folder, table, *, declared=("./table.csv",)):
     (folder / "table.csv").write_text(table, encoding="utf-8")
     changes = {"data": {"kind": "table", "path": "table.csv"}, "model": {"kind": "softmax_regression"}}
     given = from_dict(scenario({"kind": "all_reduce"}, faults=[], real={"may_differ": list(declared)}, **changes))
-    return inputs.of_coordinator(given, build(given).task.dataset, is_local=False)
+    return inputs.coordinator_digests(given, build(given).task.dataset, is_local=False)
 
 
 def table(header, first=0):
@@ -47,7 +49,7 @@ def test_a_declared_table_may_have_other_samples_but_no_other_columns(tmp_path, 
     expected = digests_of(tmp_path, table("a,b,label"))
     assert digests_of(tmp_path, table("a,b,label", first=100)) == expected
     swapped = digests_of(tmp_path, table("b,a,label"))
-    assert list(inputs.mismatches(expected, swapped)) == [(inputs.LAYOUT, [])]
+    assert list(inputs.find_mismatches(expected, swapped)) == [(inputs.DATA_LAYOUT, [])]
 
 
 def test_a_declared_name_that_is_no_input_is_a_warning(tmp_path, monkeypatch):
@@ -61,4 +63,4 @@ def test_a_declared_name_that_is_no_input_is_a_warning(tmp_path, monkeypatch):
 def test_a_plugin_without_a_source_is_not_compared(monkeypatch):
     monkeypatch.setitem(sys.modules, "made_here", ModuleType("made_here"))
     given = from_dict(scenario({"kind": "all_reduce"}, faults=[], plugins=["made_here"]))
-    assert inputs.of_coordinator(given, build(given).task.dataset, is_local=True) == {}
+    assert inputs.coordinator_digests(given, build(given).task.dataset, is_local=True) == {}

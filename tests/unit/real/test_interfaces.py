@@ -8,10 +8,10 @@ from psgdsim.base.system import interfaces
 
 @pytest.mark.skipif("lo" not in interfaces.interface_names(), reason="needs an interface called lo")
 def test_an_interface_stands_for_its_address_and_all_else_for_itself():
-    assert list(map(interfaces.address_of, ("lo", "localhost", "::"))) == ["127.0.0.1", "localhost", "::"]
+    assert list(map(interfaces.resolve_interface, ("lo", "localhost", "::"))) == ["127.0.0.1", "localhost", "::"]
 
 
 def test_an_interface_without_an_address_is_an_error(monkeypatch):
     monkeypatch.setattr(interfaces, "interface_names", lambda: ["unplugged0"])
     with pytest.raises(ScenarioError, match="interface unplugged0 has no address"):
-        interfaces.address_of("unplugged0")
+        interfaces.resolve_interface("unplugged0")

@@ -10,13 +10,13 @@ import pytest
 
 from psgdsim.core import wire
 from psgdsim.real.net.connection import Connection
-from psgdsim.real.net.mesh import BEATS, keep_alive
+from psgdsim.real.net.mesh import HEARTBEATS_PER_TIMEOUT, keep_alive
 
 
 class Line:
     """A connection that notes what is done to it; `is_heard` says whether anything comes over it."""
 
-    silence = Connection.silence
+    silence = Connection.track_silence
 
     def __init__(self, is_heard=False, is_idle=True):
         self.is_heard, self.is_idle = is_heard, is_idle
@@ -26,7 +26,7 @@ class Line:
         self.beats, self.end = 0, None
 
     def start_write(self, parts, account):
-        assert wire.parse_header(b"".join(parts)[:64], 2**20).kind == wire.ALIVE
+        assert wire.parse_header(b"".join(parts)[:64], 2**20).kind == wire.HEARTBEAT
         assert account == "control"
         self.beats += 1
 
@@ -42,7 +42,7 @@ class Line:
 def watch(seconds, *lines, is_heard=True):
     async def main():
         receiving = [asyncio.create_task(line.receive()) for line in lines]
-        beating = asyncio.create_task(keep_alive(0, lambda: lines, 8.0, is_heard=lambda: is_heard))
+        beating = asyncio.create_task(keep_alive(0, lambda: lines, 8.0, is_reading=lambda: is_heard))
         await asyncio.sleep(seconds)
         for task in (beating, *receiving):
             task.cancel()
@@ -55,7 +55,7 @@ def test_a_line_that_is_silent_for_too_long_is_given_up_and_another_is_not():
     watch(100.5, silent, heard)
     assert silent.end == (pytest.approx(8.0), "it sent no heartbeat for 8 s (real.heartbeat_timeout)")
     assert heard.end is None
-    assert heard.beats == int(100.5 / (8 / BEATS))
+    assert heard.beats == int(100.5 / (8 / HEARTBEATS_PER_TIMEOUT))
 
 
 def test_a_line_that_carries_something_needs_no_signs_of_life():

@@ -11,7 +11,7 @@ from psgdsim.base.log import messages_to
 from psgdsim.core import run_checkpoints
 from psgdsim.core.run_checkpoints import RunState
 from psgdsim.core.trace import RankLog
-from psgdsim.real.last_steps import LastSteps, gather, write
+from psgdsim.real.last_steps import RecentStates, merge_into_checkpoint, write_rank_file
 
 BEFORE = RunState(2, {}, [{"step": 2}])
 
@@ -23,9 +23,9 @@ def leave(*arguments, **settings):
 
 async def train(folder, rank, last, run_id="run", is_cut_short=True, members=None):
     log, state = RankLog(rank, lambda: 0.0), {}
-    steps = LastSteps(folder, run_id, None if members else 2, log)
+    steps = RecentStates(folder, run_id, None if members else 2, log)
     steps.evals = [] if rank else [{"step": step} for step in range(2, last + 1, 2)]
-    async with steps.guarded():
+    async with steps.saving_on_exit():
         for step in range(1, last + 1):
             log.count_sent(10, 8)
             log.close_step(step)
@@ -38,7 +38,7 @@ async def train(folder, rank, last, run_id="run", is_cut_short=True, members=Non
 def test_ranks_that_are_apart_meet_at_the_last_step_of_both(tmp_path):
     leave(tmp_path, 0, 8)
     leave(tmp_path, 1, 5)
-    state, reached = gather(tmp_path, BEFORE)
+    state, reached = merge_into_checkpoint(tmp_path, BEFORE)
     assert (state.step, reached, state.evals) == (5, 8, [{"step": 2}, {"step": 4}])
     ahead = run_checkpoints.load(tmp_path, 5).ranks[0]
     assert ahead["state"]["w"].tolist() == [5, 5]
@@ -51,7 +51,7 @@ def test_ranks_that_are_apart_meet_at_the_last_step_of_both(tmp_path):
 def test_without_a_later_step_of_all_the_checkpoint_is_used(tmp_path, other):
     leave(tmp_path, 0, 5)
     leave(tmp_path, 1, **{"last": 5, **other})
-    assert gather(tmp_path, BEFORE)[0] is BEFORE
+    assert merge_into_checkpoint(tmp_path, BEFORE)[0] is BEFORE
 
 
 def test_the_file_of_a_former_member_does_not_hide_later_steps(tmp_path):
@@ -59,16 +59,16 @@ def test_the_file_of_a_former_member_does_not_hide_later_steps(tmp_path):
     leave(tmp_path, 1, 51, members=(1, 2))
     leave(tmp_path, 2, 50, members=(1, 2))
     leave(tmp_path, 3, 9, run_id="earlier", members=(3,))
-    state, _ = gather(tmp_path, BEFORE)
+    state, _ = merge_into_checkpoint(tmp_path, BEFORE)
     assert (state.step, list(state.ranks), state.evals) == (50, [1, 2], [{"step": 2}, {"step": 4}])
     assert [path.name for path in (tmp_path / "checkpoints").iterdir()] == ["step-50.safetensors"]
 
 
 def test_a_file_stays_until_a_checkpoint_takes_its_place(tmp_path):
     leave(tmp_path, 0, 5)
-    assert gather(tmp_path, BEFORE)[0] is BEFORE
+    assert merge_into_checkpoint(tmp_path, BEFORE)[0] is BEFORE
     leave(tmp_path, 1, 5)  # copied from its machine
-    assert gather(tmp_path, BEFORE)[0].step == 5
+    assert merge_into_checkpoint(tmp_path, BEFORE)[0].step == 5
 
 
 def test_a_damaged_file_is_named(tmp_path):
@@ -76,7 +76,7 @@ def test_a_damaged_file_is_named(tmp_path):
     (tmp_path / "checkpoints/rank-1.safetensors").write_bytes(b"half")
     said = []
     with messages_to(said.append):
-        assert gather(tmp_path, BEFORE) == (BEFORE, 5)
+        assert merge_into_checkpoint(tmp_path, BEFORE) == (BEFORE, 5)
     assert "rank-1.safetensors" in said[0]
 
 
@@ -84,7 +84,7 @@ def test_a_damaged_file_is_named(tmp_path):
 def test_the_rows_on_disk_and_those_of_a_rank_join_without_gap_or_overlap(tmp_path, num_stored):
     file = run_checkpoints.row_file(tmp_path)
     log, series = RankLog(0, lambda: 0.0), RowSeries(file)
-    steps = LastSteps(tmp_path, "run", 2, log)
+    steps = RecentStates(tmp_path, "run", 2, log)
     for step in range(1, 9):
         log.close_step(step)
         steps.hold(step, {})
@@ -93,7 +93,7 @@ def test_the_rows_on_disk_and_those_of_a_rank_join_without_gap_or_overlap(tmp_pa
         if step == num_stored:  # the coordinator is killed before it confirms the later ones
             log.release_stored(series.link)
     assert log.rows[0]["step"] == num_stored
-    write(tmp_path, 0, steps.content())
+    write_rank_file(tmp_path, 0, steps.file_content())
     leave(tmp_path, 1, 5)
-    state, _ = gather(tmp_path, BEFORE)
-    assert [row["step"] for row in RowSeries.restored(file, state.ranks[0]["log"])] == [1, 2, 3, 4, 5]
+    state, _ = merge_into_checkpoint(tmp_path, BEFORE)
+    assert [row["step"] for row in RowSeries.from_state(file, state.ranks[0]["log"])] == [1, 2, 3, 4, 5]

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from psgdsim import __version__
-from psgdsim.real.doctor.examine import Examination
+from psgdsim.real.doctor.examine import ClusterExamination
 from psgdsim.real.launchers import agent, launch, reboots, ssh
 from psgdsim.scenario.cluster.hosts import Host
 
@@ -36,7 +36,7 @@ def home(tmp_path, monkeypatch):
 async def as_a_run():
     started = asyncio.Event()
     options = {"is_here": False, "token": "t", "ports": range(1)}
-    machine = ssh.Machine(HOST, [0], [0], [], address=str, **options)
+    machine = ssh.MachineConnection(HOST, [0], [0], [], address=str, **options)
     machine._start = lambda *_, **__: started.set()
     try:
         await asyncio.wait_for(started.wait(), 60)
@@ -45,8 +45,8 @@ async def as_a_run():
 
 
 async def as_the_doctor():
-    examination = Examination([HOST], ("127.0.0.1", 0), "")
-    await (await examination._log_in(examination.patients[0])).close()
+    examination = ClusterExamination([HOST], ("127.0.0.1", 0), "")
+    await (await examination._log_in(examination.reports[0])).close()
 
 
 @pytest.mark.real
@@ -65,7 +65,7 @@ def test_a_dropped_login_is_tried_again(home, log_in):
     ],
 )
 def test_other_failures_are_not(said):
-    assert not ssh.is_dropped(255, said)
+    assert not ssh.is_login_dropped(255, said)
 
 
 def test_another_port_of_this_machine_is_another_machine():
@@ -86,23 +86,23 @@ def test_another_port_of_this_machine_is_another_machine():
     ],
 )
 def test_ssh_says_that_a_machine_is_down(said):
-    assert reboots.why_down(f"Welcome\n{said}\r\nConnection closed by ::1 port 22\n") == said.removeprefix("ssh: ")
+    assert reboots.down_reason(f"Welcome\n{said}\r\nConnection closed by ::1 port 22\n") == said.removeprefix("ssh: ")
 
 
 @pytest.mark.parametrize("said", ["me@a: Permission denied (publickey).", "Host key verification failed."])
 def test_a_machine_that_refuses_the_user_is_not_down(said):
-    assert reboots.why_down(said) is None
+    assert reboots.down_reason(said) is None
 
 
 def test_pauses_grow_up_to_a_limit():
-    pauses = list(itertools.islice(reboots.pauses(), 100))
+    pauses = list(itertools.islice(reboots.retry_intervals(), 100))
     assert pauses[0] <= 1.5 < 2.5 <= min(pauses[3:]) <= max(pauses) <= 7.5
 
 
 def known_machine():
     known = reboots.KnownMachines(600.0)
-    known.note_up(HOST.name)
-    return ssh.Machine(HOST, [0], [0], [], address=str, is_here=False, token="", ports=range(1), known=known)
+    known.mark_up(HOST.name)
+    return ssh.MachineConnection(HOST, [0], [0], [], address=str, is_here=False, token="", ports=range(1), known=known)
 
 
 @pytest.mark.real
@@ -136,13 +136,13 @@ def test_the_end_of_a_run_does_not_wait_for_a_login(home):
 
 @pytest.mark.parametrize(("exit_code", "is_cut_off"), [(None, True), (launch.CUT_OFF, True), (1, False)])
 def test_a_lost_rank_on_a_node_of_ray_is_cut_off_unless_it_has_crashed(exit_code, is_cut_off, monkeypatch):
-    monkeypatch.setattr(ssh.Machine, "_lead", lambda _: asyncio.sleep(0))
+    monkeypatch.setattr(ssh.MachineConnection, "_run_connection", lambda _: asyncio.sleep(0))
 
     async def main():
         host = HOST.model_copy(update={"ray_node": "1"})
-        machine = ssh.Machine(host, [0], [0], [], address=str, is_here=False, token="", ports=range(1))
+        machine = ssh.MachineConnection(host, [0], [0], [], address=str, is_here=False, token="", ports=range(1))
         assert not machine.is_cut_off(0)
-        machine._begin(agent.Here(__version__, "python", ""))
+        machine._accept_agent(agent.Here(__version__, "python", ""))
         if exit_code is not None:
             machine.forks[0].end(exit_code, "")
         assert machine.is_cut_off(0) == is_cut_off

@@ -15,7 +15,7 @@ from psgdsim.base.errors import PsgdsimError, RankFailed
 from psgdsim.base.log import messages_to
 from psgdsim.base.system.signals import KILL
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.members import Exited, Joined, Left, Said
+from psgdsim.real.coordinator.members import ChildExited, MemberJoined, MemberLeft, MessageReceived
 from psgdsim.real.launchers import launch
 
 
@@ -24,14 +24,14 @@ def test_a_worker_that_leaves_just_as_the_last_one_joins_frees_its_place():
         announced, late = [], member(0)
         group = quiet_group.group(2)
         fickle, steady = group.membership.workers.values()
-        for event in (Joined(fickle), Joined(steady), Left(fickle, "its connection ended")):
+        for event in (MemberJoined(fickle), MemberJoined(steady), MemberLeft(fickle, "its connection ended")):
             group.membership.events.put_nowait(event)
         with messages_to(announced.append):
             assembling = asyncio.create_task(group.start(((), ())))
         while 0 in group.membership.workers:
             await asyncio.sleep(0)
         group.membership.workers[0] = late
-        group.membership.events.put_nowait(Joined(late))
+        group.membership.events.put_nowait(MemberJoined(late))
         await assembling
         assert fickle.channel.is_closed
         assert not steady.channel.is_closed
@@ -69,15 +69,18 @@ def test_the_loss_of_an_expendable_rank_is_told_once_and_its_process_ends(first)
         child = SimpleNamespace(name="rank 1", number=1, fate="its process was killed", send_signal=signals.append)
         group.processes.children = [child]
         group.membership.expendable = {1, 2}
-        left = Left(group.membership.workers[1], "it sent no heartbeat for 2 s")
-        events = [left, Exited(child)] if first == "Left" else [Exited(child), left]
-        heard = Said(group.membership.workers[1], messages.Ready()), Said(group.membership.workers[2], messages.Ready())
+        left = MemberLeft(group.membership.workers[1], "it sent no heartbeat for 2 s")
+        events = [left, ChildExited(child)] if first == "Left" else [ChildExited(child), left]
+        heard = (
+            MessageReceived(group.membership.workers[1], messages.ProcessReady()),
+            MessageReceived(group.membership.workers[2], messages.ProcessReady()),
+        )
         for event in (*events, *heard):
             group.membership.events.put_nowait(event)
         with messages_to(log.append, logging.DEBUG):
-            lost = await group.supervisor.next()
+            lost = await group.supervisor.next_event()
         assert (lost.member.rank, lost.cause) == (1, left.cause if first == "Left" else child.fate)
-        assert await group.supervisor.next() == heard[1]
+        assert await group.supervisor.next_event() == heard[1]
         assert [worker.rank for worker in group.membership.present] == [0, 2]
         assert log == [f"rank 1 is lost: {lost.cause}; the run continues"]
         assert signals == [KILL]
@@ -92,14 +95,16 @@ def test_who_is_cut_off_from_the_server_is_lost_unless_the_server_is(is_gone):
         group = quiet_group.group(2, num_servers=1)
         group.membership.expendable = {0, 1}
         cut_off, server = group.membership.workers[1], group.membership.workers[2]
-        group.membership.events.put_nowait(Said(cut_off, messages.Failed("step 3", "rank 1: lost rank 2: silence", 2)))
+        group.membership.events.put_nowait(
+            MessageReceived(cut_off, messages.ProcessFailed("step 3", "rank 1: lost rank 2: silence", 2))
+        )
         if is_gone:
-            server.is_gone = True
-            group.membership.events.put_nowait(Left(server, "its connection ended"))
+            server.is_disconnected = True
+            group.membership.events.put_nowait(MemberLeft(server, "its connection ended"))
             with pytest.raises(RankFailed, match=r"rank 2 \(server\): start-up: its connection ended"):
-                await group.supervisor.next()
+                await group.supervisor.next_event()
         else:
-            assert await group.supervisor.next() == Left(cut_off, "rank 1: lost rank 2: silence")
+            assert await group.supervisor.next_event() == MemberLeft(cut_off, "rank 1: lost rank 2: silence")
             assert group.membership.present == [group.membership.workers[0], server]
 
     no_waiting.run(main())
@@ -109,9 +114,9 @@ def test_the_loss_of_another_rank_ends_the_run():
     async def main():
         group = quiet_group.group(1, num_servers=1)
         group.membership.expendable = {0}
-        group.membership.events.put_nowait(Left(group.membership.workers[1], "its connection ended"))
+        group.membership.events.put_nowait(MemberLeft(group.membership.workers[1], "its connection ended"))
         with pytest.raises(RankFailed, match=r"rank 1 \(server\): start-up: its connection ended"):
-            await group.supervisor.next()
+            await group.supervisor.next_event()
 
     asyncio.run(main())
 
@@ -128,7 +133,7 @@ def test_the_invitation_says_who_will_be_a_server():
 def test_nobody_is_awaited_for_ever(num_joined, there):
     async def main():
         group, loop = quiet_group.group(2, num_joined=num_joined), asyncio.get_running_loop()
-        loop.call_later(45.0, group.membership.events.put_nowait, Joined(member(0)))
+        loop.call_later(45.0, group.membership.events.put_nowait, MemberJoined(member(0)))
         with pytest.raises(PsgdsimError, match=there) as error:
             await group.start(((), ()))
         assert "no others within 60 s (real.join_timeout)" in str(error.value)
@@ -142,12 +147,12 @@ def test_a_rank_that_the_run_needs_is_awaited_until_the_timeout():
     async def main():
         group, loop = quiet_group.group(2, num_servers=1), asyncio.get_running_loop()
         membership, supervisor = group.membership, group.supervisor
-        membership.expendable, membership.on_return = {0, 1}, print
-        loop.call_later(5.0, membership.events.put_nowait, Left(membership.workers[1], "its connection ended"))
-        supervisor.recover(await supervisor.next(), is_needed=True)
+        membership.expendable, membership.on_rejoin = {0, 1}, print
+        loop.call_later(5.0, membership.events.put_nowait, MemberLeft(membership.workers[1], "its connection ended"))
+        supervisor.recover(await supervisor.next_event(), is_needed=True)
         assert (membership.status().vacant, membership.is_incomplete) == ((1,), True)
         with pytest.raises(RankFailed, match="its connection ended; no process has replaced it within 60 s"):
-            await supervisor.next()
+            await supervisor.next_event()
         assert loop.time() == pytest.approx(5.0 + 60.0)
 
     no_waiting.run(main())
@@ -159,10 +164,10 @@ def test_workers_that_lose_their_server_together_are_lost_together_and_since_its
         monkeypatch.setattr("psgdsim.real.coordinator.members.time", SimpleNamespace(perf_counter=clock))
         group = quiet_group.group(3, num_servers=1)
         group.membership.expendable = {0, 1, 2}
-        failed = messages.Failed("step 3", "silence", lost_peer=3, silence=10.0)
+        failed = messages.ProcessFailed("step 3", "silence", lost_peer=3, silence=10.0)
         for worker in group.membership.present[:2]:
-            worker.note_failure(failed)
-            group.membership.events.put_nowait(Said(worker, failed))
-        return [(await group.supervisor.next()).member.absence for _ in range(2)]
+            worker.record_failure(failed)
+            group.membership.events.put_nowait(MessageReceived(worker, failed))
+        return [(await group.supervisor.next_event()).member.absence for _ in range(2)]
 
     assert no_waiting.run(main()) == pytest.approx([12.0, 12.0], abs=0.1)

@@ -11,50 +11,50 @@ from hypothesis import strategies as st
 
 from psgdsim.base.errors import ProtocolError
 from psgdsim.base.io.row_file import RowLink
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.protocol import MembershipRequest, View
 from psgdsim.real.control import envelope, messages
-from psgdsim.real.control.emulation import Sending
+from psgdsim.real.control.emulation import SendStarted
 
 MESSAGES = [
     messages.Hello("0.1.0", 123, 4567, "here"),
     messages.Refused("no"),
-    messages.Ask(Request("regroup", 1, 3, 0.5, (2,))),
-    messages.Reply("regroup", 1, 0.5, View(2, (0, 1), 3, ((0, 1),))),
+    messages.QuorumQuery(MembershipRequest("regroup", 1, 3, 0.5, (2,))),
+    messages.QuorumReply("regroup", 1, 0.5, View(2, (0, 1), 3, ((0, 1),))),
     messages.Welcome(1, 2, "name: x", "x", [("127.0.0.1", 1), ("::1", 2)], "ab", 2**30, 10.0),
-    messages.Unreached(1, "no answer"),
-    messages.Reach(2),
-    messages.Reach(2, 1),
-    messages.Ready("cpu 0123"),
-    messages.Start(),
-    messages.Barrier(3, 0.25),
-    messages.Barrier(3, 0.25, True),
-    messages.Evaluate(3),
-    messages.Evaluated(3, [{"train_loss": 0.5, "test_accuracy": None}]),
-    messages.Evaluated(3, [], 0.25),
-    messages.Lost(3, "it crashed"),
+    messages.PeerUnreachable(1, "no answer"),
+    messages.ConnectToPeer(2),
+    messages.ConnectToPeer(2, 1),
+    messages.ProcessReady("cpu 0123"),
+    messages.StartTraining(),
+    messages.BarrierReached(3, 0.25),
+    messages.BarrierReached(3, 0.25, True),
+    messages.EvalRequest(3),
+    messages.EvalResult(3, [{"train_loss": 0.5, "test_accuracy": None}]),
+    messages.EvalResult(3, [], 0.25),
+    messages.RankLost(3, "it crashed"),
     messages.Spare(),
     messages.Ticket("run", 60.0, 1),
     messages.TimeUp(),
-    messages.Passed(7),
+    messages.StepPassed(7),
     messages.LastStep(8),
-    messages.Stop(),
-    messages.Save(12),
-    messages.Resume(3, True, 0.125),
+    messages.StopTraining(),
+    messages.SaveRequest(12),
+    messages.ResumeAfterBarrier(3, True, 0.125),
     messages.ServerStepEnded(3, True),
-    messages.Finished(1.5),
-    messages.Finished(1.5, {2: "it sent no heartbeat"}),
-    messages.Collect(),
-    messages.Part("report", b"\x00\xff", True),
-    messages.Want("rank", ["ab", "cd"]),
-    messages.Restored(),
+    messages.ProgramFinished(1.5),
+    messages.ProgramFinished(1.5, {2: "it sent no heartbeat"}),
+    messages.CollectResults(),
+    messages.DataPart("report", b"\x00\xff", True),
+    messages.ArrayRequest("rank", ["ab", "cd"]),
+    messages.StateRestored(),
     messages.NewRows([{"step": 1, "loss": 0.5}]),
     messages.EvaluationsStored(40),
     messages.RowsStored(RowLink(40, 7, 256)),
-    messages.Inputs({"plugin mine": {"mine.py": "ab"}}),
+    messages.InputDigests({"plugin mine": {"mine.py": "ab"}}),
     messages.RelayReport({0: 10, 3: 7}),
-    messages.Failed("step 3", "ValueError: x", 2),
-    messages.Abort("rank 1 is gone", True),
-    messages.Emulated(Sending(3, (1, 2), 4096, is_group=True), 1.5),
+    messages.ProcessFailed("step 3", "ValueError: x", 2),
+    messages.AbortRun("rank 1 is gone", True),
+    messages.EmulationMessage(SendStarted(3, (1, 2), 4096, is_group=True), 1.5),
     messages.Shutdown(),
     messages.Heartbeat(3, 0.5, None, 100),
 ]
@@ -85,9 +85,9 @@ def test_messages_over_the_limit_are_not_sent():
 @pytest.mark.parametrize(
     "body",
     [
-        msgspec.msgpack.encode({"type": "Start", "extra": 1}),
+        msgspec.msgpack.encode({"type": "StartTraining", "extra": 1}),
         msgspec.msgpack.encode({"type": "Nothing"}),
-        msgspec.msgpack.encode({"type": "Barrier", "step": "three", "time": 0.0}),
+        msgspec.msgpack.encode({"type": "BarrierReached", "step": "three", "time": 0.0}),
         msgspec.msgpack.encode([1, 2]),
         b"\xdf\xff\xff\xff\xff",
         b"\x91" * 100_000,
@@ -103,13 +103,13 @@ def test_anything_else_is_refused(body):
 @given(st.binary(max_size=200))
 def test_noise_is_refused_or_a_message(body):
     with contextlib.suppress(ProtocolError):
-        assert isinstance(envelope.decode(body), messages.Message)
+        assert isinstance(envelope.decode(body), messages.ControlMessage)
 
 
 @given(st.integers(0, 3 * messages.PART_NBYTES + 5))
 def test_parts_make_up_the_whole(size):
     data = bytes(size)
-    parts = messages.parts("report", data)
+    parts = messages.split_into_parts("report", data)
     assert b"".join(part.data for part in parts) == data
     assert [part.is_last for part in parts] == [False] * (len(parts) - 1) + [True]
     assert all(len(envelope.encode(part)) <= envelope.MAX_MESSAGE_NBYTES for part in parts)

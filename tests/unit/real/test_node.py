@@ -11,21 +11,21 @@ import pytest
 
 from psgdsim.base.errors import PeerLost, ProgramError, RecvTimeout
 from psgdsim.core import collectives, wire
-from psgdsim.core.collectives.base import offsets
+from psgdsim.core.collectives.base import chunk_offsets
 from psgdsim.core.node import Kernel, Message
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages
-from psgdsim.real.control.peering import Links, secret_of
+from psgdsim.real.control.peering import PeerConnector, peer_secret
 from psgdsim.real.net import mesh as mesh_module
-from psgdsim.real.net.connection import cancel
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.mesh import TRAINING, WARM_UP, Mesh
-from psgdsim.real.net.tcp import Listener, connect
+from psgdsim.real.net.connection import cancel_tasks
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.mesh import TRAINING, WARM_UP, PeerMesh
+from psgdsim.real.net.tcp import TcpListener, connect
 from psgdsim.real.worker import heartbeat
 from psgdsim.real.worker import relay as relay_module
 from psgdsim.real.worker.barriers import SyncBarrier
 from psgdsim.real.worker.node import RealNode
-from psgdsim.real.worker.relay import Relay
+from psgdsim.real.worker.relay import MulticastRelay
 
 DOUBLE = Kernel("double", lambda x: 2 * x, "gradient")
 CODE = Kernel("code", lambda x: -x, "codec")
@@ -35,7 +35,7 @@ def connect_all(peers, takers):
     """Return the links of several processes, none of which needs the coordinator."""
     welcomes = [messages.Welcome(i, 0, "", "", peers, "run", 0, 0.0) for i in range(len(peers))]
     options = {"coordinator": ("127.0.0.1", 1), "token": b"key", "on_unreachable": pytest.fail}
-    return [Links(welcome, take=take, **options) for welcome, take in zip(welcomes, takers, strict=True)]
+    return [PeerConnector(welcome, take=take, **options) for welcome, take in zip(welcomes, takers, strict=True)]
 
 
 class Cluster:
@@ -48,15 +48,15 @@ class Cluster:
         self.relay = None
 
     async def __aenter__(self):
-        listeners = [Listener("127.0.0.1", 0) for _ in range(self.world_size)]
-        self.meshes = [Mesh(rank, self.world_size, 2**26, 60.0) for rank in range(self.world_size)]
+        listeners = [TcpListener("127.0.0.1", 0) for _ in range(self.world_size)]
+        self.meshes = [PeerMesh(rank, self.world_size, 2**26, 60.0) for rank in range(self.world_size)]
         self.nodes = [self.node(rank) for rank in range(self.world_size)]
         self.listeners = listeners
-        takers = [mesh.take for mesh in self.meshes]
+        takers = [mesh.add_connection for mesh in self.meshes]
         if self.multicast != "unicast":
-            self.relay = Relay(self.world_size, 2**26, 60.0, pytest.fail)
-            listeners.append(Listener("127.0.0.1", 0))
-            takers.append(self.relay.take)
+            self.relay = MulticastRelay(self.world_size, 2**26, 60.0, pytest.fail)
+            listeners.append(TcpListener("127.0.0.1", 0))
+            takers.append(self.relay.add_connection)
         links = connect_all([("127.0.0.1", listener.port) for listener in listeners], takers)
         await asyncio.gather(*(link.connect(listener) for link, listener in zip(links, listeners, strict=True)))
         for mesh in self.meshes:
@@ -94,7 +94,7 @@ def run(world_size, program, **options):
 def test_a_ring_adds_each_part_in_the_order_of_the_ring(world_size, length):
     vectors = np.random.default_rng(0).normal(size=(world_size, length)).astype(np.float32)
     vectors.flags.writeable = False
-    parts = np.split(vectors, offsets(length, world_size)[1:-1], axis=1)
+    parts = np.split(vectors, chunk_offsets(length, world_size)[1:-1], axis=1)
     expected = np.concatenate([sum(np.roll(part, -first, axis=0)) for first, part in enumerate(parts)])
 
     async def program(node):
@@ -186,13 +186,13 @@ def test_bytes_at_the_socket_are_those_of_the_frames(multicast):
     size = wire.nbytes(payload)
     copies = 2 if multicast == "unicast" else 1
     expected = [size * (2 * copies + (rank == 0)) for rank in range(3)]
-    assert [mesh.sent("data") for mesh in cluster.meshes] == expected
+    assert [mesh.sent_nbytes("data") for mesh in cluster.meshes] == expected
     assert [node.log.sent_nbytes for node in cluster.nodes] == expected
     assert cluster.nodes[1].log.payload_nbytes == 1_200_000 * 2 * copies
     relayed = 0 if multicast == "unicast" else 4 * size
     assert [node.log.relay_nbytes for node in cluster.nodes] == [relayed] * 3
     if cluster.relay is not None:
-        assert dict(cluster.relay._copied) == dict.fromkeys(range(3), relayed)
+        assert dict(cluster.relay._copied_nbytes) == dict.fromkeys(range(3), relayed)
 
 
 def test_kernels_run_and_are_logged():
@@ -323,7 +323,7 @@ def test_a_rank_at_a_meeting_is_idle_only_if_nothing_else_of_it_is_under_way():
         async with Cluster(2, schedule=Schedule(1, last_step=2, evaluate_every=1)) as cluster:
             node = cluster.nodes[0]
             met = asyncio.get_running_loop().create_future()
-            node._ends = SyncBarrier(cluster.schedule, lambda step: met)
+            node._stop_decider = SyncBarrier(cluster.schedule, lambda step: met)
             assert node.state == "busy"
             meeting = asyncio.create_task(node.checkpoint(1, []))
             await asyncio.sleep(0)
@@ -334,14 +334,14 @@ def test_a_rank_at_a_meeting_is_idle_only_if_nothing_else_of_it_is_under_way():
             sleeping = asyncio.create_task(node.sleep(3600))
             await asyncio.sleep(0)
             assert (node.state, node.waits) == ("busy", [])
-            await cancel(sleeping)
+            await cancel_tasks(sleeping)
             with node.log.during("compute"):
                 assert node.state == "busy"
             assert node.state == "meeting"
             met.set_result(True)
             assert await meeting
             assert node.state == "waiting"
-            await cancel(receiving)
+            await cancel_tasks(receiving)
 
     asyncio.run(main())
 
@@ -389,8 +389,8 @@ def test_frames_of_the_other_phase_never_arrive():
             await rehearsing[0].send(1, "rehearsed", tag="t")
             await cluster.nodes[0].send(1, "real", tag="t")
             assert (await cluster.nodes[1].recv(tag="t")).payload == "real"
-            assert cluster.meshes[0].sent("warm-up") == wire.nbytes("rehearsed")
-            assert cluster.meshes[0].sent("data") == wire.nbytes("real")
+            assert cluster.meshes[0].sent_nbytes("warm-up") == wire.nbytes("rehearsed")
+            assert cluster.meshes[0].sent_nbytes("data") == wire.nbytes("real")
 
     asyncio.run(main())
 
@@ -442,13 +442,15 @@ def test_a_lost_peer_is_told_to_whoever_waits_for_it_after_its_last_message():
 )
 def test_a_peer_that_sends_what_it_must_not_is_lost(frame, cause):
     async def main():
-        listener = Listener("127.0.0.1", 0)
-        mesh = Mesh(0, 2, 2**26, 60.0)
+        listener = TcpListener("127.0.0.1", 0)
+        mesh = PeerMesh(0, 2, 2**26, 60.0)
         executor = ThreadPoolExecutor(1)
         node = RealNode(mesh, executor, multicast="unicast", schedule=Schedule(1, last_step=1))
-        links, _ = connect_all([("127.0.0.1", listener.port)] * 2, [mesh.take, pytest.fail])
+        links, _ = connect_all([("127.0.0.1", listener.port)] * 2, [mesh.add_connection, pytest.fail])
         connecting = asyncio.create_task(links.connect(listener))
-        hostile = await connect("127.0.0.1", listener.port, secret_of(b"key", "run", 0), Claim(Role.PEER, 1))
+        hostile = await connect(
+            "127.0.0.1", listener.port, peer_secret(b"key", "run", 0), IdentityClaim(ConnectionRole.PEER, 1)
+        )
         await connecting
         mesh.start_reading()
         await hostile.write([frame], "data")
@@ -491,4 +493,4 @@ def test_without_a_relay_a_multicast_counts_once_and_skips_a_lost_receiver():
     log, mesh = asyncio.run(main())
     nbytes = wire.nbytes(payload)
     assert (log.sent_nbytes, log.relay_nbytes, log.remote_nbytes) == (nbytes, 2 * nbytes, 0)
-    assert mesh.sent("data") == mesh.sent("copies") == nbytes
+    assert mesh.sent_nbytes("data") == mesh.sent_nbytes("copies") == nbytes

@@ -14,10 +14,10 @@ from psgdsim.base import trees
 from psgdsim.base.errors import ProtocolError
 from psgdsim.core import run_checkpoints
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.control.parcels import Receiver, Sender
-from psgdsim.real.coordinator.spool import Spool
-from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel
+from psgdsim.real.control.channel import ControlChannel
+from psgdsim.real.control.parcels import ParcelReceiver, ParcelSender
+from psgdsim.real.coordinator.spool import ArraySpool
+from psgdsim.real.net.connection import Connection, ConnectionEnded, cancel_tasks
 
 SHARED = np.arange(500_000, dtype=np.float32)
 
@@ -39,15 +39,18 @@ async def rank_of(spool, delivered, *, is_frozen=False):
     socks = socket.socketpair()
     for sock in socks:
         sock.setblocking(False)
-    near, far = (Channel(Connection(sock), 60.0) for sock in socks)
-    sender = Sender(near)
-    receiver = Receiver(far, 10**7, lambda _, tree: delivered.append(tree), lambda _, *rest: spool.fetch(*rest))
-    pumps = [pump(far, messages.Part, receiver.take), pump(near, messages.Want, id if is_frozen else sender.on_want)]
+    near, far = (ControlChannel(Connection(sock), 60.0) for sock in socks)
+    sender = ParcelSender(near)
+    receiver = ParcelReceiver(far, 10**7, lambda _, tree: delivered.append(tree), lambda _, *rest: spool.fetch(*rest))
+    pumps = [
+        pump(far, messages.DataPart, receiver.add_part),
+        pump(near, messages.ArrayRequest, id if is_frozen else sender.on_array_request),
+    ]
     tasks = [asyncio.create_task(each) for each in pumps]
     try:
         yield sender, near, receiver
     finally:
-        await cancel(*tasks)
+        await cancel_tasks(*tasks)
         for each in (sender, near, far):
             await each.close()
 
@@ -56,14 +59,14 @@ def test_an_array_of_two_ranks_is_sent_once_and_its_file_goes_with_the_states(tm
     delivered = []
 
     async def main():
-        spool = Spool(tmp_path)
+        spool = ArraySpool(tmp_path)
         async with rank_of(spool, delivered) as (one, first, _), rank_of(spool, delivered) as (two, second, _):
             await asyncio.gather(one.offer("rank", state(0)), two.offer("rank", state(1)))
             return first.sent_nbytes + second.sent_nbytes
 
     assert SHARED.nbytes < asyncio.run(main()) < 1.01 * SHARED.nbytes
     run_checkpoints.write(tmp_path / "both", delivered)
-    found = run_checkpoints.in_memory(run_checkpoints.skim(tmp_path / "both"))
+    found = run_checkpoints.load_arrays(run_checkpoints.read_lazily(tmp_path / "both"))
     assert sorted(map(trees.digest, found)) == sorted(trees.digest(state(rank)) for rank in (0, 1))
     delivered.clear()
     assert [path.name for path in tmp_path.iterdir()] == ["both"]
@@ -73,7 +76,7 @@ def test_another_rank_is_asked_for_the_arrays_of_a_lost_one(tmp_path):
     delivered = []
 
     async def main():
-        spool = Spool(tmp_path)
+        spool = ArraySpool(tmp_path)
         async with rank_of(spool, delivered, is_frozen=True) as lost, rank_of(spool, delivered) as sound:
             lost[0].offer("rank", state(0))
             while not spool._arriving:
@@ -85,7 +88,7 @@ def test_another_rank_is_asked_for_the_arrays_of_a_lost_one(tmp_path):
             await offered
 
     asyncio.run(main())
-    assert trees.digest(run_checkpoints.in_memory(delivered)) == trees.digest([state(1)])
+    assert trees.digest(run_checkpoints.load_arrays(delivered)) == trees.digest([state(1)])
 
 
 @pytest.mark.parametrize(
@@ -101,4 +104,4 @@ def test_another_rank_is_asked_for_the_arrays_of_a_lost_one(tmp_path):
 def test_a_bad_head_is_refused_before_anything_is_allocated(entries, error):
     head = {"outline": {"array": 0}, "names": ["a"], "entries": entries, "is_enclosed": True}
     with pytest.raises(ProtocolError, match=error):
-        Receiver(None, 1000, None).take(messages.Part("rank", msgspec.json.encode(head), True))
+        ParcelReceiver(None, 1000, None).add_part(messages.DataPart("rank", msgspec.json.encode(head), True))

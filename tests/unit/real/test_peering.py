@@ -10,11 +10,11 @@ import pytest
 
 from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.real.control import messages
-from psgdsim.real.control.peering import Links, listen_near, listen_within, secret_of
-from psgdsim.real.coordinator.proxy import Proxies
+from psgdsim.real.control.peering import PeerConnector, listen_near, listen_within, peer_secret
+from psgdsim.real.coordinator.proxy import ConnectionProxy
 from psgdsim.real.net.connection import ConnectionEnded
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, connect
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import TcpListener, connect
 
 TOKEN = b"token"
 
@@ -30,20 +30,20 @@ class Run:
 
     def __init__(self, num, unreachable):
         self.said, self.taken = [], [{} for _ in range(num)]
-        self.listeners = [Listener("127.0.0.1", 0) for _ in range(num + 1)]
-        self.detours = Proxies(
-            lambda number, reach: self.links[number].reach(reach), lambda *told: self.said.append(told)
+        self.listeners = [TcpListener("127.0.0.1", 0) for _ in range(num + 1)]
+        self.detours = ConnectionProxy(
+            lambda number, reach: self.links[number].connect_on_request(reach), lambda *told: self.said.append(told)
         )
         self.listeners[-1].serve(TOKEN, lambda connection, claim: self.detours.admit(connection, claim.rank))
         addresses = [("127.0.0.1", listener.port) for listener in self.listeners]
         peers = [nobody() if number in unreachable else addresses[number] for number in range(num)]
         self.links = [
-            Links(
+            PeerConnector(
                 messages.Welcome(number, num, "", "", peers, "run", 0, 0.0),
                 coordinator=addresses[-1],
                 token=TOKEN,
                 take=self.taken[number].__setitem__,
-                on_unreachable=lambda unreached, number=number: self.detours.on_unreached(number, unreached),
+                on_unreachable=lambda unreached, number=number: self.detours.on_unreachable(number, unreached),
             )
             for number in range(num)
         ]
@@ -101,20 +101,20 @@ def test_the_end_of_one_side_of_a_detour_is_that_of_the_other():
 
 def test_a_process_whose_place_another_one_has_taken_is_refused():
     async def main():
-        listener, taken, renewed = Listener("127.0.0.1", 0), [], []
+        listener, taken, renewed = TcpListener("127.0.0.1", 0), [], []
         here = "127.0.0.1", listener.port
-        links = Links(
+        links = PeerConnector(
             messages.Welcome(0, 2, "", "", [here, nobody()], "run", 0, 0.0),
             coordinator=here,
             token=TOKEN,
             take=lambda peer, connection: taken.append((peer, connection)),
             on_unreachable=pytest.fail,
-            renew=renewed.append,
+            on_replaced=renewed.append,
         )
         connecting = asyncio.create_task(links.connect(listener))
         await asyncio.sleep(0)
         ends = [
-            await connect(*here, secret_of(TOKEN, "run", 0), Claim(Role.PEER, 1, incarnation))
+            await connect(*here, peer_secret(TOKEN, "run", 0), IdentityClaim(ConnectionRole.PEER, 1, incarnation))
             for incarnation in (1, 2, 1)
         ]
         await connecting
@@ -143,7 +143,7 @@ def test_who_cannot_even_be_reached_by_a_detour_is_named():
 
 def test_workers_of_one_machine_listen_on_the_ports_after_the_coordinators():
     async def main():
-        coordinator = Listener("127.0.0.1", 0)
+        coordinator = TcpListener("127.0.0.1", 0)
         near = [listen_near("127.0.0.1", coordinator.port) for _ in range(2)]
         assert coordinator.port < near[0].port < near[1].port < coordinator.port + 64
         for listener in (coordinator, *near):
@@ -154,7 +154,7 @@ def test_workers_of_one_machine_listen_on_the_ports_after_the_coordinators():
 
 def test_a_range_of_ports_is_kept_to():
     async def main():
-        taken = Listener("127.0.0.1", 0)
+        taken = TcpListener("127.0.0.1", 0)
         with pytest.raises(PsgdsimError, match=r"cannot listen on .*another port"):
             listen_within("127.0.0.1", range(taken.port, taken.port + 1))
         found = listen_within("127.0.0.1", range(taken.port, taken.port + 20))
@@ -167,7 +167,7 @@ def test_a_range_of_ports_is_kept_to():
 
 def test_a_rank_leaves_the_coordinators_port_alone_even_if_it_could_bind_it():
     async def main():
-        free = Listener("127.0.0.1", 0)
+        free = TcpListener("127.0.0.1", 0)
         await free.close()
         near = listen_near("127.0.0.1", free.port, taken=free.port)
         await near.close()

@@ -12,24 +12,24 @@ import quiet_group
 
 from psgdsim import __version__
 from psgdsim.base.errors import ProtocolError
-from psgdsim.core.process_group import GroupState, Recovery, recovery
+from psgdsim.core.process_group import ProcessGroupState, RecoveryAction, choose_recovery
 from psgdsim.real.control import messages
-from psgdsim.real.control.channel import Channel
-from psgdsim.real.coordinator.membership import Layout, Membership
+from psgdsim.real.control.channel import ControlChannel
+from psgdsim.real.coordinator.membership import Membership, ProcessLayout
 from psgdsim.real.coordinator.rendezvous import Rendezvous
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, NoAnswer, Refused, connect
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import ConnectRefused, ConnectTimeout, TcpListener, connect
 from psgdsim.real.worker.reconnect import NotReconnected, reconnect
 
 
 @pytest.mark.parametrize(
     ("errors_until", "seconds", "result"),
     [
-        ({75: NoAnswer}, 75, "connected"),
-        ({20: Refused, 40: NoAnswer, 60: Refused}, 60, "connected"),
-        ({math.inf: NoAnswer}, 100, "not back after 100 s (real.join_timeout)"),
-        ({15: NoAnswer, math.inf: Refused}, 45, "the coordinator has ended"),
-        ({15: NoAnswer, math.inf: ProtocolError}, 15, "another run or program"),
+        ({75: ConnectTimeout}, 75, "connected"),
+        ({20: ConnectRefused, 40: ConnectTimeout, 60: ConnectRefused}, 60, "connected"),
+        ({math.inf: ConnectTimeout}, 100, "not back after 100 s (real.join_timeout)"),
+        ({15: ConnectTimeout, math.inf: ConnectRefused}, 45, "the coordinator has ended"),
+        ({15: ConnectTimeout, math.inf: ProtocolError}, 15, "another run or program"),
     ],
 )
 def test_a_worker_outlasts_an_outage_but_not_its_run(errors_until, seconds, result):
@@ -56,14 +56,16 @@ def test_a_worker_outlasts_an_outage_but_not_its_run(errors_until, seconds, resu
 @contextlib.asynccontextmanager
 async def returning(ticket):
     """Yield a run that has lost rank 0 and does not miss rank 1 yet, and a new channel of rank 1's process."""
-    layout = Layout(2, quiet_group.SETTINGS, min_workers=1, takes_spares=True, ticket=messages.Ticket("run", 60.0))
+    layout = ProcessLayout(
+        2, quiet_group.SETTINGS, min_workers=1, takes_spares=True, ticket=messages.Ticket("run", 60.0)
+    )
     membership = Membership(layout)
-    membership.on_return = lambda _: None
+    membership.on_rejoin = lambda _: None
     membership.workers = {0: quiet_group.member(0, is_lost=True), 1: quiet_group.member(1, process=("m1", 7))}
     rendezvous = Rendezvous(membership, None)
-    listener = Listener("127.0.0.1", 0)
+    listener = TcpListener("127.0.0.1", 0)
     listener.serve(b"", rendezvous.admit)
-    channel = Channel(await connect("127.0.0.1", listener.port, b"", Claim(Role.WORKER)), 60.0)
+    channel = ControlChannel(await connect("127.0.0.1", listener.port, b"", IdentityClaim(ConnectionRole.WORKER)), 60.0)
     async with contextlib.AsyncExitStack() as stack, asyncio.timeout(60):
         for closing in (channel, listener, rendezvous):
             stack.push_async_callback(closing.close)
@@ -94,6 +96,6 @@ def test_a_later_run_at_the_same_port_refuses_it():
 
 
 def test_only_a_crash_needs_a_restart():
-    state = GroupState(2, expendable={1}, allows_rejoin=True, restarts_left=0)
-    assert recovery(state, 1, is_needed=True, is_cut_off=True) is Recovery.RECONNECT
-    assert recovery(state, 1, is_needed=True) is Recovery.FAIL
+    state = ProcessGroupState(2, expendable={1}, allows_rejoin=True, restarts_left=0)
+    assert choose_recovery(state, 1, is_needed=True, is_cut_off=True) is RecoveryAction.RECONNECT
+    assert choose_recovery(state, 1, is_needed=True) is RecoveryAction.FAIL

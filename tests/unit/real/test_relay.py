@@ -10,10 +10,10 @@ import pytest
 
 from psgdsim.core import wire
 from psgdsim.real.net.connection import ConnectionEnded
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, connect
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import TcpListener, connect
 from psgdsim.real.worker import relay as relay_module
-from psgdsim.real.worker.relay import Relay
+from psgdsim.real.worker.relay import MulticastRelay
 
 
 class Setting:
@@ -38,12 +38,15 @@ async def relay(world_size=3):
     failures = asyncio.Queue()
 
     async def take(connection, claim):
-        relaying.take(claim.rank, connection)
+        relaying.add_connection(claim.rank, connection)
 
-    relaying = Relay(world_size, 2**20, 60.0, failures.put_nowait)
-    listener = Listener("127.0.0.1", 0)
+    relaying = MulticastRelay(world_size, 2**20, 60.0, failures.put_nowait)
+    listener = TcpListener("127.0.0.1", 0)
     listener.serve(b"key", take)
-    ranks = [await connect("127.0.0.1", listener.port, b"key", Claim(Role.PEER, r)) for r in range(world_size)]
+    ranks = [
+        await connect("127.0.0.1", listener.port, b"key", IdentityClaim(ConnectionRole.PEER, r))
+        for r in range(world_size)
+    ]
     await relaying.is_complete.wait()
     try:
         yield Setting(relaying, ranks, failures)

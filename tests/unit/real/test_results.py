@@ -14,9 +14,9 @@ import quiet_group
 from psgdsim.base.errors import RankFailed
 from psgdsim.core.trace import RankLog
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.members import Left, Said, Signalled
-from psgdsim.real.coordinator.results import REPORT_TIMEOUT, Collector
-from psgdsim.real.net.connection import cancel
+from psgdsim.real.coordinator.members import MemberLeft, MessageReceived, SignalReceived
+from psgdsim.real.coordinator.results import REPORT_TIMEOUT, ReportCollector
+from psgdsim.real.net.connection import cancel_tasks
 
 ERROR = RankFailed("rank 2", "step 3", "its process was killed")
 
@@ -24,12 +24,12 @@ ERROR = RankFailed("rank 2", "step 3", "its process was killed")
 def pieces(kind, rank):
     if kind == "models":
         head = {"outline": {"list": [{"array": 0}]}, "names": ["a"], "entries": [["a", "F64", [3], None]]}
-        [part] = messages.parts(kind, msgspec.json.encode(head | {"is_enclosed": True}))
-        return [part, messages.Part(kind, bytes(16), False), messages.Part(kind, bytes(8), False)]
+        [part] = messages.split_into_parts(kind, msgspec.json.encode(head | {"is_enclosed": True}))
+        return [part, messages.DataPart(kind, bytes(16), False), messages.DataPart(kind, bytes(8), False)]
     data = msgspec.msgpack.encode(RankLog(rank, float).report(None, "", 0))
     third = len(data) // 3
     cuts = [data[:third], data[third : 2 * third], data[2 * third :]]
-    return [messages.Part(kind, cut, number == 2) for number, cut in enumerate(cuts)]
+    return [messages.DataPart(kind, cut, number == 2) for number, cut in enumerate(cuts)]
 
 
 def collect(*tellings, heirs=(0, 1, 2), stage="training"):
@@ -39,14 +39,14 @@ def collect(*tellings, heirs=(0, 1, 2), stage="training"):
         group = quiet_group.group(len(tellings))
         tasks = []
         for telling, worker in zip(tellings, group.membership.workers.values(), strict=True):
-            worker.stage, worker.is_gone = stage, telling is None
+            worker.stage, worker.is_disconnected = stage, telling is None
             worker.accept_parcels(100, None, None)
             if telling is not None:
                 tasks.append(asyncio.create_task(telling(group, worker)))
-        training = SimpleNamespace(counting=heirs, first=heirs[0])
-        missing = await Collector(group.supervisor, training, heirs).collect_partial(ERROR)
+        training = SimpleNamespace(counting_ranks=heirs, lead_rank=heirs[0])
+        missing = await ReportCollector(group.supervisor, training, heirs).collect_partial(ERROR)
         now = asyncio.get_running_loop().time()
-        await cancel(*tasks)
+        await cancel_tasks(*tasks)
         return group.membership.workers, missing, now
 
     return no_waiting.run(main())
@@ -58,7 +58,7 @@ async def report(group, worker, pause=0.0):
     kinds = ["models", "report"] if worker.channel.said[0].is_heir else ["report"]
     for part in [part for kind in kinds for part in pieces(kind, worker.rank)]:
         await asyncio.sleep(pause)
-        group.membership.events.put_nowait(Said(worker, part))
+        group.membership.events.put_nowait(MessageReceived(worker, part))
 
 
 async def report_slowly(group, worker):
@@ -66,20 +66,20 @@ async def report_slowly(group, worker):
 
 
 async def be_silent(group, worker):
-    group.membership.events.put_nowait(Said(worker, messages.Heartbeat()))
+    group.membership.events.put_nowait(MessageReceived(worker, messages.Heartbeat()))
 
 
 async def stop_half_way(group, worker):
-    group.membership.events.put_nowait(Said(worker, pieces("report", worker.rank)[0]))
+    group.membership.events.put_nowait(MessageReceived(worker, pieces("report", worker.rank)[0]))
 
 
 async def leave(group, worker):
-    worker.is_gone = True
-    group.membership.events.put_nowait(Left(worker, "its connection ended"))
+    worker.is_disconnected = True
+    group.membership.events.put_nowait(MemberLeft(worker, "its connection ended"))
 
 
 async def send_noise(group, worker):
-    group.membership.events.put_nowait(Said(worker, messages.Part("report", b"noise", True)))
+    group.membership.events.put_nowait(MessageReceived(worker, messages.DataPart("report", b"noise", True)))
 
 
 def test_reports_are_waited_for_as_long_as_they_come():
@@ -117,7 +117,7 @@ def test_before_training_there_is_nothing_to_miss():
 def test_a_second_signal_ends_the_waiting():
     async def interrupt(group, worker):
         await asyncio.sleep(1.0)
-        group.membership.events.put_nowait(Signalled(signal.SIGINT))
+        group.membership.events.put_nowait(SignalReceived(signal.SIGINT))
 
     _, missing, now = collect(report, be_silent, interrupt)
     assert now == pytest.approx(1.0)

@@ -47,11 +47,11 @@ def test_a_server_goes_back_to_the_rows_of_a_worker_without_the_folder(num_heard
     if has_tail:
         (tmp_path / f"{ROW_TAIL}-0").write_text(json.dumps([0, worker]))
     held = {row["step"]: {"state": {}, "log": {"rows": [row]}} for row in server[4:]}
-    last_steps.write(
+    last_steps.write_rank_file(
         tmp_path, 1, {"run_id": "a", "rank": 1, "num_ranks": 1, "steps": held, "rows": server, "evals": []}
     )
     said = []
     with console(quiet=False, announce=said.append, progress=None):
-        state, reached = last_steps.gather(tmp_path, None)
+        state, reached = last_steps.merge_into_checkpoint(tmp_path, None)
     assert (state.step, reached) == (expected, 8)
     assert any("no rows for the server's steps 4 to 8" in line for line in said) == gap

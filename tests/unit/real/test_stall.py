@@ -16,7 +16,7 @@ def look_for(seconds: float, beating: dict[str, Heartbeat], silent: dict[str, He
     detector, error = StallDetector(), None
     for i in range(int(seconds / 0.25) + 1):
         again = {name: msgspec.structs.replace(beat) for name, beat in beating.items()}
-        error = detector.look({**again, **silent}, 0.25 * i) or error
+        error = detector.find_deadlock({**again, **silent}, 0.25 * i) or error
     return None if error is None else str(error)
 
 

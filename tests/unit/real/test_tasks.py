@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from psgdsim.real.net.tasks import Jobs, gather
+from psgdsim.real.net.tasks import JobGroup, gather
 
 
 async def give(value):
@@ -66,7 +66,7 @@ def test_cancelling_a_gather_ends_what_it_gathers():
 
 def test_a_job_gives_its_result_or_its_error():
     async def main():
-        jobs = Jobs()
+        jobs = JobGroup()
 
         async def program():
             assert await jobs.start(give(7)).wait() == 7
@@ -80,7 +80,7 @@ def test_a_job_gives_its_result_or_its_error():
 
 def test_a_cancelled_job_gives_none():
     async def main():
-        jobs, endless = Jobs(), Endless()
+        jobs, endless = JobGroup(), Endless()
 
         async def program():
             job = jobs.start(endless.run())
@@ -97,7 +97,7 @@ def test_a_cancelled_job_gives_none():
 
 def test_an_error_that_nobody_waits_for_ends_the_program():
     async def main():
-        jobs, endless = Jobs(), Endless()
+        jobs, endless = JobGroup(), Endless()
 
         async def program():
             jobs.start(fail("unheard"))
@@ -112,7 +112,7 @@ def test_an_error_that_nobody_waits_for_ends_the_program():
 
 def test_an_error_is_unheard_once_whoever_waited_has_been_cancelled():
     async def main():
-        jobs, endless, may_fail = Jobs(), Endless(), asyncio.Event()
+        jobs, endless, may_fail = JobGroup(), Endless(), asyncio.Event()
 
         async def fail_later():
             await may_fail.wait()
@@ -136,7 +136,7 @@ def test_an_error_is_unheard_once_whoever_waited_has_been_cancelled():
 
 def test_an_error_is_unheard_if_whoever_waited_is_cancelled_at_the_same_moment():
     async def main():
-        jobs, endless = Jobs(), Endless()
+        jobs, endless = JobGroup(), Endless()
 
         async def program():
             async def fail_and_cancel():
@@ -155,7 +155,7 @@ def test_an_error_is_unheard_if_whoever_waited_is_cancelled_at_the_same_moment()
 
 def test_jobs_end_with_their_program():
     async def main():
-        jobs, endless = Jobs(), Endless()
+        jobs, endless = JobGroup(), Endless()
 
         async def program():
             jobs.start(endless.run())

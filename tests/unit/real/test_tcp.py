@@ -17,9 +17,9 @@ from psgdsim.base.errors import ProtocolError, PsgdsimError
 from psgdsim.base.log import messages_to
 from psgdsim.real.net import tcp, tls
 from psgdsim.real.net.certificates import make_certificates
-from psgdsim.real.net.connection import ConnectionEnded, NotAuthentic, coalesce
-from psgdsim.real.net.handshake import Claim, Role
-from psgdsim.real.net.tcp import Listener, connect, wait_for
+from psgdsim.real.net.connection import ConnectionEnded, ConnectionNotAuthentic, coalesce
+from psgdsim.real.net.handshake import ConnectionRole, IdentityClaim
+from psgdsim.real.net.tcp import TcpListener, connect, connect_with_retry
 
 
 class Server:
@@ -27,7 +27,7 @@ class Server:
 
     def __init__(self, port=0, host="127.0.0.1", secret=b"secret"):
         self.log, self.accepted = [], asyncio.Queue()
-        self.listener = Listener(host, port)
+        self.listener = TcpListener(host, port)
         with messages_to(self.log.append, logging.DEBUG):
             self.listener.serve(secret, self.keep)
         self.port = self.listener.port
@@ -49,9 +49,9 @@ async def server(port=0, host="127.0.0.1"):
 async def pair():
     """Two ends of one authenticated connection."""
     async with server() as serving:
-        one = await connect("127.0.0.1", serving.port, b"secret", Claim(Role.PEER, 5))
+        one = await connect("127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.PEER, 5))
         two, claim = await serving.accepted.get()
-        assert claim == Claim(Role.PEER, 5)
+        assert claim == IdentityClaim(ConnectionRole.PEER, 5)
         try:
             yield one, two
         finally:
@@ -63,7 +63,7 @@ async def pair():
 def protection(request, monkeypatch, tmp_path):
     """Protect connections as on one machine, as between two, or by certificates."""
     if request.param == "token":
-        monkeypatch.setattr(tcp, "stays_here", lambda _: False)
+        monkeypatch.setattr(tcp, "is_same_machine", lambda _: False)
     if request.param == "tls":
         monkeypatch.setenv("PSGDSIM_CERTS", str(make_certificates(tmp_path / "ours", ["all"], 1)[0]))
     return request.param
@@ -134,8 +134,8 @@ def test_a_wrong_token_is_refused_on_both_sides_and_others_still_get_in(protecti
     async def main():
         async with server() as serving:
             with pytest.raises(ProtocolError, match=rf"127.0.0.1:{serving.port}: wrong token: set PSGDSIM_TOKEN"):
-                await connect("127.0.0.1", serving.port, b"guess", Claim(Role.WORKER))
-            connection = await connect("127.0.0.1", serving.port, b"secret", Claim(Role.WORKER))
+                await connect("127.0.0.1", serving.port, b"guess", IdentityClaim(ConnectionRole.WORKER))
+            connection = await connect("127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.WORKER))
             await connection.close()
             (accepted, _), log = await serving.accepted.get(), serving.log
             await accepted.close()
@@ -156,7 +156,7 @@ def test_silent_and_babbling_sockets_do_not_keep_others_out(monkeypatch):
             silent = [socket.create_connection(("127.0.0.1", serving.port)) for _ in range(30)]
             silent[-1].sendall(b"GET / HTTP/1.1\r\n\r\n" * 20)
             async with asyncio.timeout(10):
-                connection = await connect("127.0.0.1", serving.port, b"secret", Claim(Role.WORKER))
+                connection = await connect("127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.WORKER))
                 accepted, _ = await serving.accepted.get()
             assert len(serving.listener._pending) <= 8
             for sock in silent:
@@ -186,7 +186,7 @@ def test_a_port_in_use_is_an_error_that_names_it():
             with pytest.raises(
                 PsgdsimError, match=f"cannot listen on 127.0.0.1:{serving.port}: .*another port, or 0 for any"
             ):
-                Listener("127.0.0.1", serving.port)
+                TcpListener("127.0.0.1", serving.port)
 
     asyncio.run(main())
 
@@ -203,7 +203,7 @@ def test_nobody_listening_is_an_error_after_some_patience():
         loop.time = lambda: clock() if said else start  # the first attempt must not use up all the patience
         expected = f"cannot connect to 127.0.0.1:{port}: nothing is listening there"
         with pytest.raises(ProtocolError, match=expected), messages_to(said.append, logging.DEBUG):
-            await wait_for("127.0.0.1", port, b"", Claim(Role.WORKER), timeout=0.3)
+            await connect_with_retry("127.0.0.1", port, b"", IdentityClaim(ConnectionRole.WORKER), timeout=0.3)
         assert said == [f"{expected}; trying for another 0 s"]
 
     asyncio.run(main())
@@ -213,7 +213,9 @@ def test_whoever_comes_first_waits_for_the_other():
     async def main():
         port, said = free_port(), asyncio.Queue()
         with messages_to(said.put_nowait, logging.DEBUG):
-            waiting = asyncio.create_task(wait_for("127.0.0.1", port, b"secret", Claim(Role.WORKER), timeout=60.0))
+            waiting = asyncio.create_task(
+                connect_with_retry("127.0.0.1", port, b"secret", IdentityClaim(ConnectionRole.WORKER), timeout=60.0)
+            )
         assert "nothing is listening there" in await said.get()
         async with server(port) as serving:
             connection = await waiting
@@ -228,7 +230,9 @@ def test_a_wrong_token_is_no_reason_to_wait():
     async def main():
         async with server() as serving:
             with pytest.raises(ProtocolError, match="wrong token"), messages_to(pytest.fail, logging.DEBUG):
-                await wait_for("127.0.0.1", serving.port, b"no", Claim(Role.WORKER), timeout=60.0)
+                await connect_with_retry(
+                    "127.0.0.1", serving.port, b"no", IdentityClaim(ConnectionRole.WORKER), timeout=60.0
+                )
 
     asyncio.run(main())
 
@@ -245,7 +249,7 @@ def test_a_host_that_stands_for_several_addresses_is_reached_at_each(host, calle
     async def main():
         async with server(host=host) as serving:
             for caller in callers:
-                connection = await connect(caller, serving.port, b"secret", Claim(Role.WORKER))
+                connection = await connect(caller, serving.port, b"secret", IdentityClaim(ConnectionRole.WORKER))
                 accepted, _ = await serving.accepted.get()
                 assert tcp.is_loopback(accepted.remote[0])
                 assert accepted.remote[0] == connection.local_host
@@ -267,7 +271,7 @@ def test_all_addresses_of_a_host_are_tried():
                 return [*found[0], *found[1]]
 
             loop.getaddrinfo = resolve_twice
-            connection = await connect("two-addresses", serving.port, b"secret", Claim(Role.WORKER))
+            connection = await connect("two-addresses", serving.port, b"secret", IdentityClaim(ConnectionRole.WORKER))
             accepted, _ = await serving.accepted.get()
             assert connection.remote == ("127.0.0.1", serving.port)
             await connection.close()
@@ -285,7 +289,7 @@ def test_something_else_that_listens_is_told_apart():
         other = await asyncio.start_server(serve_http, "127.0.0.1", 0)
         port = other.sockets[0].getsockname()[1]
         with pytest.raises(ProtocolError, match="does not speak psgdsim's protocol"):
-            await connect("127.0.0.1", port, b"", Claim(Role.WORKER))
+            await connect("127.0.0.1", port, b"", IdentityClaim(ConnectionRole.WORKER))
         other.close()
         await other.wait_closed()
 
@@ -300,7 +304,7 @@ def test_more_than_may_be_pending_get_in_at_their_first_attempt(protection, monk
 
     async def main():
         async with server() as serving:
-            claims = [Claim(Role.PEER, rank) for rank in range(100)]
+            claims = [IdentityClaim(ConnectionRole.PEER, rank) for rank in range(100)]
             made = await asyncio.gather(*(connect("127.0.0.1", serving.port, b"secret", claim) for claim in claims))
             accepted = dict([await serving.accepted.get() for _ in claims])
             assert set(accepted.values()) == set(claims)
@@ -323,7 +327,7 @@ def test_a_changed_message_ends_the_connection_and_only_tls_hides_one(protection
             assert (b"a gradient" in record) == (protection == "token")
             record[-1] ^= 1
             one._sock.send(record)
-            with pytest.raises(NotAuthentic, match=r"changed on its way|bad record mac"):
+            with pytest.raises(ConnectionNotAuthentic, match=r"changed on its way|bad record mac"):
                 await two.read(1)
             with pytest.raises(ConnectionEnded):
                 await two.write([b"x"], "data")
@@ -353,7 +357,9 @@ def test_both_sides_need_a_valid_certificate_of_one_authority(accepting, connect
         async with server() as serving:
             monkeypatch.setenv("PSGDSIM_CERTS", connecting)
             with pytest.raises(ProtocolError, match=error), messages_to(pytest.fail, logging.DEBUG):
-                await wait_for("127.0.0.1", serving.port, b"secret", Claim(Role.WORKER), timeout=60)
+                await connect_with_retry(
+                    "127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.WORKER), timeout=60
+                )
             assert serving.accepted.empty()
 
     asyncio.run(main())
@@ -366,7 +372,7 @@ def test_only_so_much_is_read_before_a_certificate(protection, monkeypatch):
     async def main():
         async with server() as serving:
             with pytest.raises(ProtocolError):
-                await connect("127.0.0.1", serving.port, b"secret", Claim(Role.WORKER))
+                await connect("127.0.0.1", serving.port, b"secret", IdentityClaim(ConnectionRole.WORKER))
             assert serving.log[0].endswith("expected a certificate within 50 bytes")
 
     asyncio.run(main())

@@ -11,8 +11,8 @@ import quiet_group
 from psgdsim.base.errors import StrategyError
 from psgdsim.core.stop_rules import Schedule
 from psgdsim.real.control import messages
-from psgdsim.real.coordinator.barriers import Training
-from psgdsim.real.coordinator.members import Said
+from psgdsim.real.coordinator.barriers import TrainingController
+from psgdsim.real.coordinator.members import MessageReceived
 from psgdsim.real.fingerprint import fingerprint
 from psgdsim.scenario.fields import RealMode
 from psgdsim.strategies.base import Strategy
@@ -24,7 +24,9 @@ def warm_up(*arithmetics, replicas="close", **traits):
     async def main():
         group = quiet_group.group(len(arithmetics))
         for rank, arithmetic in enumerate(arithmetics):
-            group.membership.events.put_nowait(Said(group.membership.workers[rank], messages.Ready(arithmetic)))
+            group.membership.events.put_nowait(
+                MessageReceived(group.membership.workers[rank], messages.ProcessReady(arithmetic))
+            )
         experiment = SimpleNamespace(
             task=SimpleNamespace(schedule=Schedule(1, last_step=1)),
             strategy=Strategy(None, **traits),
@@ -33,7 +35,7 @@ def warm_up(*arithmetics, replicas="close", **traits):
             resumed=None,
             counting_ranks=range(len(arithmetics)),
         )
-        training = Training(experiment, group.supervisor)
+        training = TrainingController(experiment, group.supervisor)
         await training.warm_up()
         return training.is_exact, group.membership.warnings
 

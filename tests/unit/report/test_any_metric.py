@@ -9,7 +9,7 @@ import psgdsim
 from psgdsim.cli.app import main
 from psgdsim.errors import PsgdsimError
 from psgdsim.report.html.page import page_text
-from psgdsim.report.html.question import Question
+from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs.tracking.points import points
 from psgdsim.sweeps import load_sweep
@@ -93,7 +93,7 @@ def test_reports_show_every_metric(runs):
     for heading in ("F1", "gradient norm", "F1 of each worker"):
         assert f"<h2>{heading}</h2>" in page
     assert "<h2>clients</h2>" not in page  # two in every round
-    page = page_text([run.folder for run in runs.values()], Question(0.3, "f1"))
+    page = page_text([run.folder for run in runs.values()], ReportOptions(0.3, "f1"))
     for text in ("<dt>to f1 0.3</dt>", "<h3>F1 over bytes</h3>", "<h3>f1 worst tenth over time</h3>"):
         assert text in page
     assert "<h3>clients over time</h3>" not in page

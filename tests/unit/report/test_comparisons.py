@@ -9,8 +9,8 @@ import pytest
 
 import psgdsim
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.report.compare.groups import groups, read_named
-from psgdsim.report.compare.statistics import chance, interval
+from psgdsim.report.compare.groups import group_runs, read_named_runs
+from psgdsim.report.compare.statistics import mean_interval, welch_p_value
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.report.series import speedup_curves
 
@@ -19,19 +19,19 @@ def test_a_margin_is_that_of_students_t():
     values = [2.1, 1.9, 2.4, 2.0]
     # 95 % of Student's t with 3 degrees of freedom lie within 3.18245 (any table of it).
     margin = 3.18245 * statistics.stdev(values) / math.sqrt(4)
-    assert interval(values) == pytest.approx((statistics.mean(values), margin, 4), rel=1e-5)
-    assert interval([*values, math.inf]).num == 4
-    assert interval([3.0])[::2] == (3.0, 1)
-    assert interval([math.nan]).num == 0
-    assert interval([0.1 + 0.2, 0.3]).margin == 0  # they differ by rounding alone
+    assert mean_interval(values) == pytest.approx((statistics.mean(values), margin, 4), rel=1e-5)
+    assert mean_interval([*values, math.inf]).num == 4
+    assert mean_interval([3.0])[::2] == (3.0, 1)
+    assert mean_interval([math.nan]).num == 0
+    assert mean_interval([0.1 + 0.2, 0.3]).margin == 0  # they differ by rounding alone
 
 
 def test_a_difference_is_chance_or_not():
-    assert chance([1.0, 1.1, 0.9], [1.0, 1.1, 0.9]) == pytest.approx(1.0)
-    assert chance([1.0, 1.1, 0.9], [2.0, 2.1, 1.9]) < 0.001
-    assert (chance([1.0, 1.0], [1.0, 1.0]), chance([1.0, 1.0], [2.0, 2.0])) == (1.0, 0.0)
-    assert math.isnan(chance([1.0], [2.0]))
-    assert math.isnan(chance([1.0, math.inf], [2.0, 3.0]))
+    assert welch_p_value([1.0, 1.1, 0.9], [1.0, 1.1, 0.9]) == pytest.approx(1.0)
+    assert welch_p_value([1.0, 1.1, 0.9], [2.0, 2.1, 1.9]) < 0.001
+    assert (welch_p_value([1.0, 1.0], [1.0, 1.0]), welch_p_value([1.0, 1.0], [2.0, 2.0])) == (1.0, 0.0)
+    assert math.isnan(welch_p_value([1.0], [2.0]))
+    assert math.isnan(welch_p_value([1.0, math.inf], [2.0, 3.0]))
 
 
 def test_runs_are_told_apart_by_their_scenarios(tiny, tmp_path):
@@ -39,12 +39,12 @@ def test_runs_are_told_apart_by_their_scenarios(tiny, tmp_path):
     changes["d"] = {"optimizer": {"kind": "momentum", "learning_rate": 0.2}}
     for name, change in changes.items():
         psgdsim.run({**tiny, **change, "name": name}, out=tmp_path / name)
-    alike = read_named([tmp_path / name for name in "abc"]).runs
-    assert [group.settings for group in groups(alike)] == [
+    alike = read_named_runs([tmp_path / name for name in "abc"]).runs
+    assert [group.settings for group in group_runs(alike)] == [
         {"optimizer.learning_rate": "0.1"}, {"optimizer.learning_rate": "0.2"},
     ]  # fmt: skip
-    assert [len(group.runs) for group in groups(alike)] == [2, 1]
-    other = read_named([tmp_path / name for name in "ad"]).runs
+    assert [len(group.runs) for group in group_runs(alike)] == [2, 1]
+    other = read_named_runs([tmp_path / name for name in "ad"]).runs
     assert [run.settings["optimizer"] for run in other] == [
         "{kind: sgd, learning_rate: 0.1}",
         "{kind: momentum, learning_rate: 0.2}",
@@ -56,7 +56,7 @@ def test_both_modes_are_rows_of_their_own(tiny, tmp_path):
         psgdsim.run(tiny, out=tmp_path / name)
     summary = tmp_path / "b" / "summary.json"
     summary.write_text(summary.read_text(encoding="utf-8").replace('"mode": "sim"', '"mode": "real"'), encoding="utf-8")
-    found = groups(read_named([tmp_path / "a", tmp_path / "b"]).runs)
+    found = group_runs(read_named_runs([tmp_path / "a", tmp_path / "b"]).runs)
     assert [group.settings for group in found] == [{"mode": "sim"}, {"mode": "real"}]
 
 
@@ -64,7 +64,7 @@ def test_a_name_stands_for_the_settings_that_it_is_for(tiny, tmp_path):
     settings = [{"name": "slow", "optimizer.learning_rate": 0.01}, {"name": "fast", "optimizer.learning_rate": 0.1}]
     sweep = {"settings": settings, "grid": {"max_steps": "2,3"}}
     psgdsim.sweep({**tiny, "sweep": sweep}, out=tmp_path / "s", jobs=1)
-    found = groups(read_named([tmp_path / "s"]).runs)
+    found = group_runs(read_named_runs([tmp_path / "s"]).runs)
     assert [group.settings for group in found] == [
         {"name": name, "max_steps": str(steps)} for name in ("slow", "fast") for steps in (2, 3)
     ]
@@ -129,7 +129,7 @@ def _no_display():
 
 
 def test_speed_up_has_a_curve_for_each_setting_and_a_margin_over_seeds(swept):
-    curves = speedup_curves(read_named([swept]).runs)
+    curves = speedup_curves(read_named_runs([swept]).runs)
     assert list(curves) == ["learning_rate=1e-06", "learning_rate=0.3"]
     for curve in curves.values():
         assert (list(curve), curve[1]) == ([1, 2], (1.0, 0.0, 2))

@@ -9,25 +9,27 @@ from psgdsim import scenario
 from psgdsim.errors import ScenarioError
 from psgdsim.fidelity import CurveComparison, compare_curves
 from psgdsim.report.compare.groups import folders_in
-from psgdsim.report.fidelity.calibration import Calibration
+from psgdsim.report.fidelity.calibration import MachineCalibration
 from psgdsim.report.fidelity.cluster import MeasuredCluster
 from psgdsim.report.fidelity.link_probe import HostLink, steady_rate
-from psgdsim.report.fidelity.probe import Spread, Timings
+from psgdsim.report.fidelity.probe import ProbeTimings, Quartiles
 from psgdsim.runs.results.traffic import checkpoint_note
 from psgdsim.scenario.cluster.hosts import load_hosts
-from psgdsim.scenario.experiment import network
+from psgdsim.scenario.experiment import placed_topology
 
 
 def calibrated(tiny, folder, hosts, rates, *changes):
     """Return the calibration of some links [Mbit/s], and the rates of each simulated host."""
     (folder / "hosts").write_text(hosts)
     links = {name: HostLink(up * 1e6, down * 1e6, 2e-3) for name, (up, down) in rates.items()}
-    time = Spread.of([1e-3])
+    time = Quartiles.from_values([1e-3])
     cluster = MeasuredCluster(load_hosts(folder / "hosts"), links)
-    text = str(Calibration(scenario.from_dict(tiny), "here", Timings(1, *[time] * 7), time, None, cluster=cluster))
+    text = str(
+        MachineCalibration(scenario.from_dict(tiny), "here", ProbeTimings(1, *[time] * 7), time, None, cluster=cluster)
+    )
     (folder / "machine.yaml").write_text(text)
     found = scenario.from_dict(tiny | {"include": folder / "machine.yaml"}, ["strategy={kind: ssgd}", *changes])
-    topology = network(found).build(found.num_ranks)
+    topology = placed_topology(found).build(found.num_ranks)
     by_name = {link.name: link.bandwidth / 1e6 for link in topology.links}
     return text, [(by_name[f"{host}.up"], by_name[f"{host}.down"]) for host in topology.hosts]
 

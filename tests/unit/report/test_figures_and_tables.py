@@ -13,20 +13,20 @@ import pytest
 from finished_run import SCENARIO, write_run
 
 import psgdsim
-from psgdsim.base.io.csv_files import plain_text
+from psgdsim.base.io.csv_files import rows_to_csv
 from psgdsim.cli.app import main
 from psgdsim.errors import PsgdsimError
 from psgdsim.report import plot_speedup
 from psgdsim.report.compare.formats import as_table
-from psgdsim.report.compare.statistics import paired_chance
-from psgdsim.report.html.dashboard import Dashboard
+from psgdsim.report.compare.statistics import paired_p_value
+from psgdsim.report.html.dashboard import DashboardPages
 from psgdsim.report.html.page import page_text
-from psgdsim.report.html.question import Question
+from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.plots.colours import method_styles
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.report.plots.text import in_words, setting_in_words
 from psgdsim.runs.results.summary import EVAL_COLUMNS
-from psgdsim.runs.sweeps.table import Record
+from psgdsim.runs.sweeps.table import SweepRecord
 
 RATE, BANDWIDTH = "optimizer.learning_rate", "topology.bandwidth"
 
@@ -37,8 +37,8 @@ def made(top: Path, name: str, seed: int, pace: float, accuracies=(0.3, 0.6, 0.9
     final = {"train_loss": 1 - accuracies[-1], "test_loss": 1 - accuracies[-1], "test_accuracy": accuracies[-1]}
     write_run(folder, seed=seed, time_s=num * pace, steps=num, samples=8 * num, final=final, **summary)
     rows = [(step * pace, step, 0, 1 - each, 1 - each, each) for step, each in enumerate(accuracies, 1)]
-    (folder / "evals.csv").write_text(plain_text(EVAL_COLUMNS, rows))
-    Record(folder, "", {"name": name, **(settings or {}), "seed": str(seed)}, None).write()
+    (folder / "evals.csv").write_text(rows_to_csv(EVAL_COLUMNS, rows))
+    SweepRecord(folder, "", {"name": name, **(settings or {}), "seed": str(seed)}, None).write()
     return folder
 
 
@@ -78,8 +78,8 @@ def test_runs_are_paired_by_seed(tmp_path):
     expected = ttest_rel(*paces.values()).pvalue
     assert psgdsim.compare(*folders[::-1], target=0.9).rows[1].chance == pytest.approx(expected)
     assert expected < 0.05 < psgdsim.compare(*folders[:-1], target=0.9).rows[1].chance  # other seeds: Welch's test
-    assert (paired_chance([1, 2], [2, 3]), paired_chance([0.1 + 0.2, 1], [0.3, 1])) == (0, 1)
-    assert math.isnan(paired_chance([1, math.inf], [2, 3]))
+    assert (paired_p_value([1, 2], [2, 3]), paired_p_value([0.1 + 0.2, 1], [0.3, 1])) == (0, 1)
+    assert math.isnan(paired_p_value([1, math.inf], [2, 3]))
 
 
 def test_runs_that_miss_the_target_are_ordered_by_how_close_they_came(tmp_path):
@@ -87,7 +87,7 @@ def test_runs_that_miss_the_target_are_ordered_by_how_close_they_came(tmp_path):
     for target in ({"target": 0.9}, {"target_loss": 0.1}):
         assert [row.settings["name"] for row in psgdsim.compare(*folders, **target).rows] == ["near", "far"]
     assert "never (best 80 %)" in as_table(psgdsim.compare(*folders, target=0.9))
-    assert "No setting reached the target; near came closest." in page_text(folders, Question(0.9))
+    assert "No setting reached the target; near came closest." in page_text(folders, ReportOptions(0.9))
 
 
 def test_every_format_has_the_same_rows(grid):
@@ -177,11 +177,11 @@ def test_a_method_keeps_its_colour(tmp_path):
 )
 def test_a_report_names_only_a_winner_that_the_seeds_support(tmp_path, paces, verdict):
     folders = [made(tmp_path, name, seed, pace) for name in paces for seed, pace in enumerate(paces[name])]
-    assert f"<p class='verdict'>{verdict}</p>" in page_text(folders, Question(0.9))
+    assert f"<p class='verdict'>{verdict}</p>" in page_text(folders, ReportOptions(0.9))
 
 
 def test_a_report_crowns_no_network_and_plots_over_it(grid):
-    page = page_text(grid, Question(0.9)).partition("</head>")[2]
+    page = page_text(grid, ReportOptions(0.9)).partition("</head>")[2]
     assert "<td>10 Mbit/s</td><td>The best is b&amp;c, learning rate = 1.0.</td>" in page
     assert "<td>1 Gbit/s</td><td>The best is a_1, learning rate = 0.3.</td>" in page
     figure = json.loads(re.search("<h3>Over the bandwidth</h3>.*?json'>(.*?)</script>", page)[1])
@@ -199,7 +199,7 @@ def test_the_target_of_the_scenario_is_the_default(tmp_path):
 
 def test_the_dashboard_filters_and_overlays_runs(tmp_path):
     names = [made(tmp_path, name, 0, 1).name for name in ("ring", "gossip", "other")]
-    pages = Dashboard(tmp_path)
+    pages = DashboardPages(tmp_path)
     assert re.findall(r"href='/runs/(\w+)", pages.page("/", {"filter": ["RING completed"]})) == ["ring"]
     page = pages.page("/overlay", {"run": [*names[:2], "no such run"]})
     assert re.findall(r"<button value='(.*?)'", page) == names[:2]
@@ -386,7 +386,7 @@ def test_the_dashboard_lists_settings_time_and_bytes(tmp_path):
     for name, rate in (("first", "0.1"), ("second", "0.3")):
         (write_run(tmp_path / name) / "scenario.yaml").write_text(SCENARIO.replace("0.1", rate))
     write_run(tmp_path / "third", scenario="<other>", time_s=150, bytes={"total": 2_500_000})
-    pages = Dashboard(tmp_path)
+    pages = DashboardPages(tmp_path)
     rows = [re.findall("<td>(.*?)</td>", row) for row in re.findall("<tr>(.*?)</tr>", pages.page("/"))[1:]]
     assert sorted((row[1], row[4], row[5]) for row in rows) == [
         ("&lt;other&gt;", "2.5 min", "2.5 MB"),
@@ -409,5 +409,5 @@ def test_a_time_to_the_target_does_not_hide_a_later_divergence(tmp_path):
 
 def test_runs_without_a_test_set_show_their_training_loss(tmp_path):
     folder = write_run(tmp_path / "run", final={"train_loss": 0.123, "test_loss": None, "test_accuracy": None})
-    (folder / "evals.csv").write_text(plain_text(EVAL_COLUMNS, [(3.1, 3, 0, 0.123, None, None)]))
+    (folder / "evals.csv").write_text(rows_to_csv(EVAL_COLUMNS, [(3.1, 3, 0, 0.123, None, None)]))
     assert "0.123" in as_table(psgdsim.compare(folder))

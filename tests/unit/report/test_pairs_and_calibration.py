@@ -11,9 +11,9 @@ import psgdsim
 from psgdsim import scenario
 from psgdsim.cli.app import app
 from psgdsim.report.fidelity import suite
-from psgdsim.report.fidelity.calibration import Calibration, fit, fit_servers
+from psgdsim.report.fidelity.calibration import MachineCalibration, fit_servers, fit_workers
 from psgdsim.report.fidelity.pairs import Quantity, loss_area, pair, staleness_distance
-from psgdsim.report.fidelity.probe import BURST, Spread, Timings
+from psgdsim.report.fidelity.probe import BURST, ProbeTimings, Quartiles
 
 
 def test_error_and_spread_are_parts_of_the_median():
@@ -60,7 +60,7 @@ def test_a_fit_finds_the_machines_that_made_a_run(tiny, tmp_path):
     tiny["strategy"] = {"kind": "coded_shuffle", "code": "ccdc", "redundancy": 2}  # two batches in a step
     machines = ["compute={kind: constant, time: 3 ms}", "codec_rate=5 MB/s", "hosts.kinds=[{count: 1, speed: 0.5}]"]
     run = psgdsim.run(tiny, out=tmp_path / "run", overrides=machines)
-    batch, codec_rate, speeds = fit(scenario.from_dict(tiny), run, are_alike=False)
+    batch, codec_rate, speeds = fit_workers(scenario.from_dict(tiny), run, are_alike=False)
     assert [batch.median, codec_rate.median, *speeds] == pytest.approx([3e-3, 5e6, 0.5, 1, 1])
 
 
@@ -82,8 +82,10 @@ def test_the_file_has_the_network_that_explains_the_timings(tiny, tmp_path):
     cpu, latency = 1e-4, 2e-3
     way = latency + 2 * cpu
     times = (2 * way, 2 * way + (BURST - 1) * cpu, 2 * way + 0.008, way + 0.016, 0.01, 0.02, 6 * cpu)
-    timings = Timings(10**6, *(Spread.of([time]) for time in times))
-    text = str(Calibration(scenario.from_dict(tiny), "here", timings, Spread(0.02, 0.03, 0.04), None, [0.5, 1, 1]))
+    timings = ProbeTimings(10**6, *(Quartiles.from_values([time]) for time in times))
+    text = str(
+        MachineCalibration(scenario.from_dict(tiny), "here", timings, Quartiles(0.02, 0.03, 0.04), None, [0.5, 1, 1])
+    )
     (tmp_path / "machine.yaml").write_text(text, encoding="utf-8")
     found = scenario.from_dict(tiny | {"include": tmp_path / "machine.yaml"})
     assert "one alone: 1 Gbit/s" in text

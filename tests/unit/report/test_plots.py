@@ -13,7 +13,7 @@ import pytest
 import psgdsim
 from psgdsim import RunResult, report
 from psgdsim.base.errors import PsgdsimError
-from psgdsim.core.trace import Event, RankReport
+from psgdsim.core.trace import RankReport, TraceEvent
 from psgdsim.report import metrics
 from psgdsim.runs.chrome_trace import chrome_trace
 
@@ -219,13 +219,15 @@ def test_a_cut_timeline_says_so_and_its_names_do_not_overlap(tiny: dict[str, Any
 # --- the trace ------------------------------------------------------------------------------------------------
 
 
-def _report(rank: int, events: list[Event], dropped: int = 0) -> RankReport:
+def _report(rank: int, events: list[TraceEvent], dropped: int = 0) -> RankReport:
     return RankReport(rank, [], events, dropped, {}, 0, 0, 0, "", 0)
 
 
 def test_trace_has_one_process_per_rank_and_times_in_microseconds() -> None:
-    send = Event("send", "gradient 1", 0.5, 0.75, 1, peer=1, nbytes=80)
-    trace = chrome_trace([_report(0, [Event("compute", "gradients", 0.0, 0.5, 1), send]), _report(1, [], dropped=7)])
+    send = TraceEvent("send", "gradient 1", 0.5, 0.75, 1, peer=1, nbytes=80)
+    trace = chrome_trace(
+        [_report(0, [TraceEvent("compute", "gradients", 0.0, 0.5, 1), send]), _report(1, [], dropped=7)]
+    )
     rows = trace["traceEvents"]
     names = {row["pid"]: row["args"]["name"] for row in rows if row["name"] == "process_name"}
     assert names == {0: "rank 0", 1: "rank 1"}
@@ -238,10 +240,10 @@ def test_trace_has_one_process_per_rank_and_times_in_microseconds() -> None:
 
 
 def test_arrows_lead_from_what_is_sent_to_where_it_arrives() -> None:
-    sent = [Event("send", f"part {i}", i, i + 1, 1, peer=1) for i in range(3)]
-    group = Event("send", "all", 5.0, 6.0, 1)
-    received = [Event("receive", f"part {i}", i, i + 1, 1, peer=0) for i in (2, 0, 1)]
-    to_all = Event("receive", "all", 5.0, 6.0, 1, peer=0)
+    sent = [TraceEvent("send", f"part {i}", i, i + 1, 1, peer=1) for i in range(3)]
+    group = TraceEvent("send", "all", 5.0, 6.0, 1)
+    received = [TraceEvent("receive", f"part {i}", i, i + 1, 1, peer=0) for i in (2, 0, 1)]
+    to_all = TraceEvent("receive", "all", 5.0, 6.0, 1, peer=0)
     trace = chrome_trace([_report(1, [*received, to_all]), _report(0, [*sent, group]), _report(2, [to_all])])
     rows = [row for row in trace["traceEvents"] if row["ph"] == "X"]
     begins = {row["bind_id"]: row for row in rows if "flow_out" in row}
@@ -252,7 +254,7 @@ def test_arrows_lead_from_what_is_sent_to_where_it_arrives() -> None:
 
 
 def test_counters_are_what_steps_say() -> None:
-    report = _report(3, [Event("compute", "gradients", 0.0, 0.5, 1)])
+    report = _report(3, [TraceEvent("compute", "gradients", 0.0, 0.5, 1)])
     report.rows = [{"step": 1, "time": 0.5, "loss": 2.5, "bytes": 80, "staleness": 0}]
     report.rows.append({"step": 2, "time": 1.0, "loss": math.nan, "bytes": 160, "staleness": 1})
     rows = [row for row in chrome_trace([report])["traceEvents"] if row["ph"] == "C"]
@@ -263,9 +265,9 @@ def test_counters_are_what_steps_say() -> None:
 
 def test_messages_that_overlap_get_a_row_each() -> None:
     events = [
-        Event("receive", "a", 0.0, 2.0, 1),
-        Event("receive", "b", 1.0, 3.0, 1),
-        Event("receive", "c", 2.0, 4.0, 1),
+        TraceEvent("receive", "a", 0.0, 2.0, 1),
+        TraceEvent("receive", "b", 1.0, 3.0, 1),
+        TraceEvent("receive", "c", 2.0, 4.0, 1),
     ]
     rows = chrome_trace([_report(0, events)])["traceEvents"]
     track = {row["name"]: row["tid"] for row in rows if row["ph"] == "X"}
@@ -275,7 +277,7 @@ def test_messages_that_overlap_get_a_row_each() -> None:
 
 
 def test_compute_send_and_receive_are_rows_of_their_own() -> None:
-    events = [Event(kind, kind, 0.0, 1.0, 1) for kind in ("compute", "send", "receive")]
+    events = [TraceEvent(kind, kind, 0.0, 1.0, 1) for kind in ("compute", "send", "receive")]
     rows = chrome_trace([_report(0, events)])["traceEvents"]
     named = {row["tid"]: row["args"]["name"] for row in rows if row["name"] == "thread_name"}
     assert sorted(named.values()) == ["compute", "receive", "send"]
@@ -283,7 +285,7 @@ def test_compute_send_and_receive_are_rows_of_their_own() -> None:
 
 
 def test_any_number_of_messages_at_once_have_a_row_each() -> None:
-    events = [Event(kind, kind, i / 1000, 1.0, 1) for kind in ("send", "receive") for i in range(250)]
+    events = [TraceEvent(kind, kind, i / 1000, 1.0, 1) for kind in ("send", "receive") for i in range(250)]
     rows = chrome_trace([_report(0, events)])["traceEvents"]
     named = {row["tid"]: row["args"]["name"] for row in rows if row["name"] == "thread_name"}
     assert len(named) == 500
@@ -309,7 +311,7 @@ def test_slices_nest_however_perfetto_makes_their_times_whole(whole: Callable[[f
     for i in range(2000):  # back to back, each length with more digits than nanoseconds have
         times.append(times[-1] + 1e-9 * (1 + i % 7) / 3 + 1e-5 * (i % 3) / 7)
     for offset in (0.0, 1e-3 / 3, 86400.1):
-        events = [Event("compute", "x", offset + start, offset + end, 1) for start, end in pairwise(times)]
+        events = [TraceEvent("compute", "x", offset + start, offset + end, 1) for start, end in pairwise(times)]
         assert _overlapping(chrome_trace([_report(0, events)])["traceEvents"], whole) == []
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import psgdsim
 from psgdsim.base.display import as_text
-from psgdsim.base.wording import on_the_command_line
+from psgdsim.base.wording import cli_wording
 from psgdsim.cli import main
 from psgdsim.report.run_setup import method_name
 from psgdsim.report.summary import summary_blocks, summary_rows
@@ -90,7 +90,7 @@ def test_the_advice_for_free_gradients_can_be_followed(tiny, tmp_path, capsys):
     sized = {key: value for key, value in tiny.items() if key not in ("compute", "data")}
     run = psgdsim.run(sized | {"model": {"kind": "sized", "parameters": 1}}, out=tmp_path / "my run")
     assert eval(str(run).splitlines()[-1].partition(": ")[2]).seconds > run.summary["steps"] * 0.02
-    with on_the_command_line():
+    with cli_wording():
         _, *arguments = shlex.split(str(run).splitlines()[-1].partition(": ")[2])
     with pytest.raises(SystemExit, match="0"):
         main(arguments)

@@ -9,8 +9,8 @@ from itertools import combinations
 import pytest
 
 from psgdsim.cli import main
-from psgdsim.report.plots.network_layout import cables, place
-from psgdsim.report.plots.topology import plot_topology, properties, routes
+from psgdsim.report.plots.network_layout import cables, node_positions
+from psgdsim.report.plots.topology import format_link, plot_topology, routes
 from psgdsim.scenario import dump, from_dict
 from psgdsim.topologies import (
     Hosts,
@@ -56,7 +56,7 @@ def network(request):
 
 
 def test_every_place_has_a_spot_of_its_own(network):
-    points = place(network)
+    points = node_positions(network)
     assert set(points) == {*network.hosts, *network.switches}
     assert min(math.dist(a, b) for a, b in combinations(points.values(), 2)) > 0.25
 
@@ -132,7 +132,7 @@ def test_routes_over_a_medium_and_inside_a_host():
 
 
 def test_properties_are_rounded_to_four_digits():
-    assert properties(1e10 / 3, 1 / 3) == "3.333 Gbit/s, 333.3 ms"
+    assert format_link(1e10 / 3, 1 / 3) == "3.333 Gbit/s, 333.3 ms"
 
 
 # --- psgdsim show topology ------------------------------------------------------------------------------------------

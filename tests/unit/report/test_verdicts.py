@@ -12,19 +12,19 @@ import pytest
 from finished_run import SCENARIO, write_run
 
 import psgdsim
-from psgdsim.base.io.csv_files import plain_text
+from psgdsim.base.io.csv_files import rows_to_csv
 from psgdsim.report.compare.formats import as_cells, as_table, measure_text
-from psgdsim.report.compare.statistics import interval
+from psgdsim.report.compare.statistics import mean_interval
 from psgdsim.report.html.page import page_text
-from psgdsim.report.html.question import Question
+from psgdsim.report.html.question import ReportOptions
 from psgdsim.report.plots.dispatch import plot
 from psgdsim.runs.results.summary import EVAL_COLUMNS
-from psgdsim.runs.sweeps.table import Record
+from psgdsim.runs.sweeps.table import SweepRecord
 
 
 @pytest.fixture(autouse=True)
 def _without_plotly_source(monkeypatch):
-    monkeypatch.setattr("psgdsim.report.html.page.plotly", str)
+    monkeypatch.setattr("psgdsim.report.html.page.plotly_source", str)
 
 
 def made(top: Path, name: str, seed: int, pace: float, accuracies, every: int = 1, settings=None, **summary) -> Path:
@@ -33,8 +33,8 @@ def made(top: Path, name: str, seed: int, pace: float, accuracies, every: int = 
     final = {"train_loss": 1 - accuracies[-1], "test_loss": 1 - accuracies[-1], "test_accuracy": accuracies[-1]}
     write_run(folder, seed=seed, time_s=steps * pace, steps=steps, samples=8 * steps, final=final, **summary)
     rows = [(i * every * pace, i * every, 0, 1 - each, 1 - each, each) for i, each in enumerate(accuracies, 1)]
-    (folder / "evals.csv").write_text(plain_text(EVAL_COLUMNS, rows))
-    Record(folder, "", {"name": name, **(settings or {}), "seed": str(seed)}, None).write()
+    (folder / "evals.csv").write_text(rows_to_csv(EVAL_COLUMNS, rows))
+    SweepRecord(folder, "", {"name": name, **(settings or {}), "seed": str(seed)}, None).write()
     return folder
 
 
@@ -56,7 +56,7 @@ PACES = {"slower": (2, 2.1, 2.2), "alike": (1.5, 0.6, 1.0)}
 def test_a_report_ranks_and_judges_as_compare_does(tmp_path, gains, paces, arguments):
     folders = [made(tmp_path, "a", seed, 1, (0.5, 0.9)) for seed in range(3)]
     folders += [made(tmp_path, "b", i, PACES[paces][i], (0.5, 0.9 + GAINS[gains][i])) for i in range(3)]
-    found, page = psgdsim.compare(*folders, **arguments), page_text(folders, Question(**arguments))
+    found, page = psgdsim.compare(*folders, **arguments), page_text(folders, ReportOptions(**arguments))
     assert first_table(page) == as_cells(found)
     first, second = (row.settings["name"] for row in found.rows)
     is_clear = found.rows[1].chance < 0.05
@@ -101,7 +101,7 @@ def test_a_better_setting_with_a_failed_run_is_not_called_close(tmp_path):
     folders += [made(tmp_path, "b", seed, 1, (0.9 + seed / 90,)) for seed in range(3)]
     made(tmp_path, "b", 3, 1, (0.1,), status="killed")
     rows = [(path.name, "completed", "") for path in sorted(tmp_path.iterdir())]
-    (tmp_path / "sweep.csv").write_text(plain_text(("folder", "status", "error"), rows))
+    (tmp_path / "sweep.csv").write_text(rows_to_csv(("folder", "status", "error"), rows))
     assert verdict(page_text([tmp_path])).startswith("No clear winner: a is worse than b")
 
 
@@ -109,9 +109,9 @@ def test_two_seeds_are_shown_as_their_range(tmp_path):
     folders = [made(tmp_path, "a", seed, pace, (0.9,)) for seed, pace in enumerate((0.698, 1.296))]
     found = psgdsim.compare(*folders, target=0.9)
     assert all("698 to 1,296" in as_table(found, form) for form in ("text", "markdown", "latex"))
-    assert "<dd>698 ms to 1.3 s</dd>" in page_text(folders, Question(0.9))
+    assert "<dd>698 ms to 1.3 s</dd>" in page_text(folders, ReportOptions(0.9))
     assert found.records()[0][f"{found.by} ±"] == pytest.approx(3.799, abs=1e-3)
-    assert measure_text("staleness", interval([0.0, 0.7])) == "0 to 0.7"
+    assert measure_text("staleness", mean_interval([0.0, 0.7])) == "0 to 0.7"
 
 
 def test_the_error_bars_of_two_seeds_span_their_range(tmp_path):
@@ -133,7 +133,7 @@ def test_the_error_bars_of_two_seeds_span_their_range(tmp_path):
 def test_rare_evaluations_are_named_in_both(tmp_path, every, pace, remark, result):
     paces = {"a": 1, "b": pace}
     folders = [made(tmp_path, name, seed, paces[name], (0.5, 0.9, 0.9), every) for name in paces for seed in range(3)]
-    found, page = psgdsim.compare(*folders, target=0.9), page_text(folders, Question(0.9))
+    found, page = psgdsim.compare(*folders, target=0.9), page_text(folders, ReportOptions(0.9))
     assert [bool(re.search(str(remark), each)) for each in found.remarks] == ([True] if remark else [])
     assert all(html.escape(each) in page for each in found.remarks)
     assert verdict(page) == result
@@ -157,7 +157,7 @@ def test_one_model_is_never_compared_with_another(tmp_path):
         folder = write_run(tmp_path / name)
         evaluations = {1: (0.5, 2.0), 3: last_losses}
         rows = [(step, step, i, x, x, 1 - x / 4) for step, each in evaluations.items() for i, x in enumerate(each)]
-        (folder / "evals.csv").write_text(plain_text(EVAL_COLUMNS, rows))
+        (folder / "evals.csv").write_text(rows_to_csv(EVAL_COLUMNS, rows))
         return page_text([folder])
 
     falling = page("falling", (0.49, 1.0))

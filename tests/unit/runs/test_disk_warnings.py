@@ -17,10 +17,10 @@ from psgdsim.runs.results import live
 def said_by_a_run(folder: Path) -> list[str]:
     said: list[str] = []
     with messages_to(said.append):
-        journal = live.Live(folder, {})
+        journal = live.LiveResultsWriter(folder, {})
         for stage in ("compiling", "saving"):
             journal.add_line(stage)
-            journal.enter(stage)
+            journal.enter_stage(stage)
         journal.end()
     return said
 

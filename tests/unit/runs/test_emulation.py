@@ -4,12 +4,20 @@ import pytest
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.real.control.emulation import Arrived, Beginning, Coding, Computing, Done, GivenUp, Sending
+from psgdsim.real.control.emulation import (
+    CodingStarted,
+    ComputeCancelled,
+    ComputeStarted,
+    FaultStepStarted,
+    FrameArrived,
+    SendStarted,
+    WorkDone,
+)
 from psgdsim.real.launchers import namespaces
-from psgdsim.real.worker.lag import Lag
+from psgdsim.real.worker.lag import LagMonitor
 from psgdsim.runs.emulation import kernel_links, limits
 from psgdsim.runs.emulation.cluster import SimulatedCluster
-from psgdsim.scenario.experiment import build, network
+from psgdsim.scenario.experiment import build, placed_topology
 
 ROUND = {
     "model": {"kind": "quadratic", "dim": 2},
@@ -36,48 +44,50 @@ def told(tiny):
 
 
 def test_senders_share_the_link_of_their_receiver(told):
-    found = told([(0, 0, Sending(0, (2,), 2000)), (1, 1, Sending(0, (2,), 2000))])
-    assert found == [(3.5, 2, Arrived(0)), (3.5, 0, Done(0)), (4.5, 2, Arrived(1)), (4.5, 1, Done(0))]
+    found = told([(0, 0, SendStarted(0, (2,), 2000)), (1, 1, SendStarted(0, (2,), 2000))])
+    assert found == [(3.5, 2, FrameArrived(0)), (3.5, 0, WorkDone(0)), (4.5, 2, FrameArrived(1)), (4.5, 1, WorkDone(0))]
 
 
 def test_a_small_frame_does_not_free_the_large_one_before_it(told):
-    found = told([(0, 0, Sending(0, (1,), 3000)), (0, 0, Sending(1, (1,), 1000))])
-    assert [due for due, _, notice in found if notice == Arrived(0)] == [4.5, 4.5]
+    found = told([(0, 0, SendStarted(0, (1,), 3000)), (0, 0, SendStarted(1, (1,), 1000))])
+    assert [due for due, _, notice in found if notice == FrameArrived(0)] == [4.5, 4.5]
 
 
 @pytest.mark.parametrize(("multicast", "sent", "arrived"), [("native", 1.5, 1.5), ("relay", 1.25, 2.5)])
 def test_a_multicast_costs_what_the_topology_says(told, multicast, sent, arrived):
-    found = told([(0, 0, Sending(0, (1, 2), 1000, is_group=True))], f"topology.multicast={multicast}")
-    assert set(found) == {(sent, 0, Done(0)), *((arrived, rank, Arrived(0, is_group=True)) for rank in (1, 2))}
+    found = told([(0, 0, SendStarted(0, (1, 2), 1000, is_group=True))], f"topology.multicast={multicast}")
+    assert set(found) == {(sent, 0, WorkDone(0)), *((arrived, rank, FrameArrived(0, is_group=True)) for rank in (1, 2))}
 
 
 @pytest.mark.parametrize(
     ("work", "setting", "due"),
     [
-        (Computing(0, 16), "seed=1", 5.0),
-        (Computing(0, 8, share=0.25), "seed=1", 1.5),
-        (Computing(0, 8), "hosts.kinds=[{count: 1, speed: 0.5}]", 5.0),
-        (Computing(0, 8), "faults=[{kind: slow, rank: 0, at: 2 s, factor: 4}]", 6.0),
-        (Coding(0, 3000), "codec_rate=1 kB/s", 4.0),
-        (Sending(0, (1,), 1000), "changes=[{kind: bandwidth_trace, rows: [[2 s, host0.up, 2 kbit/s]]}]", 4.0),
-        (Sending(0, (1,), 1000), "faults=[{kind: cut, ranks: [1], at: 2 s, for: 3 s}]", 5.5),
+        (ComputeStarted(0, 16), "seed=1", 5.0),
+        (ComputeStarted(0, 8, share=0.25), "seed=1", 1.5),
+        (ComputeStarted(0, 8), "hosts.kinds=[{count: 1, speed: 0.5}]", 5.0),
+        (ComputeStarted(0, 8), "faults=[{kind: slow, rank: 0, at: 2 s, factor: 4}]", 6.0),
+        (CodingStarted(0, 3000), "codec_rate=1 kB/s", 4.0),
+        (SendStarted(0, (1,), 1000), "changes=[{kind: bandwidth_trace, rows: [[2 s, host0.up, 2 kbit/s]]}]", 4.0),
+        (SendStarted(0, (1,), 1000), "faults=[{kind: cut, ranks: [1], at: 2 s, for: 3 s}]", 5.5),
     ],
 )
 def test_work_that_begins_after_a_second_ends_as_the_scenario_says(told, work, setting, due):
-    assert told([(1, 0, work)], setting)[-1] == (due, 0, Done(0))
+    assert told([(1, 0, work)], setting)[-1] == (due, 0, WorkDone(0))
 
 
 def test_a_computation_that_is_given_up_frees_the_processor(told):
-    assert told([(0, 0, Computing(0, 8)), (1, 0, GivenUp()), (1, 0, Computing(1, 8))]) == [(3.0, 0, Done(1))]
+    assert told([(0, 0, ComputeStarted(0, 8)), (1, 0, ComputeCancelled()), (1, 0, ComputeStarted(1, 8))]) == [
+        (3.0, 0, WorkDone(1))
+    ]
 
 
 def test_a_crash_loses_what_is_under_way(told):
-    said = [(0, 0, Sending(0, (1,), 1000)), (1, 1, Beginning(3)), (1, 1, Sending(0, (0,), 1))]
+    said = [(0, 0, SendStarted(0, (1,), 1000)), (1, 1, FaultStepStarted(3)), (1, 1, SendStarted(0, (0,), 1))]
     found = told(said, "faults=[{kind: crash, rank: 1, at_step: 3, restart_after: 4 s}]")
     assert [(due, rank, type(each).__name__) for due, rank, each in found] == [
-        (1, 1, "Crash"),
-        (1, 0, "Done"),
-        (5, 1, "Restart"),
+        (1, 1, "CrashRank"),
+        (1, 0, "WorkDone"),
+        (5, 1, "RestartRank"),
     ]
     assert "it crashed at 1 s" in found[1][2].loss
 
@@ -89,20 +99,20 @@ def test_a_long_cut_parts_ranks(told):
 
 def test_lateness_is_told_once_and_overlaps_count_once():
     said = []
-    lag = Lag(said.append)
+    lag = LagMonitor(said.append)
     for _ in range(10):
-        lag.note("messages", 0.3, 4.0)
+        lag.record_delay("messages", 0.3, 4.0)
     assert said == []
-    lag.note("gradients", 0.4, 5.0)
-    lag.note("gradients", 0.9, 6.0)
+    lag.record_delay("gradients", 0.4, 5.0)
+    lag.record_delay("gradients", 0.9, 6.0)
     assert said == ["late for 0.70 s of the first 5.00 s, most of all with gradients"]
 
 
 def test_packets_cross_the_links_of_their_route_and_then_the_delay_line(tiny):
-    topology = network(scenario.from_dict(tiny)).build(2)
+    topology = placed_topology(scenario.from_dict(tiny)).build(2)
     routes = kernel_links.routes_of(topology, 2)
     assert routes == {(0, 1): (0, 3), (1, 0): (1, 2), (0, 2): (0,), (2, 0): (2,), (1, 2): (1,), (2, 1): (3,)}
-    devices = [command.split()[-3] for command in kernel_links.routing(topology, {(0, 1): routes[0, 1]})]
+    devices = [command.split()[-3] for command in kernel_links.routing_commands(topology, {(0, 1): routes[0, 1]})]
     assert devices == ["rank0", "in0", "out0", "in3", "out3", "delay"]
 
 
@@ -117,7 +127,7 @@ def test_packets_cross_the_links_of_their_route_and_then_the_delay_line(tiny):
     ],
 )
 def test_what_cannot_be_emulated_is_refused(tiny, monkeypatch, setting, message):
-    monkeypatch.setattr(namespaces, "missing", lambda: "root")
+    monkeypatch.setattr(namespaces, "missing_requirement", lambda: "root")
     with pytest.raises(ScenarioError, match=message):
         limits.check(scenario.from_dict(tiny, ["real.emulate=kernel", setting]), has_hosts=False)
 
@@ -131,4 +141,4 @@ def test_a_resumed_run_hears_only_of_the_faults_that_still_last(tiny):
     cluster, found = SimulatedCluster(build(scenario.from_dict({**tiny, "real": {"heartbeat_timeout": "1 s"}}))), []
     cluster.start(lambda rank, notice, due: found.append((rank, type(notice).__name__)), at=5.0)
     cluster.advance(10.0)
-    assert (found, cluster.cluster.transport.lost_by(2)) == ([(1, "Crash"), (1, "Restart")], {})
+    assert (found, cluster.cluster.transport.lost_peers(2)) == ([(1, "CrashRank"), (1, "RestartRank")], {})

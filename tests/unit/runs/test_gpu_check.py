@@ -14,14 +14,14 @@ from typer.testing import CliRunner
 from psgdsim.base.errors import PsgdsimError
 from psgdsim.cli.app import app
 from psgdsim.runs.gpu_check import checks, trials
-from psgdsim.runs.gpu_check.trials import Trained, Trial
+from psgdsim.runs.gpu_check.trials import GpuTrial, TrainedParams
 
-CPU = Trained({"w": np.array([2.0, -4.0])}, ["cpu"])
-JAX = Trial("jax", "sim", "cuda")
+CPU = TrainedParams({"w": np.array([2.0, -4.0])}, ["cpu"])
+JAX = GpuTrial("jax", "sim", "cuda")
 
 
 def on_gpu(last):
-    return Trained({"w": np.array([2.0, last])}, ["gpu 0 (stand-in)"])
+    return TrainedParams({"w": np.array([2.0, last])}, ["gpu 0 (stand-in)"])
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def doctor(monkeypatch):
             importlib.util, "find_spec", lambda name: has_torch or None if name == "torch" else find(name)
         )
         monkeypatch.setattr(checks, "train", train)
-        monkeypatch.setattr(checks.cuda_packages, "clashing", list)
+        monkeypatch.setattr(checks.cuda_packages, "clashing_packages", list)
         monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
         return CliRunner().invoke(app, ["doctor", "--gpu", *arguments])
 
@@ -107,7 +107,7 @@ def test_a_trial_is_compared_with_the_cpu(found, status, detail):
 
 
 def test_the_engine_is_a_key_of_the_scenario():
-    assert Trial("jax", "real", "cuda", "nccl").scenario()["real"] == {"collectives": "nccl"}
+    assert GpuTrial("jax", "real", "cuda", "nccl").scenario()["real"] == {"collectives": "nccl"}
 
 
 @pytest.mark.real

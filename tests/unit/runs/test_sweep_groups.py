@@ -12,11 +12,11 @@ from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.sweeps.groups import next_job
 from psgdsim.runs.sweeps.plan import plan
-from psgdsim.runs.sweeps.table import Record, Table
+from psgdsim.runs.sweeps.table import SweepRecord, SweepTableWriter
 from psgdsim.runs.sweeps.workers import run_all
-from psgdsim.scenario.cluster.hosts import Host, Hosts
+from psgdsim.scenario.cluster.hosts import Host, HostsFile
 
-HOSTS = Hosts("hosts", tuple(Host(name=name, ranks=2) for name in "abcd"))
+HOSTS = HostsFile("hosts", tuple(Host(name=name, ranks=2) for name in "abcd"))
 
 
 def planned(tiny, sizes, hosts=HOSTS):
@@ -64,10 +64,10 @@ def test_a_run_that_is_too_large_is_left_out_and_none_is_taken_for_a_local_one(t
 
 
 def test_runs_take_turns_where_the_file_names_ranks(tiny):
-    hosts = Hosts("hosts", (*HOSTS.hosts, Host(name="e", ranks=[0], devices="cpu", environment={"A": 1})))
+    hosts = HostsFile("hosts", (*HOSTS.hosts, Host(name="e", ranks=[0], devices="cpu", environment={"A": 1})))
     jobs, _ = planned(tiny, "12", hosts)
     first = next_job(hosts, jobs, [])
-    assert Hosts.from_document(json.loads(json.dumps(first.hosts.document()))) == hosts
+    assert HostsFile.from_document(json.loads(json.dumps(first.hosts.document()))) == hosts
     assert next_job(hosts, jobs[1:], [first]) is None
 
 
@@ -86,7 +86,7 @@ def test_hosts_are_for_real_runs_that_are_started_here(tiny):
 
 def test_the_table_gets_a_short_run_while_a_long_one_is_running(tiny, tmp_path, monkeypatch):
     jobs, is_written = planned(tiny, "12")[0], threading.Event()
-    table = Table(tmp_path, [job.name for job in jobs], [])
+    table = SweepTableWriter(tmp_path, [job.name for job in jobs], [])
     now = [0.0]
     monkeypatch.setattr("psgdsim.runs.sweeps.table.time", SimpleNamespace(monotonic=lambda: now[0]))
     table.write()
@@ -102,7 +102,7 @@ def test_the_table_gets_a_short_run_while_a_long_one_is_running(tiny, tmp_path, 
 
     def done(job, error, _):
         assert error is None
-        table.add(Record(tmp_path / job.name, job.key, {}, None))
+        table.add(SweepRecord(tmp_path / job.name, job.key, {}, None))
 
     workers = [SimpleNamespace(run=run, stop=is_written.set)]
     run_all(jobs, "real", tmp_path, workers, done, lambda waiting, _: next(iter(waiting), None), on_idle)

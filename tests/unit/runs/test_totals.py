@@ -4,31 +4,31 @@ from types import SimpleNamespace
 
 import pytest
 
-from psgdsim.core.trace import Outcome, RankReport, Restart
-from psgdsim.core.views.history import Change, History
+from psgdsim.core.trace import Outcome, RankReport, RestartRecord
+from psgdsim.core.views.history import ViewChange, ViewHistory
 from psgdsim.runs.results import worker_totals
-from psgdsim.runs.results.totals import STATUS_KEY, Totals
+from psgdsim.runs.results.totals import STATUS_KEY, RunTotals
 
 VIEWS = [
-    Change(float(time), step, members, False, 0.0, 1.0)
+    ViewChange(float(time), step, members, False, 0.0, 1.0)
     for time, (step, members) in enumerate([(0, (0, 1, 2)), (4, (0, 1)), (12, (0,)), (10, ()), (10, (0, 1, 2))])
 ]
-TOTALS = Totals(9.0, 1.0, 500, [Restart(3.0, 10, 5, 1.0, 1.0)], VIEWS)
+TOTALS = RunTotals(9.0, 1.0, 500, [RestartRecord(3.0, 10, 5, 1.0, 1.0)], VIEWS)
 
 
 def test_the_status_of_a_killed_run_has_its_totals():
-    assert Totals.of({"wall_s": 9.0, STATUS_KEY: TOTALS.status()}) == TOTALS._replace(downtimes=[])
+    assert RunTotals.from_summary({"wall_s": 9.0, STATUS_KEY: TOTALS.status_entry()}) == TOTALS._replace(downtimes=[])
 
 
 @pytest.mark.parametrize(("step", "worker_steps", "num_restarts"), [(20, 12 + 12 + 30, 1), (10, 24, 0), (2, 6, 0)])
 def test_only_the_steps_up_to_the_checkpoint_count(step, worker_steps, num_restarts):
-    totals = TOTALS.until(step)
-    history = History.resumed(3, step, totals.views, [0])
+    totals = TOTALS.up_to_step(step)
+    history = ViewHistory.resumed(3, step, totals.views, [0])
     assert (history.num_steps, history.samples([1, 1, 1]), len(totals.restarts)) == (step, worker_steps, num_restarts)
 
 
 def test_the_workers_of_the_checkpoint_stand_in_for_unknown_views():
-    assert History.resumed(3, 14, VIEWS[-1:], [0, 2]).samples([1, 1, 1]) == 10 * 2 + 4 * 3
+    assert ViewHistory.resumed(3, 14, VIEWS[-1:], [0, 2]).samples([1, 1, 1]) == 10 * 2 + 4 * 3
 
 
 def attempt(folder, first, last, nbytes_per_step):

@@ -10,7 +10,7 @@ import pytest
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.results.identity import identify
-from psgdsim.scenario.disturbances.availability import Reading, read_outages
+from psgdsim.scenario.disturbances.availability import AvailabilityOptions, read_outages
 
 DAY = 86400
 TICKS = json.dumps({"metadata": {"gap_seconds": 10}, "data": [5, 2, 0, 0, 1, 3], "prices": [1.5]})
@@ -28,7 +28,7 @@ def read(tmp_path, monkeypatch):
 
     def read(text, world_size=2, **keys):
         (tmp_path / "trace").write_text(text)
-        return read_outages(Reading("trace", **keys), world_size)
+        return read_outages(AvailabilityOptions("trace", **keys), world_size)
 
     return read
 

@@ -9,7 +9,7 @@ from small_scenario import SMALL
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.scenario.disturbances.availability import Reading, Selection, read_outages
+from psgdsim.scenario.disturbances.availability import AvailabilityOptions, TraceSelection, read_outages
 
 LANL = """System,nodes,nodenum,nodenumz,purpose,Prob Started,Prob Fixed,Down Time,Hardware,Same Event
 5,3,1,0,compute,1/2/2003 9:00,1/2/2003 9:00,0,,No
@@ -29,7 +29,9 @@ def read(tmp_path, monkeypatch):
 
     def read(text, columns=None, where=None, **keys):
         (tmp_path / "trace").write_text(text)
-        return read_outages(Reading("trace", selection=Selection.of(columns or {}, where or {}), **keys), 2)
+        return read_outages(
+            AvailabilityOptions("trace", selection=TraceSelection.from_settings(columns or {}, where or {}), **keys), 2
+        )
 
     return read
 

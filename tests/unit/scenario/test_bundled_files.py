@@ -9,7 +9,7 @@ import pytest
 
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import load
-from psgdsim.scenario.examples import bundled, copy_example, use_bundled_files
+from psgdsim.scenario.examples import bundled_file, copy_example, use_bundled_files
 
 ROOT = Path(__file__).parents[3]
 
@@ -44,7 +44,7 @@ def test_bundled_data_is_found():
 
 def test_a_folder_of_the_user_hides_the_bundled_files():
     Path("scenarios").mkdir()
-    assert bundled(Path("scenarios/ring_8nodes.yaml")) is None
+    assert bundled_file(Path("scenarios/ring_8nodes.yaml")) is None
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from pydantic import Field
 
 import psgdsim
 from psgdsim.scenario import Scenario, schema
-from psgdsim.scenario.declarations import declared, key
+from psgdsim.scenario.declarations import key, keys_where
 
 OTHER_CLOCKS: Final[dict[str, Any]] = {
     "topology": {"kind": "star", "bandwidth": "3 Mbit/s", "latency": "7 ms"},
@@ -24,7 +24,7 @@ OTHER_CLOCKS: Final[dict[str, Any]] = {
 
 
 def test_every_key_has_a_declaration() -> None:
-    assert declared(Scenario, lambda _: True) == set(Scenario.model_fields)
+    assert keys_where(Scenario, lambda _: True) == set(Scenario.model_fields)
 
 
 def test_a_key_without_a_declaration_is_refused() -> None:
@@ -32,22 +32,22 @@ def test_a_key_without_a_declaration_is_refused() -> None:
         price: float = Field(0.0, description="per hour")
 
     with pytest.raises(TypeError, match="the scenario key 'price' has no declaration"):
-        declared(Wider, lambda _: True)
+        keys_where(Wider, lambda _: True)
 
 
 def test_a_declaration_is_all_that_a_new_key_needs() -> None:
     class Wider(Scenario):
         jitter: float = key("clock", "of each link", default=0.0, on_resume="free")
 
-    assert declared(Wider, lambda each: each.affects == "clock") == {*schema.TIME_KEYS, "jitter"}
-    assert declared(Wider, lambda each: each.on_resume != "fixed") == {*schema.CHANGEABLE, "jitter"}
+    assert keys_where(Wider, lambda each: each.affects == "clock") == {*schema.TIME_KEYS, "jitter"}
+    assert keys_where(Wider, lambda each: each.on_resume != "fixed") == {*schema.CHANGEABLE_ON_RESUME, "jitter"}
     assert Wider.model_fields["jitter"].description == "of each link"
 
 
 def test_stored_runs_keep_their_fingerprints_and_may_be_resumed_as_before() -> None:
-    assert {"name", "sweep"} == schema.NO_EFFECT
+    assert {"name", "sweep"} == schema.NO_EFFECT_KEYS
     assert {"epochs", "max_steps", "max_time", "target", "target_accuracy"} <= schema.STOP_RULES
-    assert {"checkpoint", "real"} <= schema.CHANGEABLE - schema.STOP_RULES
+    assert {"checkpoint", "real"} <= schema.CHANGEABLE_ON_RESUME - schema.STOP_RULES
 
 
 @pytest.mark.parametrize("name", sorted(schema.TIME_KEYS))

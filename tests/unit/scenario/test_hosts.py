@@ -3,7 +3,7 @@
 import pytest
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.scenario.cluster.hosts import Hosts, load_hosts
+from psgdsim.scenario.cluster.hosts import HostsFile, load_hosts
 
 FULL = """\
 hosts:
@@ -108,7 +108,7 @@ def test_a_port_is_no_number_of_ranks(tmp_path, text, expected):
     hosts = load_hosts(write(tmp_path, text))
     assert [(host.name, host.address, host.port) for host in hosts.hosts] == expected
     assert {host.ranks for host in hosts.hosts} == {1}
-    assert Hosts.from_document(hosts.document()).hosts == hosts.hosts
+    assert HostsFile.from_document(hosts.document()).hosts == hosts.hosts
 
 
 def test_says_how_it_read_a_number_that_may_be_either(tmp_path):

@@ -10,7 +10,7 @@ import pytest
 import psgdsim
 from psgdsim import scenario
 from psgdsim.scenario.experiment import build
-from psgdsim.scenario.warnings.long_links import long_links, longest_route
+from psgdsim.scenario.warnings.long_links import long_link_warning, longest_route
 from psgdsim.sim.run import run_sim
 
 CONTINENT: dict[str, Any] = {
@@ -51,7 +51,7 @@ def test_a_run_names_the_rate_of_a_connection_unless_it_has_no_tcp_on_purpose(tm
 )
 def test_it_warns_only_where_the_window_matters(override: str, *, is_warned: bool) -> None:
     experiment = build(scenario.read(CONTINENT, [override]))
-    assert bool(long_links(experiment, run_sim(experiment))) == is_warned
+    assert bool(long_link_warning(experiment, run_sim(experiment))) == is_warned
 
 
 def test_one_far_host_is_found_among_many() -> None:

@@ -5,7 +5,7 @@ import pytest
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario.cluster.hosts import load_hosts
-from psgdsim.scenario.cluster.placement import differences, place
+from psgdsim.scenario.cluster.placement import place_ranks, placement_warnings
 
 PAIRS = "hosts.ranks_per_host=2"
 LEADERS = "strategy={kind: all_reduce, algorithm: leaders, group_size: 2}"
@@ -17,7 +17,9 @@ def settle(tiny, tmp_path):
     def settle(text, *changes):
         (tmp_path / "hosts").write_text(text)
         given = scenario.read(tiny, ["world_size=4", *changes]), load_hosts(tmp_path / "hosts")
-        return "".join(host.name for host in place(*given)), [line.split(": ")[1] for line in differences(*given)]
+        return "".join(host.name for host in place_ranks(*given)), [
+            line.split(": ")[1] for line in placement_warnings(*given)
+        ]
 
     return settle
 

@@ -12,7 +12,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.codecs import Codec, identity, register_codec
 from psgdsim.runs.results.identity import identify
 from psgdsim.scenario import dump, load, loads, read_as_written
-from psgdsim.scenario.reading.objects import WithObjects
+from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.sweep import combinations
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.strategies import Strategy, register_strategy
@@ -227,9 +227,9 @@ def test_an_error_points_to_what_the_user_wrote(tmp_path) -> None:
 def test_the_reading_is_said_and_the_text_is_standard(tmp_path) -> None:
     file = tmp_path / "s.yaml"
     file.write_text(text("-max_steps | rounds: 2 | strategy: {kind: local_sgd, H: 4, post_local: 0, algorithm: ring}"))
-    source = WithObjects(file, {})
+    source = SourceWithObjects(file, {})
     _, written = read_as_written(source, ["strategy.kind=fedprox"])
-    assert list(source.readings) == [
+    assert list(source.interpretations) == [
         "override strategy.kind: fedprox drops the scenario's algorithm, period",
         "fedprox means fedavg with proximal: 0.01",
         "the default client_fraction of fedavg is 0.1 here, but 1.0 in Flower",
@@ -244,9 +244,9 @@ def test_the_reading_is_said_and_the_text_is_standard(tmp_path) -> None:
 )
 def test_a_default_that_differs_is_said_to_who_writes_in_other_words(typed: str, tmp_path, *, is_said: bool) -> None:
     (path := tmp_path / "s.yaml").write_text(text(typed))
-    read_as_written(source := WithObjects(path, {}))
+    read_as_written(source := SourceWithObjects(path, {}))
     note = "the default weight_decay of adamw is 0.0001 here, but 0.01 in PyTorch"
-    assert (note in source.readings) == is_said
+    assert (note in source.interpretations) == is_said
 
 
 def test_a_users_part_keeps_its_name_and_its_keys() -> None:
@@ -259,7 +259,7 @@ def test_a_users_part_keeps_its_name_and_its_keys() -> None:
     try:
         found = loads(text("strategy: {kind: fedprox, mu: 2, tau: 3, local_steps: 4}")).strategy
     finally:
-        strategies.forget("fedprox")
+        strategies.unregister("fedprox")
     assert found.document() == {"kind": "fedprox", "mu": 2.0, "period": 4, "tau": 3, "accumulation": 1}
 
 

@@ -8,7 +8,7 @@ from psgdsim.base.errors import ScenarioError
 from psgdsim.runs.sweeps.plan import plan, validate
 from psgdsim.runs.sweeps.replacements import replacement_notes
 from psgdsim.scenario import from_dict, loads
-from psgdsim.scenario.reading.objects import WithObjects
+from psgdsim.scenario.reading.objects import SourceWithObjects
 from psgdsim.scenario.sweep import combinations, split_values
 from psgdsim.scenario.sweep_section import Sweep
 from psgdsim.scenario.yaml.writer import as_yaml
@@ -206,7 +206,7 @@ def test_a_cell_that_begins_with_digits_is_a_number_only_with_a_known_unit(tmp_p
 
 
 def notes_on(source):
-    given = WithObjects(source, {})
+    given = SourceWithObjects(source, {})
     return replacement_notes(given, validate(given, {}, 20)[0])
 
 

@@ -9,7 +9,7 @@ from string import Template
 import pytest
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.base.names import Differs, Preset, each_name, key_of, names_of, plain
+from psgdsim.base.names import PartPreset, RejectedAlias, aliased_key, aliases_of, iter_aliases, normalize_name
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.parts.families import FAMILIES
 from psgdsim.scenario.reading.keys import keys_at, keys_of_part
@@ -28,7 +28,7 @@ BASE = {
     "topology": {"kind": "star", "bandwidth": "1 Gbit/s", "latency": "50 us"},
     "max_steps": 8,
 }
-WITH_LINES = [family for family in FAMILIES.values() if family.names.line]
+WITH_LINES = [family for family in FAMILIES.values() if family.names.usage_line]
 VALUES = ["2", "16", "0.1", "5 ms", "cosine", "adam", "top_k"]
 """What `$value` may stand for."""
 
@@ -38,7 +38,7 @@ def built_in(family):
 
 
 def tables(family):
-    return [family.names.keys, *(names_of(part.factory).keys for part in built_in(family))]
+    return [family.names.keys, *(aliases_of(part.factory).keys for part in built_in(family))]
 
 
 def error_with(line: str, value: str) -> str:
@@ -54,29 +54,31 @@ def error_with(line: str, value: str) -> str:
 
 @pytest.mark.parametrize("family", FAMILIES.values(), ids=FAMILIES)
 def test_no_name_has_two_meanings(family) -> None:
-    kinds = [name for part in built_in(family) for name in (part.name, *names_of(part.factory).kinds.split())]
-    kinds += [name for name, _ in each_name(family.names.kinds) if name not in ("dp_sgd", "dpsgd")]  # not d_psgd
-    keys = [[name for name, _ in each_name(table)] for table in (*tables(family), names_of(Scenario).keys)]
+    kinds = [name for part in built_in(family) for name in (part.name, *aliases_of(part.factory).kinds.split())]
+    kinds += [name for name, _ in iter_aliases(family.names.kinds) if name not in ("dp_sgd", "dpsgd")]  # not d_psgd
+    keys = [[name for name, _ in iter_aliases(table)] for table in (*tables(family), aliases_of(Scenario).keys)]
     for names in (kinds, *keys):
-        assert [name for name, count in Counter(map(plain, names)).items() if count > 1] == []
+        assert [name for name, count in Counter(map(normalize_name, names)).items() if count > 1] == []
 
 
 @pytest.mark.parametrize("family", FAMILIES.values(), ids=FAMILIES)
 def test_every_other_key_stands_for_a_parameter(family) -> None:
     def roots(table):
-        return {key.partition(".")[0] for meaning in table.values() if (key := key_of(meaning))}
+        return {key.partition(".")[0] for meaning in table.values() if (key := aliased_key(meaning))}
 
     parameters = {part: set(keys_of_part(family, part).slots) for part in built_in(family)}
     assert roots(family.names.keys) <= set().union(*parameters.values())
     for part, own in parameters.items():
-        declared = names_of(part.factory).keys
+        declared = aliases_of(part.factory).keys
         assert roots(declared) <= own, part.name
-        assert not {plain(name) for name, meaning in each_name(declared) if not callable(meaning)} & {*map(plain, own)}
+        assert not {normalize_name(name) for name, meaning in iter_aliases(declared) if not callable(meaning)} & {
+            *map(normalize_name, own)
+        }
 
 
 def test_every_other_key_at_the_top_stands_for_a_key() -> None:
-    for name, meaning in each_name(names_of(Scenario).keys):
-        first, _, inner = (key_of(meaning) or "name").partition(".")
+    for name, meaning in iter_aliases(aliases_of(Scenario).keys):
+        first, _, inner = (aliased_key(meaning) or "name").partition(".")
         slot = keys_at((), {}).slots[first]
         choices = [{first: {"kind": part.name}} for part in slot.family] if slot.family else [{}]
         assert not inner or any(keys_at((first,), data).meaning_of(inner) for data in choices), name
@@ -87,14 +89,14 @@ def test_every_preset_and_every_advised_spec_is_valid(family) -> None:
     needs = {"hierarchical_all_reduce": ", group_size: 4", "cosine_with_warmup": ", total_steps: 8"}
     needs |= {"linear_with_warmup": ", total_steps: 8", "nesterov": ", lr: 0.1"}
     specs = [f"{{kind: {row.names[0]}{needs.get(row.names[0], '')}}}" for row in presets_of(family)]
-    specs += [each.write for each in family.names.kinds.values() if isinstance(each, Differs) and each.write]
-    assert [error for spec in specs if (error := error_with(family.names.line, spec))] == []
+    specs += [each.write for each in family.names.kinds.values() if isinstance(each, RejectedAlias) and each.write]
+    assert [error for spec in specs if (error := error_with(family.names.usage_line, spec))] == []
 
 
 def test_every_line_that_is_advised_for_the_top_is_valid() -> None:
     everywhere = [table for family in FAMILIES.values() for table in (*tables(family), family.names.kinds)]
-    lines = {each.at_top for table in everywhere for each in table.values() if isinstance(each, Differs)}
-    lines |= {each.write for each in names_of(Scenario).keys.values() if isinstance(each, Differs)}
+    lines = {each.top_level for table in everywhere for each in table.values() if isinstance(each, RejectedAlias)}
+    lines |= {each.write for each in aliases_of(Scenario).keys.values() if isinstance(each, RejectedAlias)}
     lines -= {"", "model: {kind: hugging_face, name: $value}", "model.dtype: mixed"}  # for other models
     assert [line for line in lines if all(error_with(line, value) for value in VALUES)] == []
 
@@ -102,7 +104,7 @@ def test_every_line_that_is_advised_for_the_top_is_valid() -> None:
 @pytest.mark.parametrize("family", FAMILIES.values(), ids=FAMILIES)
 def test_every_key_that_is_advised_for_a_part_is_known(family) -> None:
     for table in tables(family):
-        for line in (each.write for each in table.values() if isinstance(each, Differs) and each.write):
+        for line in (each.write for each in table.values() if isinstance(each, RejectedAlias) and each.write):
             keys = parse(Template(f"{{{line}}}").substitute(value=1), "").data
             known = [keys_of_part(family, part) for part in built_in(family)]
             assert any(all(each.meaning_of(key) for key in keys) for each in known), line
@@ -111,7 +113,7 @@ def test_every_key_that_is_advised_for_a_part_is_known(family) -> None:
 @pytest.mark.parametrize("value", [None, True, -1, 1e300, "x", "", [], [1, "a"], {}, {"kind": 1}, {1: 2}], ids=repr)
 def test_any_value_of_a_translated_name_gives_a_scenario_or_its_error(value) -> None:
     places = [("strategy", "fedavg"), ("strategy", "ssp"), ("codec", "top_k"), ("codec", "qsgd"), ("optimizer", "sgd")]
-    translated = [name for name, meaning in each_name(names_of(Scenario).keys) if callable(meaning)]
+    translated = [name for name, meaning in iter_aliases(aliases_of(Scenario).keys) if callable(meaning)]
     scenarios = [BASE | {name: value} for name in ("rounds", "lr", "metrics", "warmup_steps", "alpha.b", *translated)]
     for key, kind in [*places, ("model", "mlp"), ("data", "digits"), ("strategy", "fedadam")]:
         meanings = keys_at((key,), {key: {"kind": kind}}).meanings
@@ -125,7 +127,7 @@ def test_any_value_of_a_translated_name_gives_a_scenario_or_its_error(value) -> 
 def test_a_spec_has_the_title_of_its_paper() -> None:
     strategies = FAMILIES["strategies"]
     for names, preset in strategies.names.kinds.items():
-        if isinstance(preset, Preset) and preset.title:
+        if isinstance(preset, PartPreset) and preset.title:
             found = from_dict(BASE | {"strategy": names.split()[0], "timed_as": {"parameters": 10**8}})
             assert titles_of(strategies, found.strategy.document()) == [preset.title]
     assert titles_of(strategies, from_dict(BASE | {"strategy": "fedavg"}).strategy.document()) == []

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from psgdsim.base.errors import ScenarioError
-from psgdsim.scenario.yaml.document import Mark
+from psgdsim.scenario.yaml.document import SourceMark
 from psgdsim.scenario.yaml.reader import MAX_NBYTES, decode, parse, scalar
 
 
@@ -57,17 +57,17 @@ def test_quoted_scalars_are_text() -> None:
 def test_marks_of_keys_and_values() -> None:
     document = parse("a: 1\nb:\n  - {c: x}\n  - 2\nd:\ne: 3\n", "x")
     assert document.data == {"a": 1, "b": [{"c": "x"}, 2], "d": None, "e": 3}
-    assert document.keys["b", 0, "c"] == Mark(3, 6)
-    assert document.values["b", 0, "c"] == Mark(3, 9)
-    assert document.values["b", 1] == Mark(4, 5)
-    assert document.values["d",] == document.keys["d",] == Mark(5, 1)
+    assert document.keys["b", 0, "c"] == SourceMark(3, 6)
+    assert document.values["b", 0, "c"] == SourceMark(3, 9)
+    assert document.values["b", 1] == SourceMark(4, 5)
+    assert document.values["d",] == document.keys["d",] == SourceMark(5, 1)
 
 
 def test_anchors_are_copied() -> None:
     document = parse("a: &x {b: [1]}\nc: *x\n", "x")
     assert document.data == {"a": {"b": [1]}, "c": {"b": [1]}}
     assert document.data["a"] is not document.data["c"]
-    assert document.values["c",] == Mark(2, 4)
+    assert document.values["c",] == SourceMark(2, 4)
 
 
 def test_a_byte_order_mark_is_no_part_of_the_text() -> None:

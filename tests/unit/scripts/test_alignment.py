@@ -6,14 +6,14 @@ import pytest
 from script_records import MB, call, rank_record, record_of, run_record, work
 
 from psgdsim.scripts import rounds, servers
-from psgdsim.scripts.record import Logged, Step, Wait
+from psgdsim.scripts.record import LoggedMetrics, RecordedStep, Wait
 
 LOCAL = [work(1)]
 AVERAGE = [work(1), call("all_reduce", MB), Wait(1)]
 
 
 def test_clients_with_unequal_data_end_each_round_together(tmp_path):
-    few = rank_record(0, [AVERAGE] * 2, [[0, 1]], logged=[Logged(step, {"round": step}) for step in (1, 2)])
+    few = rank_record(0, [AVERAGE] * 2, [[0, 1]], logged=[LoggedMetrics(step, {"round": step}) for step in (1, 2)])
     many = rank_record(1, [LOCAL, LOCAL, AVERAGE] * 2, [[0, 1]])
     rounds.align([few, many])
     run = run_record(record_of(few, many), tmp_path / "run", compute={"kind": "constant", "time": "1 s"})
@@ -37,9 +37,9 @@ def test_a_server_takes_the_steps_of_its_client(tmp_path):
 
     client = rank_record(1, [LOCAL, [*LOCAL, *exchange("send", "recv", 0)]] * 2, [[0, 1]])
     entries = [work(100), *exchange("recv", "send", 1) * 2, work(100)]
-    server = rank_record(0, [entries], [[0, 1]], logged=[Logged(0, {"calls": num}, num) for num in (0, 2, 4)])
-    server.rest = Step(0, 0.0, server.steps.pop().seconds)
-    servers.follow_workers([server, client])
+    server = rank_record(0, [entries], [[0, 1]], logged=[LoggedMetrics(0, {"calls": num}, num) for num in (0, 2, 4)])
+    server.rest = RecordedStep(0, 0.0, server.steps.pop().seconds)
+    servers.align_with_workers([server, client])
     run = run_record(record_of(server, client), tmp_path / "run")
     assert run.evals["step"].tolist() == run.evals["calls"].tolist() == [0, 2, 4]
     assert run.evals["time"].tolist() == pytest.approx([0, 4.5, 9], rel=1e-3)

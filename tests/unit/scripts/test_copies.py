@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from psgdsim.scripts import copies
-from psgdsim.scripts.record import Call, Compute, Group, Line, RankRecord, Step
+from psgdsim.scripts.record import Call, Compute, RankRecord, RecordedGroup, RecordedStep, SourceLine
 
 
 def record_of(rank, calls):
@@ -16,15 +16,15 @@ def record_of(rank, calls):
         Call(op, groups.index(tuple(ranks)), nbytes, 4, 0, peer=list(ranks).index(peer[0]) if peer else 0)
         for op, ranks, nbytes, *peer in calls
     )
-    named = [Group(str(ranks), ranks) for ranks in groups]
-    return RankRecord(rank, named, [Line("send", "train.py:1", "")], [pattern], steps=[Step(0, 0.0, [])])
+    named = [RecordedGroup(str(ranks), ranks) for ranks in groups]
+    return RankRecord(rank, named, [SourceLine("send", "train.py:1", "")], [pattern], steps=[RecordedStep(0, 0.0, [])])
 
 
 def as_copy(own, rank):
     calls = []
     for call in own.patterns[0]:
-        ranks = copies.members(own.groups[call.group], own.rank, rank)
-        peer = [ranks[copies.peer_place(call, own, ranks, rank)]] * (call.op in copies.POINT_TO_POINT)
+        ranks = copies.shifted_members(own.groups[call.group], own.rank, rank)
+        peer = [ranks[copies.peer_index(call, own, ranks, rank)]] * (call.op in copies.POINT_TO_POINT)
         calls.append((call.op, ranks, call.nbytes, *peer))
     return record_of(rank, calls)
 
@@ -37,7 +37,7 @@ def explore(script, world_size):
         executed |= {rank: record_of(rank, script(rank)) for rank in wanted}
         records = [executed[rank] for rank in sorted(executed)]
         wanted = copies.ranks_to_execute(records, world_size)
-    ranks, indices = copies.originals(records, world_size)
+    ranks, indices = copies.find_representatives(records, world_size)
     for rank in range(world_size):
         assert as_copy(ranks[indices[rank]], rank) == record_of(rank, script(rank))
     return rounds, [own.rank for own in ranks]
@@ -117,13 +117,15 @@ def test_groups_that_form_no_mesh_need_all_ranks(groups):
 
 def test_a_rank_that_was_stopped_a_step_later_is_still_a_copy():
     first, last = record_of(0, ring(0)), record_of(99, ring(99))
-    last.steps.append(Step(0, 0.0, []))
+    last.steps.append(RecordedStep(0, 0.0, []))
     assert copies.is_copy(last, first)
 
 
 def test_a_copy_with_other_flops_gets_a_warning():
     first, last = (record_of(rank, [("all_reduce", range(8), 64)]) for rank in (0, 7))
-    found = copies.originals([first, last], 8)
-    assert copies.unequal_work([first, last], found) == []
+    found = copies.find_representatives([first, last], 8)
+    assert copies.unequal_work_warnings([first, last], found) == []
     last.patterns[0] += (Compute(1000, 0, 0, 1),)
-    assert copies.unequal_work([first, last], found) == ["rank 7 has other FLOPs than rank 0, but is timed as its copy"]
+    assert copies.unequal_work_warnings([first, last], found) == [
+        "rank 7 has other FLOPs than rank 0, but is timed as its copy"
+    ]

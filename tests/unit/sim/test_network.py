@@ -13,7 +13,7 @@ from psgdsim.sim import simulate_flows
 from psgdsim.sim.network.flow_table import Flow
 from psgdsim.sim.network.fluid import FluidLinks
 from psgdsim.sim.network.link_stats import LinkUsage
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.sim.network.paths import plain_path
 from psgdsim.topologies import star
 
@@ -26,7 +26,7 @@ class Run:
     def __init__(self, model=None, latency=0.0, **settings):
         self.env = simpy.Environment()
         topology = star(bandwidth=8e3, latency=latency, multicast="native").build(4)
-        self.network = Network(self.env, topology, NetworkModel(model=model or "fluid", **settings))
+        self.network = SimNetwork(self.env, topology, NetworkModel(model=model or "fluid", **settings))
         self.ends = {}
 
     def at(self, time, action):
@@ -164,7 +164,7 @@ def test_latency_applies_to_messages_that_start_after_its_change():
 def test_acknowledgements_and_headers_keep_links_busy_but_are_no_payload():
     env = simpy.Environment()
     tcp = {"bandwidth_factor": 0.5, "cross_traffic": 0.1}
-    network = Network(env, star(bandwidth=8e3, latency=0.0).build(2), NetworkModel(tcp=tcp))
+    network = SimNetwork(env, star(bandwidth=8e3, latency=0.0).build(2), NetworkModel(tcp=tcp))
     network.send(0, 1, 1000)
     env.run()
     assert env.now == 2.0
@@ -211,11 +211,11 @@ def test_a_flow_that_follows_many_has_a_rate_of_its_own():
     flows = [Flow(plain_path((0, 1 + i)), 1.0 + i % 2) for i in range(30)]
     for flow in flows:
         links.add(flow, 0.0)
-    links.share(0.0)
+    links.update_rates(0.0)
     for flow in flows:
         links.end(flow, 10.0)
     one, other = (Flow(plain_path((0, 1 + i)), 4.0) for i in range(2))
     links.add(one, 10.0)
     links.add(other, 10.0)
-    links.share(10.0)
+    links.update_rates(10.0)
     assert links.next_finish() == 11.0

@@ -8,8 +8,8 @@ import simpy
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim import simulate_flows
-from psgdsim.sim.network.link_stats import LinkUsage, Occupancy
-from psgdsim.sim.network.network import Network
+from psgdsim.sim.network.link_stats import LinkOccupancy, LinkUsage
+from psgdsim.sim.network.network import SimNetwork
 from psgdsim.topologies import Link, Topology, star
 
 HOSTS = 40
@@ -23,8 +23,8 @@ class Run:
     def __init__(self, topology=None, **model):
         self.env = simpy.Environment()
         self.topology = topology or star(bandwidth=8e3, latency=0.0).build(HOSTS)
-        self.occupancy = Occupancy(len(self.topology.links))
-        self.network = Network(self.env, self.topology, NetworkModel(**model), occupancy=self.occupancy)
+        self.occupancy = LinkOccupancy(len(self.topology.links))
+        self.network = SimNetwork(self.env, self.topology, NetworkModel(**model), occupancy=self.occupancy)
         self.told = []
 
     def send_many(self, srcs, dsts, nbytes):
@@ -222,7 +222,7 @@ def test_every_member_counts_on_its_links():
     run.send_many([0] * HOSTS, [1] * HOSTS, [1000] * HOSTS)
     run.env.run()
     assert run.env.now == HOSTS + 1
-    assert run.occupancy.until(run.env.now)[0] == (HOSTS + 1, HOSTS + 1)
+    assert run.occupancy.mean_and_max(run.env.now)[0] == (HOSTS + 1, HOSTS + 1)
 
 
 def test_a_change_of_latency_is_seen_by_the_same_batch_later():

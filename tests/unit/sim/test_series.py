@@ -10,9 +10,9 @@ import simpy
 
 from psgdsim.core.network_model import NetworkModel
 from psgdsim.sim.network.flow_table import Flow
-from psgdsim.sim.network.link_stats import Occupancy, Series, num_bins_for
-from psgdsim.sim.network.network import Network
-from psgdsim.sim.network.paths import Paths, hops
+from psgdsim.sim.network.link_stats import LinkOccupancy, LinkSeries, num_bins_for
+from psgdsim.sim.network.network import SimNetwork
+from psgdsim.sim.network.paths import PathFactory, hop_tree
 from psgdsim.sim.network.store_and_forward import StoreAndForward
 from psgdsim.topologies import star
 
@@ -25,9 +25,9 @@ class Run:
     def __init__(self, model="fluid", num_bins=256, latency=0.0):
         self.env = simpy.Environment()
         topology = star(bandwidth=8e3, latency=latency).build(3)
-        self.occupancy = Occupancy(len(topology.links))
-        self.network = Network(self.env, topology, NetworkModel(model=model), occupancy=self.occupancy)
-        self.series = Series(self.network.counters, num_bins)
+        self.occupancy = LinkOccupancy(len(topology.links))
+        self.network = SimNetwork(self.env, topology, NetworkModel(model=model), occupancy=self.occupancy)
+        self.series = LinkSeries(self.network.counters, num_bins)
         self.names = [link.name for link in topology.links]
 
     def at(self, time, action):
@@ -117,7 +117,7 @@ def test_each_edge_is_read_once_when_time_passes_it():
         times.append(time)
         return [(800.0 * time, 0.25 * time)]
 
-    series = Series(read, 4)
+    series = LinkSeries(read, 4)
     edges = []
     for time in (1.0, 1.1, 1.75, 2.25):
         series.advance(time)
@@ -131,7 +131,7 @@ def test_each_edge_is_read_once_when_time_passes_it():
 
 
 def test_bytes_are_whole_and_add_up_to_the_rounded_total():
-    series = Series(lambda time: [(8 * 10.3 * time, 0.0)], 16)
+    series = LinkSeries(lambda time: [(8 * 10.3 * time, 0.0)], 16)
     series.advance(0.9)
     edges, nbytes, _ = series.bins(0.9)
     assert nbytes.sum() == round(10.3 * 0.9)
@@ -139,13 +139,13 @@ def test_bytes_are_whole_and_add_up_to_the_rounded_total():
 
 
 def test_nothing_is_used_where_no_time_has_passed():
-    edges, nbytes, used = Series(lambda _: [(80.0, 0.0)], 16).bins(0.0)
+    edges, nbytes, used = LinkSeries(lambda _: [(80.0, 0.0)], 16).bins(0.0)
     assert (list(edges), nbytes.tolist(), used.tolist()) == ([0, 0], [[10]], [[0]])
 
 
 def test_an_odd_number_of_bins_is_refused():
     with pytest.raises(ValueError, match="num_bins: expected an even number of at least 2; got 3"):
-        Series(lambda _: [], 3)
+        LinkSeries(lambda _: [], 3)
 
 
 def test_there_are_fewer_bins_with_more_links():
@@ -165,7 +165,7 @@ def test_messages_that_share_a_link_or_wait_for_it_are_counted(model, mean, most
     run.network.send(0, 1, 500)
     run.network.send(0, 2, 1000)
     run.finish(2.0)
-    queues = dict(zip(run.names, run.occupancy.until(2.0), strict=True))
+    queues = dict(zip(run.names, run.occupancy.mean_and_max(2.0), strict=True))
     assert queues["host0.up"] == (mean, most)
     assert queues["host1.up"] == (0, 0)
 
@@ -176,28 +176,28 @@ def test_a_message_that_is_given_up_waits_no_longer():
     lost = [run.network.send(0, 1, 1000), run.network.send(0, 2, 1000)]
     run.at(0.5, lambda: [run.network.cancel(each) for each in lost])
     run.finish(2.0)
-    assert run.occupancy.until(2.0)[0] == ((3 * 0.5 + 1 * 0.5) / 2, 3)
+    assert run.occupancy.mean_and_max(2.0)[0] == ((3 * 0.5 + 1 * 0.5) / 2, 3)
 
 
 def test_all_copies_of_a_message_that_is_given_up_leave_a_queue():
     """Two branches of a multicast meet on link 2, from 1 s until the message is given up at 2 s."""
-    env, occupancy = simpy.Environment(), Occupancy(3)
+    env, occupancy = simpy.Environment(), LinkOccupancy(3)
     bandwidth, latency = [8e3, 8e3, 1.0], [0.0, 0.0, 0.0]
     carrier = StoreAndForward(env, bandwidth, latency, lambda _: None, occupancy)
-    path = Paths(bandwidth, latency).path([0, 1, 2])._replace(hops=hops([[0, 2], [1, 2]]))
+    path = PathFactory(bandwidth, latency).path([0, 1, 2])._replace(hops=hop_tree([[0, 2], [1, 2]]))
     message = Flow(path, 8e3)
     carrier.start(message)
     env.run(until=2.0)
-    carrier.give_up(message)
+    carrier.cancel(message)
     env.run(until=4.0)
-    assert occupancy.until(4.0) == [(1 / 4, 1), (1 / 4, 1), (2 / 4, 2)]
+    assert occupancy.mean_and_max(4.0) == [(1 / 4, 1), (1 / 4, 1), (2 / 4, 2)]
 
 
 def test_a_number_that_lasts_for_no_time_does_not_count():
-    occupancy = Occupancy(2)
+    occupancy = LinkOccupancy(2)
     occupancy.enter([0, 1], 1.0)
     occupancy.enter([0], 2.0)
     occupancy.leave([0], 2.0)
     occupancy.leave([0, 1], 3.0)
-    assert occupancy.until(4.0) == [(0.5, 1), (0.5, 1)]
-    assert Occupancy(1).until(0.0) == [(0.0, 0)]
+    assert occupancy.mean_and_max(4.0) == [(0.5, 1), (0.5, 1)]
+    assert LinkOccupancy(1).mean_and_max(0.0) == [(0.0, 0)]

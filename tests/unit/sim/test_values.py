@@ -12,18 +12,18 @@ import jax.numpy as jnp
 import numpy as np
 import pytest
 
-from psgdsim.base.per_rank import Each, Parted, PerRank
+from psgdsim.base.per_rank import Each, EngineNotApplicable, PerRank
 from psgdsim.core.collectives.base import ADD
 from psgdsim.core.node import Kernel
 from psgdsim.core.task import Task
 from psgdsim.scenario import from_dict
 from psgdsim.scenario.experiment import build
-from psgdsim.sim.values import numbers, vectorized, wrap
-from psgdsim.sim.values.devices import Devices
-from psgdsim.sim.values.one_by_one import MOST_KNOWN, OneByOne
-from psgdsim.sim.values.row_programs import Plan
-from psgdsim.sim.values.rows import Rows, row_of
-from psgdsim.sim.values.vectorized import MAX_PENDING, VectorizedValues
+from psgdsim.sim.values import to_numpy, vectorized, wrap
+from psgdsim.sim.values.devices import DeviceMesh
+from psgdsim.sim.values.one_by_one import PURGE_THRESHOLD, EagerBackend
+from psgdsim.sim.values.row_programs import RowPlan
+from psgdsim.sim.values.rows import StackedValue, row_of
+from psgdsim.sim.values.vectorized import MAX_PENDING, VectorizedBackend
 
 NUM = 11
 
@@ -51,7 +51,7 @@ def counted() -> tuple[Kernel, list[Any]]:
 
 
 def test_a_call_that_another_rank_has_made_is_not_made_again(counted: tuple[Kernel, list[Any]]) -> None:
-    (kernel, calls), values, data = counted, OneByOne(), frozen(1, 2)
+    (kernel, calls), values, data = counted, EagerBackend(), frozen(1, 2)
     first, second = (values.call(kernel, (data, 3.0)) for _ in range(2))
     assert first["twice"] is second["twice"]
     assert first["factor"] == second["factor"] == 3.0
@@ -59,26 +59,26 @@ def test_a_call_that_another_rank_has_made_is_not_made_again(counted: tuple[Kern
 
 
 def test_numbers_are_told_apart_by_type_and_sign(counted: tuple[Kernel, list[Any]]) -> None:
-    (kernel, calls), values, data = counted, OneByOne(), frozen(1, 2)
+    (kernel, calls), values, data = counted, EagerBackend(), frozen(1, 2)
     kept = [values.call(kernel, (data, factor)) for factor in (0.0, -0.0, 1, 1.0, True)]
     assert len(calls) == len(kept)
 
 
 def test_an_array_that_may_change_is_another_one_at_the_next_call(counted: tuple[Kernel, list[Any]]) -> None:
-    (kernel, _), values, data = counted, OneByOne(), np.zeros(2, np.float32)
+    (kernel, _), values, data = counted, EagerBackend(), np.zeros(2, np.float32)
     found = []
     for i in range(3):
         data[:] = i
-        found.append(float(numbers(values.call(kernel, (data, 1.0))["twice"])[0]))
+        found.append(float(to_numpy(values.call(kernel, (data, 1.0))["twice"])[0]))
     assert found == [0.0, 2.0, 4.0]
 
 
 def test_calls_that_nobody_can_repeat_are_forgotten(counted: tuple[Kernel, list[Any]]) -> None:
-    (kernel, _), values, data = counted, OneByOne(), frozen(1)
-    for factor in (0.0, 0.0, *range(2 * MOST_KNOWN)):
+    (kernel, _), values, data = counted, EagerBackend(), frozen(1)
+    for factor in (0.0, 0.0, *range(2 * PURGE_THRESHOLD)):
         values.call(kernel, (data, factor))
-    [known] = values._known.values()
-    assert len(known._calls) <= MOST_KNOWN
+    [known] = values._caches.values()
+    assert len(known._calls) <= PURGE_THRESHOLD
 
 
 @pytest.mark.parametrize("reads_template", [False, True])
@@ -86,17 +86,17 @@ def test_calls_that_differ_in_their_template_are_shared_unless_it_is_read(*, rea
     def decode(payload: Any, like: Any) -> Any:
         return payload + (like if reads_template else jnp.zeros_like(like))
 
-    kernel, values = Kernel("decode", jax.jit(decode), "codec", has_template=True), OneByOne()
+    kernel, values = Kernel("decode", jax.jit(decode), "codec", has_template=True), EagerBackend()
     payloads, likes = wrap([frozen(i) for i in range(5)]), wrap([frozen(10), frozen(20), frozen(1, 2)])
     first = [weakref.ref(values.call(kernel, (payload, likes[0]))) for payload in payloads]
     second = [values.call(kernel, (payload, likes[1])) for payload in payloads]
     assert [ref() is each for ref, each in zip(first, second, strict=True)] == [not reads_template] * 5
-    assert [numbers(each)[0] for each in second] == [i + 20 * reads_template for i in range(5)]
+    assert [to_numpy(each)[0] for each in second] == [i + 20 * reads_template for i in range(5)]
     assert values.call(kernel, (payloads[0], likes[2])).shape == (2,)
 
 
 def test_a_sum_on_the_host_overflows_silently_and_cannot_be_changed() -> None:
-    total = numbers(OneByOne().call(ADD, (frozen(3e38, np.inf), frozen(3e38, -np.inf))))
+    total = to_numpy(EagerBackend().call(ADD, (frozen(3e38, np.inf), frozen(3e38, -np.inf))))
     assert (str(total.tolist()), total.flags.writeable) == ("[inf, nan]", False)
 
 
@@ -107,12 +107,12 @@ def test_blocks_that_several_ranks_compute_are_computed_once() -> None:
         calls.extend(float(block[0]) for block in blocks)
         return [m * 1 for m in models], [m * b for m, b in zip(models, blocks, strict=True)]
 
-    kernel, values = Kernel("gradients", gradients, "gradient", is_mapped=True), OneByOne()
+    kernel, values = Kernel("gradients", gradients, "gradient", is_mapped=True), EagerBackend()
     blocks = [frozen(i) for i in range(4)]
     model = frozen(5)
     held = [values.call(kernel, ([model] * 2, [blocks[i], blocks[(i + 1) % 4]])) for i in range(4)]
     assert sorted(calls) == [0, 1, 2, 3]
-    assert [float(numbers(gradient)[0]) for _, pair in held for gradient in pair] == [0, 5, 5, 10, 10, 15, 15, 0]
+    assert [float(to_numpy(gradient)[0]) for _, pair in held for gradient in pair] == [0, 5, 5, 10, 10, 15, 15, 0]
 
 
 # --- row by row: each program is run for all ranks at once, and for each of them alone --------------------------------
@@ -134,7 +134,7 @@ class Ranks:
 
     def __init__(self, *, is_vectorized: bool) -> None:
         self.is_vectorized = is_vectorized
-        self.values: Any = VectorizedValues(NUM) if is_vectorized else OneByOne()
+        self.values: Any = VectorizedBackend(NUM) if is_vectorized else EagerBackend()
 
     def each(self, make: Callable[[int], Any]) -> Any:
         """Return numbers that each rank has of its own."""
@@ -155,7 +155,7 @@ class Ranks:
         """Return the numbers of each rank."""
         if self.is_vectorized:
             tree = [jax.tree.map(lambda leaf, rank=rank: row_of(leaf, rank), tree) for rank in range(NUM)]
-        return [np.asarray(leaf) for leaf in jax.tree.leaves(numbers(tree))]
+        return [np.asarray(leaf) for leaf in jax.tree.leaves(to_numpy(tree))]
 
 
 @pytest.fixture(scope="module")
@@ -191,7 +191,7 @@ def local_steps(ranks: Ranks, task: Task) -> list[Any]:
         state = ranks.call(APPLY, state, coded)
         if step % 4 == 3:
             state = ranks.add_up(task, [1 / NUM] * NUM, state)
-    return [ranks.read(each) for each in (memory, *losses)] + [numbers(jax.tree.leaves(state))]
+    return [ranks.read(each) for each in (memory, *losses)] + [to_numpy(jax.tree.leaves(state))]
 
 
 def global_steps(ranks: Ranks, task: Task) -> list[Any]:
@@ -204,7 +204,7 @@ def global_steps(ranks: Ranks, task: Task) -> list[Any]:
         if step in (1, 4):
             late.append(gradient)  # somebody holds it, and reads it when the run is over
         state = ranks.values.call(APPLY, (state, total))
-    return [ranks.read(each) for each in late] + [numbers(jax.tree.leaves(state))]
+    return [ranks.read(each) for each in late] + [to_numpy(jax.tree.leaves(state))]
 
 
 @pytest.mark.parametrize("program", [local_steps, global_steps])
@@ -226,7 +226,7 @@ def test_all_ranks_at_once_have_the_numbers_of_each(
 def test_chunks_follow_the_device(platform: str, stats: Any, nbytes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jax, "local_devices", lambda: [SimpleNamespace(platform=platform, memory_stats=lambda: stats)])
     call: Any = SimpleNamespace(objective=None, nbytes=1 << 20)
-    plan = Plan((call,), (), (), (), (), ()).for_rows(4096, Devices(4096).chunk_nbytes)
+    plan = RowPlan((call,), (), (), (), (), ()).for_rows(4096, DeviceMesh(4096).chunk_nbytes)
     assert plan.chunk == (nbytes or 8 << 20) >> 20
 
 
@@ -234,12 +234,12 @@ def test_chunks_follow_the_device(platform: str, stats: Any, nbytes: Any, monkey
 
 
 @pytest.fixture
-def plans(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Plan]]:
+def plans(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[RowPlan]]:
     """Return a list that gets each plan that is compiled."""
-    found: list[Plan] = []
+    found: list[RowPlan] = []
     original = vectorized.compile_plan
 
-    def watched(plan: Plan, devices: Any) -> Any:
+    def watched(plan: RowPlan, devices: Any) -> Any:
         found.append(plan)
         return original(plan, devices)
 
@@ -262,7 +262,7 @@ def close(got: Any, expected: Any) -> None:
         np.testing.assert_allclose(a, b, rtol=1e-5, atol=1e-6)
 
 
-def test_a_sum_of_gradients_is_one_gradient(task: Task, plans: list[Plan]) -> None:
+def test_a_sum_of_gradients_is_one_gradient(task: Task, plans: list[RowPlan]) -> None:
     weights, half = [1.0 + i / 10 for i in range(NUM)], 0.5
     results = []
     for ranks in (Ranks(is_vectorized=True), Ranks(is_vectorized=False)):
@@ -270,35 +270,35 @@ def test_a_sum_of_gradients_is_one_gradient(task: Task, plans: list[Plan]) -> No
         loss, gradient = gradients_of(ranks, task, params)
         scaled = ranks.call(Kernel("half", lambda g: jax.tree.map(lambda x: half * x, g), is_linear=True), gradient)
         total = ranks.add_up(task, weights, scaled)
-        results.append((numbers(total), ranks.read(loss), ranks.read(gradient)))  # what is held can be had later
+        results.append((to_numpy(total), ranks.read(loss), ranks.read(gradient)))  # what is held can be had later
     close(*results)
     assert [plan.is_one_gradient for plan in plans] == [True, False]
 
 
-def test_what_is_added_to_each_gradient_is_added_as_often(task: Task, plans: list[Plan]) -> None:
+def test_what_is_added_to_each_gradient_is_added_as_often(task: Task, plans: list[RowPlan]) -> None:
     """A sum with a tree that all ranks share is linear in both: it is not the tree plus the gradient of the sum."""
     results = []
     for ranks in (Ranks(is_vectorized=True), Ranks(is_vectorized=False)):
         params = ranks.values.call(task.init, (0, None)).params
         _, gradient = gradients_of(ranks, task, params)
         decay = Kernel("decay", lambda p, g: jax.tree.map(lambda x, y: 0.1 * x + y, p, g), is_linear=True)
-        results.append(numbers(ranks.add_up(task, [1.0] * NUM, ranks.call(decay, params, gradient))))
+        results.append(to_numpy(ranks.add_up(task, [1.0] * NUM, ranks.call(decay, params, gradient))))
     close(*results)
     assert not any(plan.is_one_gradient for plan in plans)
 
 
-def test_rounds_share_what_is_compiled(task: Task, plans: list[Plan]) -> None:
+def test_rounds_share_what_is_compiled(task: Task, plans: list[RowPlan]) -> None:
     ranks = Ranks(is_vectorized=True)
     state = ranks.values.call(task.init, (0, None))
     for _ in range(5):
         loss, gradient = gradients_of(ranks, task, state.params)
         state = ranks.values.call(task.apply, (state, ranks.add_up(task, [1 / NUM] * NUM, gradient)))
-        assert isinstance(loss, Rows)
+        assert isinstance(loss, StackedValue)
     assert len(plans) == 1
 
 
 def test_what_nobody_reads_does_not_pile_up() -> None:
-    values, held = VectorizedValues(3), []
+    values, held = VectorizedBackend(3), []
     for i in range(2 * MAX_PENDING):
         held.append(
             values.call(GRADIENT, ({"w": frozen(i), "b": frozen(i)[0]}, PerRank([frozen(0), frozen(1), frozen(2)])))
@@ -308,7 +308,7 @@ def test_what_nobody_reads_does_not_pile_up() -> None:
 
 def test_plain_numbers_may_differ_from_round_to_round() -> None:
     add = Kernel("add", jax.jit(lambda total, flag, number, own: total + jnp.where(flag, 100, number) + own))
-    values = VectorizedValues(3)
+    values = VectorizedBackend(3)
     total: Any = np.zeros((), np.float32)
     for flag, number in ((False, 1), (True, 1), (False, 2), (True, 1), (True, 1)):
         total = values.call(add, (total, flag, number, PerRank([0, 1000, 2000])))
@@ -324,7 +324,7 @@ def test_plain_numbers_may_differ_from_round_to_round() -> None:
     ],
 )
 def test_python_computes_with_plain_numbers_as_ever(function: Any, number: float) -> None:
-    kernel, values = Kernel("plain", function), VectorizedValues(2)
+    kernel, values = Kernel("plain", function), VectorizedBackend(2)
     for each in (number, 2 * number):
         found = values.call(kernel, (PerRank([frozen(1), frozen(2)]), each))
         np.testing.assert_allclose(found.numbers[:, 0], [function(1.0, each), function(2.0, each)], rtol=1e-6)
@@ -332,5 +332,5 @@ def test_python_computes_with_plain_numbers_as_ever(function: Any, number: float
 
 def test_a_kernel_that_must_know_a_number_of_each_rank_parts_them() -> None:
     kernel = Kernel("repeat", jnp.repeat)
-    with pytest.raises(Parted, match="'repeat' needs numbers of its own"):
-        VectorizedValues(2).call(kernel, (frozen(1), PerRank([1, 2])))
+    with pytest.raises(EngineNotApplicable, match="'repeat' needs numbers of its own"):
+        VectorizedBackend(2).call(kernel, (frozen(1), PerRank([1, 2])))

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from psgdsim.sim.ways import WAYS
+from psgdsim.sim.ways import FAST_PATHS
 
 PAGE = (Path(__file__).parents[3] / "docs" / "details" / "time.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize("way", WAYS, ids=lambda way: way.name)
+@pytest.mark.parametrize("way", FAST_PATHS, ids=lambda way: way.name)
 def test_the_manual_has_each_way_with_its_conditions(way):
     needs = " ".join(f"{each.text[0].upper()}{each.text[1:]}." for each in way.conditions)
     assert f"| `{way.name}` | {way.purpose} | {needs} |" in PAGE

@@ -12,8 +12,8 @@ import pytest
 from psgdsim import codecs
 from psgdsim.base.errors import CodecError
 from psgdsim.strategies import RESET, all_reduce
-from psgdsim.strategies.common.elastic.state import carried_over
-from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
+from psgdsim.strategies.common.elastic.state import apply_carry_over
+from psgdsim.strategies.common.elastic.worker import ElasticOptions, ElasticWorker
 
 LIKE = np.zeros((8, 8), np.float32)
 FEEDBACK = codecs.error_feedback(codecs.top_k(k=2))
@@ -36,7 +36,7 @@ def used(state):
 )
 def test_a_survivor_keeps_only_what_is_private_to_the_sender(codec, expected):
     initial = jax.eval_shape(codec.init, LIKE)
-    found = jax.tree.leaves(carried_over(initial, used(initial), 3))
+    found = jax.tree.leaves(apply_carry_over(initial, used(initial), 3))
     assert [isinstance(leaf, np.ndarray) for leaf in found] == expected
 
 
@@ -59,7 +59,7 @@ def test_a_worker_restores_only_its_own_residual_and_only_if_the_strategy_asks(m
 
     node = SimpleNamespace(rank=1, restore=restore, consult=consult)
     task = SimpleNamespace(first_step=5, has_former_views=False)
-    worker = ElasticWorker(node, task, Plan(all_reduce(), lambda *_: False, lambda _: RESET, keeps_feedback))
+    worker = ElasticWorker(node, task, ElasticOptions(all_reduce(), lambda *_: False, lambda _: RESET, keeps_feedback))
     asyncio.run(worker.run())
     worker.state = RESET
     assert np.all(worker.restore(initial).residual == residual)

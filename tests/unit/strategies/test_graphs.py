@@ -11,8 +11,8 @@ from mixing import second_eigenvalue
 from psgdsim.strategies.gossip.graphs import (
     MixingGraph,
     check_doubly_stochastic,
-    directed,
-    metropolis,
+    directed_graphs,
+    metropolis_weights,
 )
 
 CHORDS = [(0, 1), (1, 2), (2, 3), (3, 4), (0, 2)]
@@ -46,7 +46,7 @@ def test_random_regular_graphs_are_regular_connected_and_the_same_for_a_seed():
     graphs = [MixingGraph("random_regular", degree=3, seed=seed).neighbours(20) for seed in (0, 0, 1)]
     assert graphs[0] == graphs[1] != graphs[2]
     assert {len(each) for each in graphs[0]} == {3}
-    assert second_eigenvalue(metropolis(graphs[0])) < 0.999
+    assert second_eigenvalue(metropolis_weights(graphs[0])) < 0.999
 
 
 def test_a_regular_graph_that_is_rarely_connected_is_drawn_again():
@@ -78,7 +78,7 @@ def test_weights_are_symmetric_doubly_stochastic_and_those_of_the_graph(graph, n
 
 
 def test_metropolis_weights_look_at_the_larger_degree():
-    rows = metropolis([(1,), (0, 2), (1,)])
+    rows = metropolis_weights([(1,), (0, 2), (1,)])
     assert rows == [{0: 2 / 3, 1: 1 / 3}, {0: 1 / 3, 1: 1 / 3, 2: 1 / 3}, {1: 1 / 3, 2: 2 / 3}]
     assert MixingGraph("complete").mixing(4)[2] == dict.fromkeys(range(4), 0.25)
 
@@ -149,7 +149,7 @@ def test_graphs_that_do_not_fit_are_refused(settings, num, message):
     ],
 )
 def test_directed_graphs(arguments, cycle):
-    assert directed(*arguments) == cycle
+    assert directed_graphs(*arguments) == cycle
 
 
 @pytest.mark.parametrize(
@@ -164,4 +164,4 @@ def test_directed_graphs(arguments, cycle):
 )
 def test_directed_graphs_that_do_not_fit_are_refused(arguments, message):
     with pytest.raises(ValueError, match=message):
-        directed(*arguments)
+        directed_graphs(*arguments)

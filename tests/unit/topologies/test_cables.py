@@ -9,18 +9,18 @@ import pytest
 import psgdsim
 from psgdsim.scenario import from_dict
 from psgdsim.topologies import custom
-from psgdsim.topologies.cables import Row, cables
+from psgdsim.topologies.cables import LinkRow, pair_into_cables
 
-DOWN, UP = Row("dc", "home", 1e8, 0.01), Row("home", "dc", 1e7, 0.02)
+DOWN, UP = LinkRow("dc", "home", 1e8, 0.01), LinkRow("home", "dc", 1e7, 0.02)
 
 
-def found(*rows: Row) -> list[list[tuple[str, float]]]:
+def found(*rows: LinkRow) -> list[list[tuple[str, float]]]:
     """Return name and bandwidth of each link of each cable."""
-    return [[(link.name, link.bandwidth) for link in cable.links] for cable in cables(rows)]
+    return [[(link.name, link.bandwidth) for link in cable.links] for cable in pair_into_cables(rows)]
 
 
 def test_a_row_each_way_is_one_cable() -> None:
-    there, back = cables([DOWN, UP])[0].links
+    there, back = pair_into_cables([DOWN, UP])[0].links
     assert (there.src, there.dst, there.bandwidth, there.latency) == DOWN[:4]
     assert (back.src, back.dst, back.bandwidth, back.latency) == UP[:4]
 
@@ -53,13 +53,13 @@ def test_a_row_that_is_one_way_has_no_way_back_unless_there_is_one() -> None:
 
 
 def test_directions_that_share_a_bandwidth_are_one_link_written_once_or_twice() -> None:
-    there, back = Row("a", "b", 1e6, 0.0, is_shared=True), Row("b", "a", 1e6, 0.0, is_shared=True)
+    there, back = LinkRow("a", "b", 1e6, 0.0, is_shared=True), LinkRow("b", "a", 1e6, 0.0, is_shared=True)
     assert found(there) == found(there, back) == [[("a--b", 1e6)]]
     assert found(there, back._replace(bandwidth=2e6)) == [[("a--b", 1e6)], [("b--a", 2e6)]]
 
 
 def test_a_number_is_no_name_that_there_is() -> None:
-    row = Row("a", "b", 1e6, 0.0)
+    row = LinkRow("a", "b", 1e6, 0.0)
     names = [name for cable in found(row, row, row._replace(dst="b#1")) for name, _ in cable]
     assert names == ["a->b#2", "b->a#1", "a->b#3", "b->a#2", "a->b#1", "b#1->a"]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from psgdsim.topologies import custom
-from psgdsim.topologies.shortest import _Search
+from psgdsim.topologies.shortest import _BreadthFirstSearch
 
 
 def cable(src, dst, latency=0.0, duplex="full"):
@@ -87,8 +87,10 @@ def test_too_few_hosts():
 @pytest.mark.parametrize("is_dual_homed", [False, True])
 def test_routes_to_one_server_cost_as_much_as_the_network_is_large(monkeypatch, is_dual_homed):
     num_found = []
-    grow = _Search.grow
-    monkeypatch.setattr(_Search, "grow", lambda search: (grow(search), num_found.append(len(search.edge))))
+    grow = _BreadthFirstSearch.grow
+    monkeypatch.setattr(
+        _BreadthFirstSearch, "grow", lambda search: (grow(search), num_found.append(len(search.frontier)))
+    )
 
     def work(num_hosts):
         leaves, hosts = (

@@ -14,7 +14,7 @@ import pytest
 import psgdsim
 from psgdsim.base.errors import ScenarioError
 from psgdsim.scenario import dump, from_dict, loads
-from psgdsim.scenario.experiment import network
+from psgdsim.scenario.experiment import placed_topology
 from psgdsim.topologies import (
     Hosts,
     dumbbell,
@@ -28,7 +28,7 @@ from psgdsim.topologies import (
     tree,
     wan,
 )
-from psgdsim.topologies.wiring import pick
+from psgdsim.topologies.wiring import pick_ecmp_route
 
 ROOT = Path(__file__).parents[3]
 GIGA, MILLI = 1e9, 1e-3
@@ -170,8 +170,8 @@ def test_native_multicast_over_equal_routes_crosses_one_spine():
 
 
 def test_equal_routes_are_picked_by_a_fixed_hash():
-    assert [pick(4, 0, dst) for dst in range(8)] == [3, 3, 0, 2, 2, 3, 3, 2]
-    assert [pick(1000, 5, 3), pick(1000, 3, 5), pick(1000, 5, 3, 1)] == [612, 128, 416]
+    assert [pick_ecmp_route(4, 0, dst) for dst in range(8)] == [3, 3, 0, 2, 2, 3, 3, 2]
+    assert [pick_ecmp_route(1000, 5, 3), pick_ecmp_route(1000, 3, 5), pick_ecmp_route(1000, 5, 3, 1)] == [612, 128, 416]
 
 
 def test_routes_do_not_depend_on_the_hash_seed():
@@ -366,7 +366,7 @@ def test_hosts_survive_being_written_and_read(tiny):
     hosts = {"ranks_per_host": 2, "loopback": {"bandwidth": "10 Gbit/s"}, "kinds": [{"count": 1, "speed": 0.5}]}
     scenario = from_dict({**tiny, "hosts": hosts})
     assert loads(dump(scenario)) == scenario
-    assert network(scenario).build(3).speed(1) == 0.5
+    assert placed_topology(scenario).build(3).speed(1) == 0.5
 
 
 def run_time(scenario, tmp_path, name):

@@ -16,14 +16,14 @@ from psgdsim.base.tensors import to_numpy
 from psgdsim.models import hub, weights
 from psgdsim.models.pytorch.hugging_face import heads
 from psgdsim.models.pytorch.hugging_face.adapters import name_in_file
-from psgdsim.models.pytorch.hugging_face.loading import collecting, peft, transformers
+from psgdsim.models.pytorch.hugging_face.loading import collect_warnings, peft, transformers
 from psgdsim.models.pytorch.hugging_face.tokenizer import check_tokenizer, save_tokenizer
 from psgdsim.models.pytorch.tensors import Tensor, to_tensor, torch
 
 if TYPE_CHECKING:
-    from psgdsim.models.pytorch.hugging_face.network import Pretrained
+    from psgdsim.models.pytorch.hugging_face.network import PretrainedNetwork
 
-_CARD: Final = """\
+_README_TEMPLATE: Final = """\
 An adapter cannot hold the settings of its base model, such as the names of the classes. Pass them when you load it:
 
 ```python
@@ -44,29 +44,29 @@ _HEADS: Final = ("classifier", "score", "pre_classifier")
 """The layers that peft expects in every adapter of a text classifier."""
 
 
-def save_merged(network: Pretrained, folder: Path) -> None:
+def save_merged(network: PretrainedNetwork, folder: Path) -> None:
     """Save the whole model, with the adapters merged.
 
     Raises:
         ValueError: `transformers` loads another model from the folder.
     """
     module, auto = network.module, network.checkpoint.auto_class
-    with collecting([]):
-        expected = _prepared(network, network.merge_adapters)
+    with collect_warnings([]):
+        expected = _merge_for_export(network, network.merge_adapters)
         if network.checkpoint.task.is_generative and (network.checkpoint.folder / hub.GENERATION).is_file():
             module.generation_config = transformers.GenerationConfig()  # saving refuses some settings that load well
         module.save_pretrained(folder)
-        _save_inputs(network, folder)
-        _check(network, folder, expected, auto.__name__, lambda: auto.from_pretrained(folder))
+        _save_preprocessing(network, folder)
+        _verify_export(network, folder, expected, auto.__name__, lambda: auto.from_pretrained(folder))
 
 
-def save_adapter(network: Pretrained, folder: Path) -> None:
+def save_adapter(network: PretrainedNetwork, folder: Path) -> None:
     """Save the adapters, and all that differs from the checkpoint in any other way.
 
     Raises:
         ValueError: an adapter cannot hold that, or `peft` loads another model from the folder.
     """
-    checkpoint, (layers, biases) = network.checkpoint, _whole_layers(network)
+    checkpoint, (layers, biases) = network.checkpoint, _modules_to_save(network)
     # peft ignores adapters within a layer that is saved whole.
     merged = [name for name in network.targets if any(_is_within(name, layer) for layer in layers)]
     targets = [name for name in network.targets if name not in merged]
@@ -75,19 +75,19 @@ def save_adapter(network: Pretrained, folder: Path) -> None:
         for name in merged:
             network.module.get_submodule(name).merge()
 
-    with collecting([]):
-        expected = _prepared(network, merge)
+    with collect_warnings([]):
+        expected = _merge_for_export(network, merge)
         names = [name for name in network.parameters if ".lora_" in name and name.partition(".lora_")[0] in targets]
-        names += [*biases, *(name for layer in layers for name in network.arrays_of(layer))]
-        _save_settings(network, folder, targets, layers, has_biases=bool(biases))
+        names += [*biases, *(name for layer in layers for name in network.layer_array_names(layer))]
+        _save_adapter_config(network, folder, targets, layers, has_biases=bool(biases))
         arrays = {name_in_file(name, targets): to_numpy(network.tensor(name)) for name in names}
         weights.save(folder / "adapter_model.safetensors", arrays)
-        _save_inputs(network, folder)
+        _save_preprocessing(network, folder)
         keywords, task = _base_keywords(network), checkpoint.task
         auto = getattr(peft, f"AutoPeftModelFor{task.name}" if task.peft_type else "AutoPeftModel")
-        _check(network, folder, expected, auto.__name__, lambda: auto.from_pretrained(str(folder), **keywords))
+        _verify_export(network, folder, expected, auto.__name__, lambda: auto.from_pretrained(str(folder), **keywords))
     reader = "image_processor" if network.problem.has_images else "tokenizer"  # or `pipeline` takes the base model's
-    card = _CARD.format(keywords=keywords, auto=auto.__name__, folder=folder.name, reader=reader)
+    card = _README_TEMPLATE.format(keywords=keywords, auto=auto.__name__, folder=folder.name, reader=reader)
     (folder / "README.md").write_text(card, encoding="utf-8")
     logger.info(f"load it as its README.md shows; the libraries take the settings and the {reader} of the base model")
 
@@ -96,9 +96,9 @@ def _is_within(name: str, layer: str) -> bool:
     return f"{name}.".startswith(f"{layer}.")
 
 
-def _whole_layers(network: Pretrained) -> tuple[list[str], list[str]]:
+def _modules_to_save(network: PretrainedNetwork) -> tuple[list[str], list[str]]:
     """Return the layers that an adapter must hold whole, and the biases that it must hold beside them."""
-    changed, is_classifier = network.changed(), network.checkpoint.task.peft_type == "SEQ_CLS"
+    changed, is_classifier = network.changed_arrays(), network.checkpoint.task.peft_type == "SEQ_CLS"
     heads = [name for name, _ in network.module.named_modules() if is_classifier and name.split(".")[-1] in _HEADS]
     biases = [name for name in changed if name.endswith(".bias") and name.removesuffix(".bias") in network.targets]
     layers = {*heads, *(name.rpartition(".")[0] for name in changed if name not in biases)}
@@ -109,11 +109,11 @@ def _whole_layers(network: Pretrained) -> tuple[list[str], list[str]]:
     return sorted(layers), [name for name in biases if not any(_is_within(name, layer) for layer in layers)]
 
 
-def _save_settings(
-    network: Pretrained, folder: Path, targets: list[str], layers: list[str], *, has_biases: bool
+def _save_adapter_config(
+    network: PretrainedNetwork, folder: Path, targets: list[str], layers: list[str], *, has_biases: bool
 ) -> None:
     checkpoint, kind = network.checkpoint, type(network.module)
-    config = copy.copy(network.adapted.peft_config["default"])
+    config = copy.copy(network.peft_model.peft_config["default"])
     config.target_modules = targets
     config.modules_to_save = layers or None
     config.inference_mode = True
@@ -126,20 +126,20 @@ def _save_settings(
     )
 
 
-def _base_keywords(network: Pretrained) -> dict[str, Any]:
+def _base_keywords(network: PretrainedNetwork) -> dict[str, Any]:
     """Return the arguments of `from_pretrained` that turn the checkpoint into the adapter's base model."""
     checkpoint, config = network.checkpoint, network.module.config
-    own = checkpoint.own_config()
-    keys = [*checkpoint.changes, "pad_token_id", "id2label"]
+    original = checkpoint.original_config()
+    keys = [*checkpoint.overrides, "pad_token_id", "id2label"]
     if checkpoint.task.predict == "number":
         keys.append("problem_type")
-    keywords = {key: getattr(config, key) for key in keys if getattr(config, key, None) != getattr(own, key, None)}
-    if not checkpoint.task.is_generative and own.num_labels != config.num_labels:
+    keywords = {key: getattr(config, key) for key in keys if getattr(config, key, None) != getattr(original, key, None)}
+    if not checkpoint.task.is_generative and original.num_labels != config.num_labels:
         keywords["ignore_mismatched_sizes"] = True
-    return keywords if own.dtype == getattr(torch, checkpoint.dtype) else keywords | {"dtype": checkpoint.dtype}
+    return keywords if original.dtype == getattr(torch, checkpoint.dtype) else keywords | {"dtype": checkpoint.dtype}
 
 
-def _save_inputs(network: Pretrained, folder: Path) -> None:
+def _save_preprocessing(network: PretrainedNetwork, folder: Path) -> None:
     """Save the tokenizer or the image processor, and the settings for generating text."""
     is_generative = network.checkpoint.task.is_generative
     if network.problem.has_images:
@@ -151,20 +151,20 @@ def _save_inputs(network: Pretrained, folder: Path) -> None:
     if is_generative and (file := network.checkpoint.folder / hub.GENERATION).is_file():
         shutil.copyfile(file, folder / hub.GENERATION)
     if is_generative:
-        _stop_after_answers(folder / hub.GENERATION, network)
+        _add_stop_tokens(folder / hub.GENERATION, network)
 
 
-def _stop_after_answers(file: Path, network: Pretrained) -> None:
+def _add_stop_tokens(file: Path, network: PretrainedNetwork) -> None:
     """Let generation end where the training's answers did; a base model does not know its chat template's tokens."""
-    own = {"eos_token_id": getattr(network.module.config, "eos_token_id", None)}
-    stored = own | (json.loads(file.read_bytes()) if file.is_file() else {})
+    defaults = {"eos_token_id": getattr(network.module.config, "eos_token_id", None)}
+    stored = defaults | (json.loads(file.read_bytes()) if file.is_file() else {})
     known = [] if stored["eos_token_id"] is None else np.ravel(stored["eos_token_id"]).tolist()
     if added := [token for token in network.problem.stop_tokens if token not in known]:
         file.write_text(json.dumps(stored | {"eos_token_id": known + added}, indent=2) + "\n", encoding="utf-8")
         logger.info(f"generation also stops at what ends the answers in the data: token {', '.join(map(str, added))}")
 
 
-def _prepared(network: Pretrained, merge: Callable[[], None]) -> Tensor:
+def _merge_for_export(network: PretrainedNetwork, merge: Callable[[], None]) -> Tensor:
     """Merge adapters, convert the model to its dtype, and return the outputs that the export must have in float32.
 
     These are the unmerged model's outputs in the target's unit, plus the effect of rounding the merged matrices and a
@@ -172,51 +172,55 @@ def _prepared(network: Pretrained, merge: Callable[[], None]) -> Tensor:
     """
     module, dtype = network.module, getattr(torch, network.checkpoint.dtype)
     with _in_float32(module):
-        trained = _outputs(network, module)
+        trained = _sample_logits(network, module)
         merge()
         if network.formats_with_units and (scale := network.problem.target_scale) is not None:
-            heads.to_units(heads.last_layer(module), scale)
+            heads.to_target_units(heads.regression_layer(module), scale)
             trained = trained * scale.spreads[0] + scale.means[0]
-        exact = _outputs(network, module)
+        exact = _sample_logits(network, module)
     for name, parameter in module.named_parameters():
         parameter.data = parameter.data if ".lora_" in name else parameter.data.to(dtype)
     if dtype == torch.float32:
         return trained
     with _in_float32(module):
-        rounding = _outputs(network, module) - exact
-    if most := float(rounding.abs().max()):
-        logger.info(f"rounding the weights to {network.checkpoint.dtype} changes the outputs by up to {most:.2g}")
+        rounding = _sample_logits(network, module) - exact
+    if max_error := float(rounding.abs().max()):
+        logger.info(f"rounding the weights to {network.checkpoint.dtype} changes the outputs by up to {max_error:.2g}")
     return trained + rounding
 
 
 @contextlib.contextmanager
 def _in_float32(module: Any) -> Iterator[None]:
     """Compute in float32 for a block; afterwards, all arrays have their own types again."""
-    kinds = [
-        (layer, name, each.dtype)
+    dtypes = [
+        (layer, name, tensor.dtype)
         for layer in module.modules()
-        for name, each in (*layer.named_parameters(recurse=False), *layer.named_buffers(recurse=False))
+        for name, tensor in (*layer.named_parameters(recurse=False), *layer.named_buffers(recurse=False))
     ]
     module.float()
     yield
-    for layer, name, kind in kinds:
-        getattr(layer, name).data = getattr(layer, name).data.to(kind)
+    for layer, name, dtype in dtypes:
+        getattr(layer, name).data = getattr(layer, name).data.to(dtype)
 
 
-def _outputs(network: Pretrained, module: Any) -> Tensor:
+def _sample_logits(network: PretrainedNetwork, module: Any) -> Tensor:
     inputs = to_tensor(network.problem.inputs).to(network.device)
-    arguments = network.arguments(module.config, inputs.float() if inputs.is_floating_point() else inputs.long())
+    arguments = network.forward_arguments(
+        module.config, inputs.float() if inputs.is_floating_point() else inputs.long()
+    )
     with torch.no_grad():
         return module.eval()(**arguments).logits
 
 
-def _check(network: Pretrained, folder: Path, expected: Tensor, name: str, load: Callable[[], Any]) -> None:
+def _verify_export(
+    network: PretrainedNetwork, folder: Path, expected: Tensor, name: str, load: Callable[[], Any]
+) -> None:
     """Raise `ValueError` unless the model that `load` returns, and its preprocessing, are those of training."""
     problem = network.problem
     try:
         loaded = load()
-        got = _outputs(network, loaded.float().to(network.device))
-        checked = _check_inputs(network, folder)
+        got = _sample_logits(network, loaded.float().to(network.device))
+        checked = _verify_preprocessing(network, folder)
     except ValueError:
         raise
     except Exception as error:  # the libraries have no common class for that
@@ -232,7 +236,7 @@ def _check(network: Pretrained, folder: Path, expected: Tensor, name: str, load:
     )
 
 
-def _check_inputs(network: Pretrained, folder: Path) -> str:
+def _verify_preprocessing(network: PretrainedNetwork, folder: Path) -> str:
     """Check the tokenizer or the image processor, and return the end of a sentence about it."""
     if not network.problem.has_images:
         check_tokenizer(folder, network.problem)

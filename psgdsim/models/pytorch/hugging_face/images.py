@@ -9,14 +9,14 @@ from typing import Any, Final
 from psgdsim.base.lazy import np
 from psgdsim.base.log import warn
 from psgdsim.models import hub
-from psgdsim.models.base import Problem
+from psgdsim.models.base import ModelContext
 from psgdsim.models.pytorch.tensors import Tensor, channels_first, to_tensor, torch
 
 _BILINEAR: Final = 2
 """Pillow's number for this filter."""
 
 
-class Images:
+class ImagePreprocessor:
     """Brings images into the form that a checkpoint was trained on; the whole image is resized, never cropped."""
 
     def __init__(self, folder: Path, config: Any, *, is_on: bool) -> None:
@@ -36,7 +36,7 @@ class Images:
             steps.append("normalised from [0, 1]")
         self.notes = [f"images are {' and '.join(steps)}; preprocess: false leaves them as they are"] if steps else []
 
-    def prepared(self, images: Tensor) -> Tensor:
+    def preprocess(self, images: Tensor) -> Tensor:
         """Convert `(samples, channels, height, width)`; grey images are repeated in each channel."""
         if self._size and tuple(images.shape[2:]) != tuple(self._size):
             resized = torch.nn.functional.interpolate(
@@ -46,17 +46,17 @@ class Images:
         if images.shape[1] == 1:
             images = images.expand(-1, self._channels, -1, -1)
         if len(self._moments) == 2:
-            mean, spread = (images.new_tensor(each).reshape(-1, 1, 1) for each in self._moments)
-            images = (images - mean) / spread
+            mean, std = (images.new_tensor(moment).reshape(-1, 1, 1) for moment in self._moments)
+            images = (images - mean) / std
         return images
 
-    def save(self, folder: Path, problem: Problem) -> None:
-        """Write the settings of a processor that does to an image file what the data and `prepared` did.
+    def save(self, folder: Path, problem: ModelContext) -> None:
+        """Write the settings of a processor that does to an image file what the data and `preprocess` did.
 
         Every model gets ViT's processor, because the other processors always crop.
         """
         height, width = self._size or problem.inputs.shape[1:3]
-        (shift, scale), (mean, spread) = problem.pixel_moments, self._moments if len(self._moments) == 2 else (0, 1)
+        (shift, scale), (mean, std) = problem.pixel_moments, self._moments if len(self._moments) == 2 else (0, 1)
         ones = np.ones(self._channels)
         stored = {
             "image_processor_type": "ViTImageProcessor",
@@ -68,11 +68,11 @@ class Images:
             "rescale_factor": 1 / 255,
             "do_normalize": True,
             "image_mean": (ones * shift + ones * scale * mean).tolist(),
-            "image_std": (ones * scale * spread).tolist(),
+            "image_std": (ones * scale * std).tolist(),
         }
         (folder / hub.PREPROCESSOR).write_text(json.dumps(stored, indent=2) + "\n", encoding="utf-8")
 
-    def check(self, load: Any, problem: Problem) -> bool:
+    def check(self, load: Any, problem: ModelContext) -> bool:
         """Compare the processor that `load()` returns with training; return whether that was possible.
 
         Raises:
@@ -94,10 +94,11 @@ class Images:
             warn("export-differs", f"the image processor is not checked: {' '.join(str(error).split())}")
             return False
         files = [
-            Image.fromarray(each.squeeze(-1) if each.shape[2:] == (1,) else each) for each in pixels.astype(np.uint8)
+            Image.fromarray(image.squeeze(-1) if image.shape[2:] == (1,) else image)
+            for image in pixels.astype(np.uint8)
         ]
         got = processor(files, return_tensors="pt")["pixel_values"]
-        expected = self.prepared(channels_first(to_tensor((pixels / 255 - shift) / scale).float()))
+        expected = self.preprocess(channels_first(to_tensor((pixels / 255 - shift) / scale).float()))
         if got.shape != expected.shape or (got - expected).abs().max() > 2 / 255 / min(processor.image_std):
             raise ValueError("its image processor does not prepare images as the training did")
         return True

@@ -12,87 +12,91 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from psgdsim.base.errors import closest
+from psgdsim.base.errors import closest_name
 from psgdsim.base.lazy import LazyModule
-from psgdsim.base.meaning import order_of
+from psgdsim.base.meaning import match_classes
 from psgdsim.models import hub
-from psgdsim.models.base import Problem
-from psgdsim.models.pytorch.hugging_face.tasks import Task, check_encoder, check_vocabulary
+from psgdsim.models.base import ModelContext
+from psgdsim.models.pytorch.hugging_face.tasks import TransformersTask, check_encoder, check_vocabulary
 from psgdsim.models.pytorch.tensors import Tensor, torch
 
 transformers: Any = LazyModule("transformers")
 peft: Any = LazyModule("peft")
 
-_HANDLED: Final = re.compile(r"LOAD REPORT|fan_in_fan_out|is_decoder=True|tie_word_embeddings=True|`attention_mask`")
+_HANDLED_WARNINGS: Final = re.compile(
+    r"LOAD REPORT|fan_in_fan_out|is_decoder=True|tie_word_embeddings=True|`attention_mask`"
+)
 """Warnings about matters that psgdsim settles, or reports in its own words."""
 
 
-Head = Literal["auto", "as_is"]
+HeadMode = Literal["auto", "as_is"]
 
 
-class Checkpoint(NamedTuple):
+class PretrainedCheckpoint(NamedTuple):
     """A pretrained model and its task; see `hugging_face` for the rest."""
 
     name: str
     revision: str | None
-    task: Task
+    task: TransformersTask
     dtype: str
-    changes: Mapping[str, Any]
-    head: Head = "auto"
+    overrides: Mapping[str, Any]
+    head: HeadMode = "auto"
 
     @property
     def folder(self) -> Path:
         """The folder with its files."""
-        return hub.folder_of(self.name, self.revision)
+        return hub.model_folder(self.name, self.revision)
 
     @property
     def auto_class(self) -> Any:
         """The class of `transformers` that loads it."""
         return getattr(transformers, f"AutoModelFor{self.task.name}")
 
-    def load(self, problem: Problem) -> tuple[Any, set[str]]:
+    def load(self, problem: ModelContext) -> tuple[Any, set[str]]:
         """Return the module, and the names of the arrays that the checkpoint lacks."""
-        module, found = self.auto_class.from_pretrained(
+        module, info = self.auto_class.from_pretrained(
             self.folder,
-            config=self._config(problem),
+            config=self._build_config(problem),
             dtype=getattr(torch, self.dtype),
             use_safetensors=True,
             trust_remote_code=False,
             ignore_mismatched_sizes=not self.task.is_generative,
             output_loading_info=True,
         )
-        return module, {*found["missing_keys"], *(each[0] for each in found["mismatched_keys"])}
+        return module, {*info["missing_keys"], *(entry[0] for entry in info["mismatched_keys"])}
 
-    def outputs(self, problem: Problem) -> Sequence[str]:
+    def output_names(self, problem: ModelContext) -> Sequence[str]:
         """Return the names of a classifier's outputs before the training."""
-        return problem.inherited.classes or [name for _, name in sorted(self.own_config().id2label.items())]
+        return problem.inherited.classes or [name for _, name in sorted(self.original_config().id2label.items())]
 
-    def order(self, problem: Problem) -> list[int]:
+    def class_order(self, problem: ModelContext) -> list[int]:
         """Return the output of each of the data's classes."""
         is_by_name = self.head == "auto" and self.task.predict == "class"
-        return order_of(_classes(problem), self.outputs(problem) if is_by_name else ())
+        return match_classes(_class_names(problem), self.output_names(problem) if is_by_name else ())
 
-    def own_config(self) -> Any:
+    def original_config(self) -> Any:
         """Return the checkpoint's configuration, unchanged."""
-        if "auto_map" in (written := json.loads((self.folder / hub.CONFIG).read_bytes())) and (
-            written.get("model_type") not in transformers.CONFIG_MAPPING
+        if "auto_map" in (raw := json.loads((self.folder / hub.CONFIG).read_bytes())) and (
+            raw.get("model_type") not in transformers.CONFIG_MAPPING
         ):
             raise ValueError(f"{self.name} needs code of its own, which psgdsim never runs; wrap it with from_torch")
         return transformers.AutoConfig.from_pretrained(self.folder, trust_remote_code=False)
 
-    def _config(self, problem: Problem) -> Any:
-        config = self.own_config()
+    def _build_config(self, problem: ModelContext) -> Any:
+        config = self.original_config()
         check_encoder(config, problem)
         known = [key for key in config.to_dict() if not key.startswith("_")]
-        for key, value in self.changes.items():
+        for key, value in self.overrides.items():
             if key not in known:
-                close = closest(key, known)
+                close = closest_name(key, known)
                 raise ValueError(
                     f"config: {self.name} has no {key!r}" + (f"; did you mean {close!r}?" if close else "")
                 )
             setattr(config, key, float(value) if isinstance(getattr(config, key), float) else value)
         if not self.task.is_generative:
-            _name_outputs(config, _classes(problem), self.order(problem), is_regression=self.task.predict == "number")
+            _name_outputs(
+                config, _class_names(problem), self.class_order(problem), is_regression=self.task.predict == "number"
+            )
         if self.task.name == "SequenceClassification" and getattr(config, "pad_token_id", None) is None:
             end = getattr(config, "eos_token_id", None) or 0  # a decoder finds the last token by the padding after it
             config.pad_token_id = end[0] if isinstance(end, list) else end
@@ -104,7 +108,7 @@ class Checkpoint(NamedTuple):
         return config
 
 
-def _classes(problem: Problem) -> Sequence[str]:
+def _class_names(problem: ModelContext) -> Sequence[str]:
     is_named = len(problem.class_names) == problem.num_outputs
     return problem.class_names if is_named else [*map(str, range(problem.num_outputs))]
 
@@ -121,31 +125,31 @@ def sees_later_tokens(module: Any) -> bool:
     """Return whether the first output depends on the second token; if not, that gradient is exactly 0."""
     shifts = []
 
-    def shifted(_layer: Any, _inputs: Any, embedded: Tensor) -> Tensor:
+    def add_shift(_layer: Any, _inputs: Any, embedded: Tensor) -> Tensor:
         shifts.append(torch.zeros_like(embedded, requires_grad=True))
         return embedded + shifts[-1]
 
-    with torch.enable_grad(), module.get_input_embeddings().register_forward_hook(shifted):
+    with torch.enable_grad(), module.get_input_embeddings().register_forward_hook(add_shift):
         first = module(input_ids=torch.tensor([[0, 1]]), use_cache=False).logits[0, 0].float()
-        slopes = torch.autograd.grad(first.square().sum(), shifts, allow_unused=True) if shifts else ()
-    return any(each is not None and bool((each.flatten(0, -2)[1:].abs() > 0).any()) for each in slopes)
+        grads = torch.autograd.grad(first.square().sum(), shifts, allow_unused=True) if shifts else ()
+    return any(grad is not None and bool((grad.flatten(0, -2)[1:].abs() > 0).any()) for grad in grads)
 
 
 def keep_in_float32(module: Any, new: Collection[str]) -> None:
     """Convert the layers with these parameters; in bfloat16, most of their updates would be rounded away."""
     for layer in {module.get_submodule(name.rpartition(".")[0]) for name in new}:
         is_plain = isinstance(layer, torch.nn.Linear | torch.nn.LayerNorm | torch.nn.Conv2d)
-        if is_plain and all(each.dtype != torch.float32 for each in layer.parameters()):
-            is_new = {id(each) for each in layer.parameters()} <= {id(module.get_parameter(name)) for name in new}
+        if is_plain and all(param.dtype != torch.float32 for param in layer.parameters()):
+            is_new = {id(param) for param in layer.parameters()} <= {id(module.get_parameter(name)) for name in new}
             if is_new:  # an output layer may share its matrix with the embedding
-                layer.float().forward = functools.partial(_in_own_type, layer)
+                layer.float().forward = functools.partial(_forward_in_weight_dtype, layer)
 
 
-def _in_own_type(layer: Any, inputs: Tensor) -> Tensor:
+def _forward_in_weight_dtype(layer: Any, inputs: Tensor) -> Tensor:
     return type(layer).forward(layer, inputs.to(layer.weight.dtype)).to(inputs.dtype)
 
 
-def untie(module: Any) -> None:
+def untie_weights(module: Any) -> None:
     """Give each layer its own copy of a shared matrix; the first keeps the parameter itself."""
     seen = set()
     for name, parameter in list(module.named_parameters(remove_duplicate=False)):
@@ -157,13 +161,13 @@ def untie(module: Any) -> None:
 
 
 @contextlib.contextmanager
-def collecting(found: list[str]) -> Iterator[None]:
+def collect_warnings(messages: list[str]) -> Iterator[None]:
     """Hide the libraries' progress bars, and add their warnings to a list instead of printing them."""
 
     def add(text: object) -> None:
         line = " ".join(str(text).split())
-        if not _HANDLED.search(line) and line not in found:
-            found.append(line)
+        if not _HANDLED_WARNINGS.search(line) and line not in messages:
+            messages.append(line)
 
     class Collector(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
@@ -178,8 +182,8 @@ def collecting(found: list[str]) -> Iterator[None]:
         with warnings.catch_warnings(record=True, action="ignore") as caught:
             warnings.simplefilter("always", UserWarning)  # the other kinds are for programmers
             yield
-        for each in caught or ():
-            add(each.message)
+        for warning in caught or ():
+            add(warning.message)
     finally:
         logger.handlers, logger.propagate = before[:2]
         logger.setLevel(before[2])

@@ -13,12 +13,12 @@ from psgdsim.base.extras import check_versions
 from psgdsim.base.names import also_called
 from psgdsim.base.settings import DataPath
 from psgdsim.models import hub
-from psgdsim.models.base import Model, Problem, Setup, StateKept, register_model
-from psgdsim.models.modules import losses_of
-from psgdsim.models.pytorch.building import prepared, unprepared
-from psgdsim.models.pytorch.hugging_face.loading import Checkpoint, Head
-from psgdsim.models.pytorch.hugging_face.network import Pretrained
-from psgdsim.models.pytorch.hugging_face.tasks import task_of
+from psgdsim.models.base import Model, ModelContext, Setup, StateMode, register_model
+from psgdsim.models.modules import loss_and_accuracy
+from psgdsim.models.pytorch.building import prepare_model, unprepared
+from psgdsim.models.pytorch.hugging_face.loading import HeadMode, PretrainedCheckpoint
+from psgdsim.models.pytorch.hugging_face.network import PretrainedNetwork
+from psgdsim.models.pytorch.hugging_face.tasks import infer_task
 
 
 @register_model("hugging_face")
@@ -27,12 +27,12 @@ def hugging_face(
     name: DataPath,
     dtype: Literal["float32", "bfloat16"] = "float32",
     config: dict[str, bool | int | float] | None = None,
-    state: StateKept = "auto",
+    state: StateMode = "auto",
     *,
     preprocess: bool = True,
     device: str | None = None,
     revision: Annotated[str, Field(min_length=1)] | None = None,
-    head: Head = "auto",
+    head: HeadMode = "auto",
 ) -> Model:
     """Fine-tune a model of Hugging Face's `transformers` in PyTorch; needs the extra `hugging-face`.
 
@@ -52,24 +52,26 @@ def hugging_face(
             takes the outputs in the order of the data's classes, and leaves a checkpoint's own head to `trainable`.
     """
 
-    def prepare(model: Model, problem: Problem) -> Model:
+    def prepare(model: Model, problem: ModelContext) -> Model:
         if problem.has_batches:
             raise ValueError(
                 "expected data without collate_fn; for such data, wrap the model with from_torch and loss="
             )
         if not all(map(importlib.util.find_spec, ("torch", "transformers", "peft"))):
-            raise ValueError(hub.missing_extra())
+            raise ValueError(hub.missing_extra_message())
         check_versions("hugging-face", "transformers", "peft")  # older ones give wrong adapters and exports
-        task = task_of(problem)
-        loss, is_correct = losses_of(task.predict)
+        task = infer_task(problem)
+        loss, is_correct = loss_and_accuracy(task.predict)
         model = replace(
             model, loss=loss, is_correct=is_correct, facts=replace(model.facts, is_language=task.is_generative)
         )
-        checkpoint = Checkpoint(
+        checkpoint = PretrainedCheckpoint(
             name, revision, task, dtype, config or {}, "as_is" if model.setup.tuning.legacy_loading else head
         )
-        create = functools.partial(Pretrained, checkpoint, model.setup.tuning, preprocess=preprocess, device=device)
-        return prepared(model, problem, create)
+        create = functools.partial(
+            PretrainedNetwork, checkpoint, model.setup.tuning, preprocess=preprocess, device=device
+        )
+        return prepare_model(model, problem, create)
 
-    setup = Setup(prepare=prepare, sources={name: lambda: hub.files_of(name, revision)})
+    setup = Setup(prepare=prepare, sources={name: lambda: hub.model_files(name, revision)})
     return replace(unprepared(prepare, "class", state), setup=setup)

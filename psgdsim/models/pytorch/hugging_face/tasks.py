@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from psgdsim.models.base import Problem
+from psgdsim.models.base import ModelContext
 from psgdsim.models.modules import Predict
 from psgdsim.models.pytorch.tensors import Tensor, channels_first, torch
 
 
-class Task(NamedTuple):
+class TransformersTask(NamedTuple):
     """A task of `transformers`.
 
     Attributes:
@@ -31,21 +31,21 @@ class Task(NamedTuple):
         return self.predict == "token"
 
 
-def task_of(problem: Problem) -> Task:
+def infer_task(problem: ModelContext) -> TransformersTask:
     """Return the task that the data is for."""
     predict: Predict = "number" if problem.targets.dtype.kind == "f" else "class"
     if problem.has_images:
-        return Task("ImageClassification", None, predict, _images)
+        return TransformersTask("ImageClassification", None, predict, _image_arguments)
     if problem.has_masks and problem.inputs.ndim == 3:
-        return Task("Seq2SeqLM", "SEQ_2_SEQ_LM", "token", _text_to_text)
+        return TransformersTask("Seq2SeqLM", "SEQ_2_SEQ_LM", "token", _seq2seq_arguments)
     if problem.inputs.ndim != 2 or problem.inputs.dtype.kind not in "iu":
         raise ValueError("expected tokens or images: data 'text', 'chat', 'images', or a table with text and tokenizer")
     if predict == "class" and problem.targets.ndim == 2:
-        return Task("CausalLM", "CAUSAL_LM", "token", _next_tokens)
-    return Task("SequenceClassification", "SEQ_CLS", predict, _padded_texts)
+        return TransformersTask("CausalLM", "CAUSAL_LM", "token", _causal_lm_arguments)
+    return TransformersTask("SequenceClassification", "SEQ_CLS", predict, _classifier_arguments)
 
 
-def check_encoder(config: Any, problem: Problem) -> None:
+def check_encoder(config: Any, problem: ModelContext) -> None:
     """Raise `ValueError` unless the data is for an encoder-decoder exactly if the model is one."""
     from transformers import MODEL_FOR_CAUSAL_LM_MAPPING as DECODERS
 
@@ -55,7 +55,7 @@ def check_encoder(config: Any, problem: Problem) -> None:
             f"it is {'an' if has_encoder else 'no'} encoder-decoder model: expected its own tokenizer as "
             f"data.tokenizer, or data.text_to_text: {str(has_encoder).lower()}"
         )
-    if has_encoder and task_of(problem).name == "CausalLM" and type(config) not in DECODERS:
+    if has_encoder and infer_task(problem).name == "CausalLM" and type(config) not in DECODERS:
         raise ValueError("it is an encoder-decoder model: expected data 'chat', with prompts and completions")
 
 
@@ -65,50 +65,50 @@ def check_vocabulary(config: Any, num: int) -> None:
         raise ValueError(f"it has {known:,} tokens, the data at least {num:,}; set data.tokenizer to the model's")
 
 
-def own_terms(module: Any, outputs: Any) -> Tensor | None:
+def auxiliary_loss(module: Any, outputs: Any) -> Tensor | None:
     """Return the auxiliary router loss of a mixture of experts, if `output_router_logits` is set."""
     holders = module, module.config.get_text_config()
     keys = "router_aux_loss_coef", "aux_loss_coef"
-    factor = next((getattr(each, key) for each in holders for key in keys if hasattr(each, key)), 0)
+    factor = next((getattr(holder, key) for holder in holders for key in keys if hasattr(holder, key)), 0)
     term = getattr(outputs, "aux_loss", None)
     return factor * term.float() if factor and isinstance(term, torch.Tensor) else None
 
 
-def _images(_config: Any, inputs: Tensor) -> dict[str, Any]:
+def _image_arguments(_config: Any, inputs: Tensor) -> dict[str, Any]:
     return {"pixel_values": channels_first(inputs)}
 
 
-def _next_tokens(config: Any, inputs: Tensor) -> dict[str, Any]:
+def _causal_lm_arguments(config: Any, inputs: Tensor) -> dict[str, Any]:
     check_vocabulary(config, 1 + int(inputs.max()))
-    return (_unpadded(inputs, 0) if inputs.min() < 0 else {"input_ids": inputs}) | {"use_cache": False}
+    return (_ids_and_mask(inputs, 0) if inputs.min() < 0 else {"input_ids": inputs}) | {"use_cache": False}
 
 
-def _text_to_text(config: Any, inputs: Tensor) -> dict[str, Any]:
+def _seq2seq_arguments(config: Any, inputs: Tensor) -> dict[str, Any]:
     """Return the prompts for the encoder, and the answers for the decoder, shifted as `transformers` shifts labels."""
     check_vocabulary(config, 1 + int(inputs.max()))
     padding = getattr(config, "pad_token_id", None) or 0
-    answers = _unpadded(inputs[..., 1], padding)
+    answers = _ids_and_mask(inputs[..., 1], padding)
     shifted = answers["input_ids"].roll(1, 1)
     if config.model_type in ("mbart", "plbart"):  # they begin with the last token, which names the language
         shifted[:, :1] = answers["input_ids"].gather(1, answers["attention_mask"].sum(1, keepdim=True) - 1)
     else:
         starts = (getattr(config, name, None) for name in ("decoder_start_token_id", "bos_token_id"))
-        shifted[:, 0] = next((each for each in starts if each is not None), padding)
-    return _unpadded(inputs[..., 0], padding) | {"decoder_input_ids": shifted, "use_cache": False}
+        shifted[:, 0] = next((token for token in starts if token is not None), padding)
+    return _ids_and_mask(inputs[..., 0], padding) | {"decoder_input_ids": shifted, "use_cache": False}
 
 
-def padded_on_the_left(arguments: dict[str, Any]) -> dict[str, Any]:
+def move_padding_left(arguments: dict[str, Any]) -> dict[str, Any]:
     """Return a text classifier's arguments with the padding before the tokens."""
     order = arguments["attention_mask"].argsort(dim=1, stable=True)
-    return {name: each.gather(1, order) for name, each in arguments.items()}
+    return {name: tensor.gather(1, order) for name, tensor in arguments.items()}
 
 
-def _padded_texts(config: Any, inputs: Tensor) -> dict[str, Any]:
+def _classifier_arguments(config: Any, inputs: Tensor) -> dict[str, Any]:
     check_vocabulary(config, 1 + int(inputs.max()))
-    return _unpadded(inputs, config.pad_token_id)
+    return _ids_and_mask(inputs, config.pad_token_id)
 
 
-def _unpadded(inputs: Tensor, padding: int) -> dict[str, Any]:
+def _ids_and_mask(inputs: Tensor, padding: int) -> dict[str, Any]:
     """Return `input_ids` and `attention_mask` for rows padded with -1, cut to the longest row."""
     inputs = inputs[:, : max(1, int((inputs >= 0).sum(1).max()))]
     return {"input_ids": inputs.masked_fill(inputs < 0, padding), "attention_mask": (inputs >= 0).long()}

@@ -8,15 +8,15 @@ from typing import Any, Final
 
 from psgdsim.base.lazy import LazyModule
 from psgdsim.base.log import logger, warn
-from psgdsim.models.base import Problem
+from psgdsim.models.base import ModelContext
 from psgdsim.models.pytorch.hugging_face.loading import transformers
 
 tokenizers: Any = LazyModule("tokenizers")
 
-_TEXT: Final = "Hello, World! It's 12.5 °C in Zürich.\n  and so on"
+_PROBE_TEXT: Final = "Hello, World! It's 12.5 °C in Zürich.\n  and so on"
 
 
-def save_tokenizer(folder: Path, problem: Problem, config: Any, side: str | None, *, is_classifier: bool) -> None:
+def save_tokenizer(folder: Path, problem: ModelContext, config: Any, side: str | None, *, is_classifier: bool) -> None:
     """Write the tokenizer that made the data, with its special tokens and its chat template.
 
     It gets the generic class: a model's own class would rebuild it from its vocabulary, by that model's rules.
@@ -24,9 +24,13 @@ def save_tokenizer(folder: Path, problem: Problem, config: Any, side: str | None
     """
     if problem.tokenizer is None:
         logger.info("the run had no data.tokenizer, so the exported tokenizer turns a text into its UTF-8 bytes")
-    backend, own = _backend(problem), _of_transformers(problem.tokenizer)
+    backend, original = _backend_tokenizer(problem), _load_auto_tokenizer(problem.tokenizer)
     special = {added.content for added in backend.get_added_tokens_decoder().values()}
-    roles = {} if own is None else {key: each for key, each in own.special_tokens_map.items() if str(each) in special}
+    roles = (
+        {}
+        if original is None
+        else {key: token for key, token in original.special_tokens_map.items() if str(token) in special}
+    )
     for role in ("bos", "eos", "pad"):
         number = getattr(config, f"{role}_token_id", None)
         token = backend.id_to_token(number) if isinstance(number, int) and number >= 0 else None
@@ -36,24 +40,27 @@ def save_tokenizer(folder: Path, problem: Problem, config: Any, side: str | None
             roles.setdefault(f"{role}_token", token)
     if "eos_token" in roles or problem.tokenizer is None:
         roles.setdefault("pad_token", roles.get("eos_token", backend.id_to_token(0)))
-    if problem.ignores_template and getattr(own, "chat_template", None):
+    if problem.ignores_template and getattr(original, "chat_template", None):
         logger.info("the run had data.template: false, so the exported tokenizer has no chat template")
-    longest = getattr(config, "max_position_embeddings", None) if own is None else own.model_max_length
+    longest = getattr(config, "max_position_embeddings", None) if original is None else original.model_max_length
     transformers.PreTrainedTokenizerFast(
         tokenizer_object=backend,
         model_max_length=problem.inputs.shape[1] if is_classifier else longest,
-        padding_side=side or getattr(own, "padding_side", "right"),
+        padding_side=side or getattr(original, "padding_side", "right"),
         model_input_names=["input_ids", "attention_mask"],
-        chat_template=None if problem.ignores_template else getattr(own, "chat_template", None),
+        chat_template=None if problem.ignores_template else getattr(original, "chat_template", None),
         **roles,
     ).save_pretrained(folder)
 
 
-def check_tokenizer(folder: Path, problem: Problem) -> None:
+def check_tokenizer(folder: Path, problem: ModelContext) -> None:
     """Raise `ValueError` unless `AutoTokenizer` gives the tokens of the training for some texts."""
-    backend, loaded = _backend(problem), transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
-    texts = [backend.decode([each for each in row.T.ravel().tolist() if each >= 0]) for row in problem.inputs]
-    for text in (*texts, _TEXT):
+    backend, loaded = (
+        _backend_tokenizer(problem),
+        transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False),
+    )
+    texts = [backend.decode([token for token in row.T.ravel().tolist() if token >= 0]) for row in problem.inputs]
+    for text in (*texts, _PROBE_TEXT):
         try:
             expected = backend.encode(text).ids
         except Exception:  # noqa: S112 - a vocabulary without an unknown token; the library has no class for that
@@ -66,23 +73,27 @@ def check_tokenizer(folder: Path, problem: Problem) -> None:
             )
 
 
-def padding_side_of(problem: Problem) -> str:
+def padding_side_of(problem: ModelContext) -> str:
     """Return where the data's tokenizer pads, `left` or `right`."""
-    return str(getattr(_of_transformers(problem.tokenizer), "padding_side", "right"))
+    return str(getattr(_load_auto_tokenizer(problem.tokenizer), "padding_side", "right"))
 
 
-def _backend(problem: Problem) -> Any:
+def _backend_tokenizer(problem: ModelContext) -> Any:
     """Return the data's `tokenizers.Tokenizer`, or one whose tokens are the bytes."""
-    if problem.has_masks and (own := _of_transformers(problem.tokenizer)) is not None:  # as data `chat` loads it
-        return own.backend_tokenizer
-    if (found := problem.read_tokenizer()) is None:
+    if (
+        problem.has_masks and (original := _load_auto_tokenizer(problem.tokenizer)) is not None
+    ):  # as data `chat` loads it
+        return original.backend_tokenizer
+    if (tokenizer := problem.read_tokenizer()) is None:
         vocabulary = {f"<0x{number:02X}>": number for number in range(256)}
-        found = tokenizers.Tokenizer(tokenizers.models.BPE(vocabulary, [], byte_fallback=True))
-        found.decoder = tokenizers.decoders.Sequence([tokenizers.decoders.ByteFallback(), tokenizers.decoders.Fuse()])
-    return found
+        tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE(vocabulary, [], byte_fallback=True))
+        tokenizer.decoder = tokenizers.decoders.Sequence(
+            [tokenizers.decoders.ByteFallback(), tokenizers.decoders.Fuse()]
+        )
+    return tokenizer
 
 
-def _of_transformers(name: str | None) -> Any:
+def _load_auto_tokenizer(name: str | None) -> Any:
     """Return the tokenizer as `transformers` loads it; None for bytes, and for a `tokenizer.json` without settings."""
     if name is None:
         return None

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from psgdsim.base.display import Table
+from psgdsim.base.display import TextTable
 from psgdsim.scenario.yaml.writer import write_flow
 
 
@@ -54,7 +54,7 @@ class StepFit:
 
     def __str__(self) -> str:
         head = ("workers", "measured", "fitted", "error", "error if left out")
-        table = Table(head, [_cells(row) for row in self.rows], right=range(len(head)))
+        table = TextTable(head, [_cells(row) for row in self.rows], right=range(len(head)))
         comments = [f"Scenario {self.name}, fitted to measured step times.", *table.lines(), *self.notes]
         keys = (f"{key}: {write_flow(value)}" for key, value in self.settings.items())
         return "\n".join([*(f"# {line}" for line in comments), "", *keys, ""])

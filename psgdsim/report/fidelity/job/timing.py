@@ -7,15 +7,15 @@ from typing import Any, Final
 
 from psgdsim import scenario
 from psgdsim.base.errors import ScenarioError
-from psgdsim.report.fidelity.job.unknowns import Unknown
+from psgdsim.report.fidelity.job.unknowns import FitParameter
 from psgdsim.scenario.experiment import Experiment
 from psgdsim.scenario.load import Source
 from psgdsim.scenario.yaml.reader import parse
 from psgdsim.sim.step_time import StepTimer
 
-Values = Mapping[Unknown, float]
+Values = Mapping[FitParameter, float]
 
-UNDISTURBED: Final = (
+TIMING_OVERRIDES: Final = (
     "max_steps=1", "epochs=null", "max_time=null", "target_accuracy=null", "evaluate={every: null}", "checkpoint=null",
     "target=null", "changes=[]", "faults=[]", "trace=steps", "sweep=null",
 )  # fmt: skip
@@ -26,7 +26,7 @@ def overrides_of(values: Values, digits: int = 4) -> list[str]:
     return [override for unknown, value in values.items() for override in unknown.overrides(value, digits)]
 
 
-def as_written(source: Source, overrides: Sequence[str]) -> dict[str, Any]:
+def scenario_as_written(source: Source, overrides: Sequence[str]) -> dict[str, Any]:
     """Return a scenario as plain data, without defaults, and with `auto` still open for each number of workers."""
     return dict(parse(scenario.read_as_written(source, overrides)[1], "<scenario>").data)
 
@@ -35,30 +35,30 @@ class RowTimer:
     """Times the scenario of each row, and remembers the results."""
 
     def __init__(self, source: Source, overrides: Sequence[str]) -> None:
-        self._settings = as_written(source, [*overrides, *UNDISTURBED])
+        self._settings = scenario_as_written(source, [*overrides, *TIMING_OVERRIDES])
         self._timer = StepTimer()
-        self._given = scenario.read(self._settings)
-        has_epochs = self._given.strategy.build().steps.has_epochs  # the data then sets the length of a round
-        if self._given.timed_as is not None and not has_epochs:
-            self._settings |= _large_alone(self._timer.experiment(self._given))
+        self._scenario = scenario.read(self._settings)
+        has_epochs = self._scenario.strategy.build().steps.has_epochs  # the data then sets the length of a round
+        if self._scenario.timed_as is not None and not has_epochs:
+            self._settings |= _large_model_settings(self._timer.experiment(self._scenario))
         data = scenario.read(self._settings).data
         self._has_only_ids = data.kind == "none" and data.partition.kind == "iid" and not has_epochs
-        self._known: dict[tuple[object, ...], float] = {}
+        self._cache: dict[tuple[object, ...], float] = {}
 
     def __call__(self, workers: int, values: Values, digits: int = 9) -> float:
         """Return the mean time of a step in a long run [s], with values rounded to `digits`."""
         changes = overrides_of(values, digits)
-        if (key := (workers, *changes)) not in self._known:
+        if (key := (workers, *changes)) not in self._cache:
             try:
-                self._known[key] = self._simulate(workers, changes)
+                self._cache[key] = self._simulate(workers, changes)
             except ScenarioError as error:
                 raise ScenarioError(f"the row with {workers} workers does not fit the scenario: {error}") from None
-        return self._known[key]
+        return self._cache[key]
 
     def _simulate(self, workers: int, changes: Sequence[str]) -> float:
         settings = self._settings | {"world_size": workers}
         if self._has_only_ids:
-            num_samples = self._given.global_batch_size or workers * (self._given.batch_size or 0)
+            num_samples = self._scenario.global_batch_size or workers * (self._scenario.batch_size or 0)
             settings["data"] = {"kind": "none", "num_samples": num_samples}
         strategy = settings["strategy"]
         if isinstance(strategy, Mapping) and ((shard := strategy.get("shard") or {}).get("group") or 0) > workers:
@@ -66,7 +66,7 @@ class RowTimer:
         return self._timer(scenario.read(settings, changes)).seconds
 
 
-def _large_alone(experiment: Experiment) -> dict[str, Any]:
+def _large_model_settings(experiment: Experiment) -> dict[str, Any]:
     """Return keys that replace `timed_as` by the large model; the data may be too small for many workers."""
     large = experiment.large
     if large is None or large.tuning or experiment.task.partition.has_rates or experiment.task.optimizer.groups:

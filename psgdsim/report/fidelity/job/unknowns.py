@@ -10,15 +10,15 @@ from typing import Any, Final
 from psgdsim.base.units import BANDWIDTH, TIME, Dimension
 from psgdsim.scenario import Scenario
 
-FASTEST: Final = 1e13
+MAX_BANDWIDTH: Final = 1e13
 """The largest bandwidth that a fit may give [bit/s]."""
 
-SLOWEST: Final = 1e3
+MIN_BANDWIDTH: Final = 1e3
 """A link that limits no step at this bandwidth counts as unused [bit/s]."""
 
 
 @dataclass(frozen=True, eq=False)
-class Unknown:
+class FitParameter:
     """A quantity to fit: a time [s], or seconds per bit for a bandwidth, so that step time grows linearly.
 
     Attributes:
@@ -36,13 +36,13 @@ class Unknown:
     dimension: Dimension = TIME
 
     @property
-    def lowest(self) -> float:
+    def lower_bound(self) -> float:
         """The lower bound of the value."""
-        return 1 / FASTEST if self.dimension is BANDWIDTH else self.small * 1e-6
+        return 1 / MAX_BANDWIDTH if self.dimension is BANDWIDTH else self.small * 1e-6
 
-    def is_lowest(self, value: float) -> bool:
+    def is_at_bound(self, value: float) -> bool:
         """Whether a value is at its bound."""
-        return value <= 1.001 * self.lowest
+        return value <= 1.001 * self.lower_bound
 
     def text(self, value: float, ratio: float = 1.0, digits: int = 4) -> str:
         """Format a value for a scenario file."""
@@ -54,57 +54,59 @@ class Unknown:
         return [f"{key}={self.text(value, ratio, digits)}" for key, ratio in self.keys.items()]
 
 
-def compute_time(resolved: Scenario, shortest: float) -> Unknown:
+def compute_time(resolved: Scenario, shortest: float) -> FitParameter:
     """Return the time of a batch; all times of a random model are scaled alike, which keeps its stragglers."""
-    times = dict(_quantities(_plain(resolved, "compute") | {"device": None}, "compute", TIME))
+    times = dict(_quantities(_section_data(resolved, "compute") | {"device": None}, "compute", TIME))
     first = next(iter(times.values()), 0.0)
-    keys = {key: each / first for key, each in times.items()} if first else {"compute.time": 1.0}
-    return Unknown("compute time", first, shortest / 100, keys)
+    keys = {key: time / first for key, time in times.items()} if first else {"compute.time": 1.0}
+    return FitParameter("compute time", first, shortest / 100, keys)
 
 
-def bandwidth(resolved: Scenario) -> Unknown | None:
+def bandwidth(resolved: Scenario) -> FitParameter | None:
     """Return the network's bandwidth, if the scenario states it; several bandwidths keep their ratios."""
-    topology = _plain(resolved, "topology")
+    topology = _section_data(resolved, "topology")
     stated = _quantities(topology, "topology", BANDWIDTH)
     rates = {key: rate for key, rate in stated if _is_link_rate(key)}
     if not rates and topology.get("bandwidth", ()) is not None:
         return None
-    rates = dict(sorted(rates.items(), key=lambda each: each[1])) or {"topology.bandwidth": FASTEST}
-    return _of_rates("bandwidth", rates)
+    rates = dict(sorted(rates.items(), key=lambda item: item[1])) or {"topology.bandwidth": MAX_BANDWIDTH}
+    return _bandwidth_unknown("bandwidth", rates)
 
 
 def _is_link_rate(key: str) -> bool:
     return key == "topology.uplink" or any(part.endswith("bandwidth") for part in key.split("."))
 
 
-def loopback(resolved: Scenario) -> Unknown | None:
+def loopback(resolved: Scenario) -> FitParameter | None:
     """Return the bandwidth between the ranks of a host, if a host has several."""
-    rates = {"hosts.loopback.bandwidth": resolved.hosts.loopback.bandwidth or FASTEST}
-    return _of_rates("bandwidth within a host", rates) if resolved.hosts.ranks_per_host > 1 else None
+    rates = {"hosts.loopback.bandwidth": resolved.hosts.loopback.bandwidth or MAX_BANDWIDTH}
+    return _bandwidth_unknown("bandwidth within a host", rates) if resolved.hosts.ranks_per_host > 1 else None
 
 
-def fixed_times(resolved: Scenario, shortest: float) -> Iterator[Unknown]:
+def fixed_times(resolved: Scenario, shortest: float) -> Iterator[FitParameter]:
     """Yield the times of a round that do not depend on its bytes."""
     if "round_time" in (strategy := resolved.strategy.parameters):
-        yield Unknown("fixed time per round", strategy["round_time"] or 0.0, shortest / 100, {"strategy.round_time": 1})
+        yield FitParameter(
+            "fixed time per round", strategy["round_time"] or 0.0, shortest / 100, {"strategy.round_time": 1}
+        )
     if isinstance(latency := resolved.topology.parameters.get("latency"), float):
-        yield Unknown("latency", latency, shortest / 1000, {"topology.latency": 1})
+        yield FitParameter("latency", latency, shortest / 1000, {"topology.latency": 1})
 
 
-def _of_rates(name: str, rates: Mapping[str, float]) -> Unknown:
+def _bandwidth_unknown(name: str, rates: Mapping[str, float]) -> FitParameter:
     first = next(iter(rates.values()))
-    return Unknown(name, 1 / first, 1e-11, {key: each / first for key, each in rates.items()}, BANDWIDTH)
+    return FitParameter(name, 1 / first, 1e-11, {key: rate / first for key, rate in rates.items()}, BANDWIDTH)
 
 
-def _plain(resolved: Scenario, key: str) -> dict[str, Any]:
+def _section_data(resolved: Scenario, key: str) -> dict[str, Any]:
     return dict(resolved.model_dump(mode="json", include={key})[key])
 
 
 def _quantities(data: Any, key: str, dimension: Dimension) -> Iterator[tuple[str, float]]:
     """Yield the keys and values of the positive quantities of one dimension."""
     if isinstance(data, dict | list):
-        for name, each in data.items() if isinstance(data, dict) else enumerate(data):
-            yield from _quantities(each, f"{key}.{name}", dimension)
+        for name, child in data.items() if isinstance(data, dict) else enumerate(data):
+            yield from _quantities(child, f"{key}.{name}", dimension)
     else:
         with contextlib.suppress(ValueError):
             if value := dimension.parse(data):

@@ -4,7 +4,7 @@
 maps the trace's machines to the run's. Read `outages` first: it calls these steps and returns each worker's outages.
 """
 
-from psgdsim.scenario.disturbances.availability.outages import Outage, Outages, Reading, read_outages
-from psgdsim.scenario.disturbances.availability.titled import Role, Selection
+from psgdsim.scenario.disturbances.availability.outages import AvailabilityOptions, Outage, Outages, read_outages
+from psgdsim.scenario.disturbances.availability.titled import ColumnRole, TraceSelection
 
-__all__ = ["Outage", "Outages", "Reading", "Role", "Selection", "read_outages"]
+__all__ = ["AvailabilityOptions", "ColumnRole", "Outage", "Outages", "TraceSelection", "read_outages"]

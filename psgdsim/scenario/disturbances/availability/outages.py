@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from psgdsim.base.units import TIME, since, time_text
 from psgdsim.scenario.disturbances.availability import slots
 from psgdsim.scenario.disturbances.availability.formats import read_trace
-from psgdsim.scenario.disturbances.availability.rows import Row
-from psgdsim.scenario.disturbances.availability.titled import Selection
+from psgdsim.scenario.disturbances.availability.rows import AvailabilityRow
+from psgdsim.scenario.disturbances.availability.titled import TraceSelection
 
 REPLACE_AFTER: Final = 60.0
 """The default for machines that are added and removed [s]. Without a delay, a spare would hide the preemption."""
@@ -31,7 +31,7 @@ Outages = Mapping[int, Sequence[Outage]]
 """Each affected rank's outages, in order. Outages neither touch nor overlap, and none is empty."""
 
 
-class Reading(NamedTuple):
+class AvailabilityOptions(NamedTuple):
     """How to read a trace: the keys of the fault `availability`. An infinite `replace_after` means never."""
 
     path: str
@@ -40,80 +40,84 @@ class Reading(NamedTuple):
     time_unit: str | None = None
     replace_after: float | None = None
     workers_per_machine: int = 1
-    selection: Selection = Selection()
+    selection: TraceSelection = TraceSelection()
 
 
-def read_outages(reading: Reading, world_size: int) -> tuple[Outages, list[str]]:
+def read_outages(options: AvailabilityOptions, world_size: int) -> tuple[Outages, list[str]]:
     """Return the outages in a file, whose rows may come in any order, and lines that say how it was read.
 
     Raises:
         ValueError: the file cannot be read or is not valid, or ends before the offset; the message begins with the key.
     """
-    size, offset = math.ceil(world_size / reading.workers_per_machine), reading.offset
+    size, offset = math.ceil(world_size / options.workers_per_machine), options.offset
     try:
-        trace = read_trace(reading.path, reading.time_unit, reading.selection)
-        is_relative = reading.from_first_row or trace.has_dates or trace.has_epoch
+        trace = read_trace(options.path, options.time_unit, options.selection)
+        is_relative = options.from_first_row or trace.has_dates or trace.has_epoch
         begin = min((row.time for row in trace.rows), default=0.0) if is_relative else 0.0
         rows = [row._replace(time=since(begin, row.time)) for row in trace.rows]
         rows.sort(key=lambda row: (row.time, row.event == "fault_end"))
-        switches, rule = _mapped(rows, size, reading.replace_after, has_intervals=trace.has_intervals)
-        down = slots.times_down(switches, size)
+        switches, rule = _map_to_slots(rows, size, options.replace_after, has_intervals=trace.has_intervals)
+        down = slots.down_intervals(switches, size)
     except ValueError as error:
         raise ValueError(f"path: {error}") from None
     first, end = (rows[0].time, rows[-1].time + trace.last_for) if rows else (0.0, 0.0)
     if offset and offset >= end:
         raise ValueError(f"offset: expected less than the trace's length, {time_text(end)}; got {time_text(offset)}")
-    shifted = [[(since(offset, max(offset, a)), _since(offset, b)) for a, b in own if b > offset] for own in down]
-    spans = [shifted[rank // reading.workers_per_machine] for rank in range(world_size)]
+    shifted = [
+        [(since(offset, max(offset, a)), _since(offset, b)) for a, b in periods if b > offset] for periods in down
+    ]
+    spans = [shifted[rank // options.workers_per_machine] for rank in range(world_size)]
     lines = [
         f"{trace.form}; {time_text(end)} long"
         + (f"; the first row is at {time_text(first)} (see from_first_row)" if first else "")
         + (f"; the run starts at {time_text(offset)}" if offset else ""),
         *trace.notes,
-        rule + (f"; {reading.workers_per_machine} workers on each machine" if reading.workers_per_machine > 1 else ""),
+        rule + (f"; {options.workers_per_machine} workers on each machine" if options.workers_per_machine > 1 else ""),
         *_statistics(spans, since(offset, end)),
     ]
-    outages = {rank: [Outage(a, _since(a, b)) for a, b in own] for rank, own in enumerate(spans) if own}
-    return outages, [f"availability: {reading.path}: {lines[0]}", *(f"availability: {line}" for line in lines[1:])]
+    outages = {rank: [Outage(a, _since(a, b)) for a, b in periods] for rank, periods in enumerate(spans) if periods}
+    return outages, [f"availability: {options.path}: {lines[0]}", *(f"availability: {line}" for line in lines[1:])]
 
 
-def _mapped(
-    rows: Sequence[Row], size: int, delay: float | None, *, has_intervals: bool
-) -> tuple[Iterable[slots.Switch], str]:
+def _map_to_slots(
+    rows: Sequence[AvailabilityRow], size: int, delay: float | None, *, has_intervals: bool
+) -> tuple[Iterable[slots.SlotSwitch], str]:
     """Return the switches of the run's slots, and the rule that gave them."""
     if not rows:
         return (), "the file has no rows"
     if not rows[0].event:
         rule = f"up to {max(row.number for row in rows)} machines, for {size} in the run; the highest ranks leave first"
-        return slots.by_count(rows, size), rule
+        return slots.switches_from_counts(rows, size), rule
     events = {row.event for row in rows}
     if delay is None and events <= {"up", "down"} and any(_NUMBER.fullmatch(row.machine) for row in rows):
-        return slots.of_machines(rows, slots.as_ranks(rows, size), size), "the file names ranks"
-    if delay is None and has_intervals and (numbers := slots.by_number(rows)):
-        return _as_numbered(rows, numbers, size)
-    numbers = slots.by_name(rows)
-    switches, rule = slots.of_machines(rows, numbers, size), f"{len(numbers)} machines, for {size} in the run"
+        return slots.machine_switches(rows, slots.parse_ranks(rows, size), size), "the file names ranks"
+    if delay is None and has_intervals and (numbers := slots.parse_machine_numbers(rows)):
+        return _map_by_number(rows, numbers, size)
+    numbers = slots.number_by_name(rows)
+    switches, rule = slots.machine_switches(rows, numbers, size), f"{len(numbers)} machines, for {size} in the run"
     note = " (assumed; see replace_after)" if delay is None else ""
     delay = delay or (REPLACE_AFTER if events & {"add", "remove"} else math.inf)
     if delay == math.inf:
         return switches, f"{rule}; ranks take them in the order of their names, and never change{note}"
     rule = f"{rule}; a free machine replaces a lost one after {TIME.format(delay)}{note}"
-    return slots.replacing(switches, max(size, len(numbers)), size, delay), rule
+    return slots.replace_lost_machines(switches, max(size, len(numbers)), size, delay), rule
 
 
-def _as_numbered(rows: Sequence[Row], numbers: Mapping[str, int], size: int) -> tuple[Iterable[slots.Switch], str]:
+def _map_by_number(
+    rows: Sequence[AvailabilityRow], numbers: Mapping[str, int], size: int
+) -> tuple[Iterable[slots.SlotSwitch], str]:
     """Run on the machines with the lowest numbers, which include those that never fail and so have no rows."""
     unused = {number for number in numbers.values() if number >= size}
     rule = f"the run has the machines with the numbers 0 to {size - 1} (assumed; see replace_after)"
     if unused:
         rule += f"; {len(unused)} of the {len(set(numbers.values()))} in the file are not used"
-    return slots.of_machines([row for row in rows if numbers[row.machine] < size], numbers, size), rule
+    return slots.machine_switches([row for row in rows if numbers[row.machine] < size], numbers, size), rule
 
 
 def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -> list[str]:
     """Describe the workers' outages up to the end of the trace, which is at `length` [s]."""
     steps: Counter[float] = Counter({0.0: 0})
-    for start, end in (span for own in spans for span in own):
+    for start, end in (span for periods in spans for span in periods):
         steps[start] -= 1
         steps[end] += 1
     times = sorted(time for time in steps if time <= length)
@@ -128,7 +132,7 @@ def _statistics(spans: Sequence[Sequence[tuple[float, float]]], length: float) -
     empty = f"periods with none up: {len(gaps)}" + (f", {time_text(sum(gaps))} in all" if gaps else "")
     mean = work / length if length else up
     lines = [f"{mean:.4g} of {len(spans)} workers are up on average; {empty}; up for good after the trace's end: {up}"]
-    if absent := sum(own[:1] == [(0.0, math.inf)] for own in spans):
+    if absent := sum(periods[:1] == [(0.0, math.inf)] for periods in spans):
         lines.append(f"{absent} of {len(spans)} workers are never up; see world_size and workers_per_machine")
     return lines
 

@@ -6,13 +6,13 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.tables import dates
-from psgdsim.base.tables.schema import Column
+from psgdsim.base.tables.schema import ColumnSpec
 from psgdsim.base.units import TIME
 
 
-class Row(NamedTuple):
+class AvailabilityRow(NamedTuple):
     """One entry of a trace.
 
     Attributes:
@@ -30,7 +30,7 @@ class Row(NamedTuple):
     number: int = 0
 
 
-class Trace(NamedTuple):
+class AvailabilityTrace(NamedTuple):
     """The content of a file.
 
     Attributes:
@@ -43,7 +43,7 @@ class Trace(NamedTuple):
         notes: further choices that the user should know of.
     """
 
-    rows: Sequence[Row]
+    rows: Sequence[AvailabilityRow]
     form: str
     has_dates: bool = False
     last_for: float = 0.0
@@ -52,7 +52,7 @@ class Trace(NamedTuple):
     notes: Sequence[str] = ()
 
 
-_PLAIN: Final = re.compile(r"\d+(\.\d+)?( [a-z]+)?")
+_PLAIN_NUMBER: Final = re.compile(r"\d+(\.\d+)?( [a-z]+)?")
 _EVENTS: Final = {
     **dict.fromkeys(("1", "1.0", "true", "yes", "up", "on"), "up"),
     **dict.fromkeys(("0", "0.0", "false", "no", "down", "off"), "down"),
@@ -61,18 +61,18 @@ _EVENTS: Final = {
 
 
 def parse_event(cell: object) -> str:
-    """Return the `Row.event` in a cell."""
+    """Return the `AvailabilityRow.event` in a cell."""
     if (event := _EVENTS.get(str(cell).lower())) is None:
         expected = "1 or 0, true or false, up or down, add or remove, fault_start or fault_end"
-        raise ValueError(f"expected {expected}; got {shown(cell)}")
+        raise ValueError(f"expected {expected}; got {format_value(cell)}")
     return event
 
 
 def parse_count(cell: object) -> int:
     """Return the number of machines in a cell."""
-    if not (found := re.fullmatch(r"(\d+)(\.0+)?", str(cell))):
-        raise ValueError(f"expected a number of machines, such as 16; got {shown(cell)}")
-    return int(found[1])
+    if not (match := re.fullmatch(r"(\d+)(\.0+)?", str(cell))):
+        raise ValueError(f"expected a number of machines, such as 16; got {format_value(cell)}")
+    return int(match[1])
 
 
 def unit_text(unit: str, *, is_assumed: bool) -> str:
@@ -81,43 +81,47 @@ def unit_text(unit: str, *, is_assumed: bool) -> str:
 
 
 def _is_number(text: str) -> bool:
-    return bool(_PLAIN.fullmatch(text)) or not dates.is_date(text)  # the first test is much faster
+    return bool(_PLAIN_NUMBER.fullmatch(text)) or not dates.is_date(text)  # the first test is much faster
 
 
-def _time(text: str) -> float | str:
+def _parse_time(text: str) -> float | str:
     """Return a time [s], or a date as it is: only the whole column shows whether its day or its month is first."""
     return TIME.parse(text) if _is_number(text) else text
 
 
-TIME_COLUMN: Final = Column("time", _time, ("t", "timestamp"), is_number=_is_number)
-WORKER_COLUMN: Final = Column(
+TIME_COLUMN: Final = ColumnSpec("time", _parse_time, ("t", "timestamp"), is_number=_is_number)
+WORKER_COLUMN: Final = ColumnSpec(
     "worker", str, ("rank", "client", "node", "machine", "host", "instance"), has_numbers=False
 )
-UP_COLUMN: Final = Column("up", parse_event, ("available", "state", "status", "event", "action"), has_numbers=False)
-COUNT_COLUMN: Final = Column("count", parse_count, ("machines", "nodes", "instances", "workers", "available"))
+UP_COLUMN: Final = ColumnSpec("up", parse_event, ("available", "state", "status", "event", "action"), has_numbers=False)
+COUNT_COLUMN: Final = ColumnSpec("count", parse_count, ("machines", "nodes", "instances", "workers", "available"))
 
 
-def timed(cells: Sequence[dict[str, Any]], form: str, unit: str, order: str | None = None) -> Trace:
+def build_trace(cells: Sequence[dict[str, Any]], form: str, unit: str, order: str | None = None) -> AvailabilityTrace:
     """Build a trace from the fields of its rows, whose times must be all numbers or all dates.
 
     Args:
-        cells: the fields of each `Row`.
+        cells: the fields of each `AvailabilityRow`.
         form: the name of the format.
         unit: the description of the time unit, shown if the times are numbers.
         order: the format's order of day and month, used if the dates are ambiguous.
     """
     if cells and isinstance(cells[0]["time"], str):
-        return Trace(list(_dated(cells, order)), f"{form}, with dates (UTC unless they have a zone)", has_dates=True)
-    if odd := next((each for each in cells if isinstance(each["time"], str)), None):
-        raise ValueError(f"{odd['place']}: time: expected a number, as in the first row; got {shown(odd['time'])}")
-    return Trace([Row(**each) for each in cells], f"{form}, {unit}")
+        return AvailabilityTrace(
+            list(_parse_dated_rows(cells, order)), f"{form}, with dates (UTC unless they have a zone)", has_dates=True
+        )
+    if odd := next((fields for fields in cells if isinstance(fields["time"], str)), None):
+        raise ValueError(
+            f"{odd['place']}: time: expected a number, as in the first row; got {format_value(odd['time'])}"
+        )
+    return AvailabilityTrace([AvailabilityRow(**fields) for fields in cells], f"{form}, {unit}")
 
 
-def _dated(cells: Sequence[dict[str, Any]], usual_order: str | None) -> Iterator[Row]:
-    texts = [str(each["time"]).removesuffix(" UTC") for each in cells]
-    order = dates.order_of(texts) or usual_order
-    for each, text in zip(cells, texts, strict=True):
-        if not dates.is_date(text) or (time := dates.seconds_of(text, order)) is None:
+def _parse_dated_rows(cells: Sequence[dict[str, Any]], usual_order: str | None) -> Iterator[AvailabilityRow]:
+    texts = [str(fields["time"]).removesuffix(" UTC") for fields in cells]
+    order = dates.detect_order(texts) or usual_order
+    for fields, text in zip(cells, texts, strict=True):
+        if not dates.is_date(text) or (time := dates.parse_timestamp(text, order)) is None:
             expected = "a date that can be read in one way, such as 2024-03-30T14:00:00Z"
-            raise ValueError(f"{each['place']}: time: expected {expected}; got {shown(each['time'])}")
-        yield Row(**{**each, "time": time})
+            raise ValueError(f"{fields['place']}: time: expected {expected}; got {format_value(fields['time'])}")
+        yield AvailabilityRow(**{**fields, "time": time})

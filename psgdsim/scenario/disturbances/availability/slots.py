@@ -10,12 +10,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from psgdsim.base.errors import shown
+from psgdsim.base.errors import format_value
 from psgdsim.base.units import since
-from psgdsim.scenario.disturbances.availability.rows import Row
+from psgdsim.scenario.disturbances.availability.rows import AvailabilityRow
 
 
-class Switch(NamedTuple):
+class SlotSwitch(NamedTuple):
     """From `time` [s] on, a slot or a machine is up or down. All are up before their first switch."""
 
     time: float
@@ -23,67 +23,73 @@ class Switch(NamedTuple):
     is_up: bool
 
 
-def by_count(rows: Iterable[Row], size: int) -> Iterator[Switch]:
+def switches_from_counts(rows: Iterable[AvailabilityRow], size: int) -> Iterator[SlotSwitch]:
     """Keep as many of the lowest slots up as there are machines."""
     before = size
     for row in rows:
         now = min(row.number, size)
-        yield from (Switch(row.time, slot, now > before) for slot in range(min(before, now), max(before, now)))
+        yield from (SlotSwitch(row.time, slot, now > before) for slot in range(min(before, now), max(before, now)))
         before = now
 
 
-def as_ranks(rows: Iterable[Row], size: int) -> dict[str, int]:
+def parse_ranks(rows: Iterable[AvailabilityRow], size: int) -> dict[str, int]:
     """Return the rank of each machine, for a trace whose machine names are ranks."""
     numbers = {}
     for row in rows:
-        found = re.fullmatch(r"([0-9]{1,9})([.,]0)?", row.machine)
-        if not found or int(found[1]) >= size:
+        match = re.fullmatch(r"([0-9]{1,9})([.,]0)?", row.machine)
+        if not match or int(match[1]) >= size:
             raise ValueError(
                 f"{row.place}: worker: expected a rank of 0 to {size - 1}; "
-                f"got {found[1] if found else shown(row.machine)}; with replace_after, numbers are names of machines"
+                f"got {match[1] if match else format_value(row.machine)}; with replace_after, numbers are names of machines"
             )
-        numbers[row.machine] = int(found[1])
+        numbers[row.machine] = int(match[1])
     return numbers
 
 
-def by_number(rows: Iterable[Row]) -> dict[str, int] | None:
+def parse_machine_numbers(rows: Iterable[AvailabilityRow]) -> dict[str, int] | None:
     """Return the number of each machine if all names are numbers, however large."""
-    found = {row.machine: re.fullmatch(r"([0-9]{1,9})([.,]0+)?", row.machine) for row in rows}
-    return {name: int(match[1]) for name, match in found.items() if match} if all(found.values()) else None
+    matches = {row.machine: re.fullmatch(r"([0-9]{1,9})([.,]0+)?", row.machine) for row in rows}
+    return {name: int(match[1]) for name, match in matches.items() if match} if all(matches.values()) else None
 
 
-def by_name(rows: Iterable[Row]) -> dict[str, int]:
+def number_by_name(rows: Iterable[AvailabilityRow]) -> dict[str, int]:
     """Number the machines by name, `node2` before `node10`. The file's order would favour those that fail early."""
     names = {row.machine for row in rows}
     padded = sorted((re.sub(r"\d+", lambda digits: digits[0].zfill(20), name), name) for name in names)
     return {name: i for i, (_, name) in enumerate(padded)}
 
 
-def of_machines(rows: Sequence[Row], numbers: Mapping[str, int], size: int) -> Iterator[Switch]:
+def machine_switches(rows: Sequence[AvailabilityRow], numbers: Mapping[str, int], size: int) -> Iterator[SlotSwitch]:
     """Yield the switches of all machines, and of further ones if there are fewer than `size`."""
     firsts = {numbers[row.machine]: row.event for row in reversed(rows)}
     unlisted = "add" if "add" in firsts.values() else "up"
-    yield from (Switch(0.0, i, False) for i in range(max(size, len(numbers))) if firsts.get(i, unlisted) == "add")
+    yield from (SlotSwitch(0.0, i, False) for i in range(max(size, len(numbers))) if firsts.get(i, unlisted) == "add")
     faults: Counter[str] = Counter()
     for row in rows:
         faults[row.machine] += (row.event == "fault_start") - (row.event == "fault_end")
         if faults[row.machine] < 0:
-            raise ValueError(f"{row.place}: expected a fault_start of {shown(row.machine)} before this fault_end")
-        yield Switch(row.time, numbers[row.machine], row.event not in ("down", "remove") and not faults[row.machine])
+            raise ValueError(
+                f"{row.place}: expected a fault_start of {format_value(row.machine)} before this fault_end"
+            )
+        yield SlotSwitch(
+            row.time, numbers[row.machine], row.event not in ("down", "remove") and not faults[row.machine]
+        )
 
 
-def replacing(switches: Iterable[Switch], num_machines: int, size: int, delay: float) -> Iterator[Switch]:
+def replace_lost_machines(
+    switches: Iterable[SlotSwitch], num_machines: int, size: int, delay: float
+) -> Iterator[SlotSwitch]:
     """Give a slot that lost its machine a free one after `delay` [s], unless the lost machine returns sooner.
 
     The lowest slot chooses first, and takes the machine that has been free for longest.
     """
-    moments: dict[float, list[Switch]] = defaultdict(list, {0.0: []})
+    moments: dict[float, list[SlotSwitch]] = defaultdict(list, {0.0: []})
     for switch in switches:
         moments[switch.time].append(switch)
     times, free = sorted(moments), dict.fromkeys(range(num_machines))
     slots: dict[int, int] = {}  # by machine
     waiting = dict.fromkeys(range(size), (0.0, -1))  # by slot: when it may take any machine, and the one that it lost
-    yield from (Switch(0.0, slot, False) for slot in waiting)
+    yield from (SlotSwitch(0.0, slot, False) for slot in waiting)
     while times:
         now = heapq.heappop(times)
         for _, machine, is_up in moments.pop(now, ()):
@@ -93,7 +99,7 @@ def replacing(switches: Iterable[Switch], num_machines: int, size: int, delay: f
                 ready = since(0.0, now + delay)
                 heapq.heappush(times, ready)
                 waiting[slots[machine]] = ready, machine
-                yield Switch(now, slots.pop(machine), False)
+                yield SlotSwitch(now, slots.pop(machine), False)
             elif not is_up:
                 free.pop(machine, None)
         for slot, (ready, lost) in sorted(waiting.items()) if free else ():
@@ -101,13 +107,13 @@ def replacing(switches: Iterable[Switch], num_machines: int, size: int, delay: f
                 machine = lost if lost in free else next(iter(free))
                 del free[machine], waiting[slot]
                 slots[machine] = slot
-                yield Switch(now, slot, True)
+                yield SlotSwitch(now, slot, True)
 
 
-def times_down(switches: Iterable[Switch], size: int) -> list[list[tuple[float, float]]]:
+def down_intervals(switches: Iterable[SlotSwitch], size: int) -> list[list[tuple[float, float]]]:
     """Return when each slot's outages begin and end [s]. Of several switches at one time, the last one holds."""
     edges: list[list[float]] = [[] for _ in range(size)]
     for time, slot, is_up in switches:
-        if slot < size and is_up == len(own := edges[slot]) % 2:
-            own[-1:] = [] if own[-1:] == [time] else [*own[-1:], time]
-    return [list(itertools.zip_longest(own[::2], own[1::2], fillvalue=math.inf)) for own in edges]
+        if slot < size and is_up == len(times := edges[slot]) % 2:
+            times[-1:] = [] if times[-1:] == [time] else [*times[-1:], time]
+    return [list(itertools.zip_longest(times[::2], times[1::2], fillvalue=math.inf)) for times in edges]

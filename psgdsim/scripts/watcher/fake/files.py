@@ -15,11 +15,11 @@ import torch
 from torch.utils._pytree import tree_leaves
 
 from psgdsim.scripts.watcher.fake.tensors import is_fake
-from psgdsim.scripts.watcher.lines import current_place
-from psgdsim.scripts.watcher.patches import Wrapper, after_import, around
-from psgdsim.scripts.watcher.reporter import Reporter
+from psgdsim.scripts.watcher.lines import script_location
+from psgdsim.scripts.watcher.patches import Wrapper, after_import, wrap_function
+from psgdsim.scripts.watcher.reporter import RecordReporter
 
-ENDINGS: Final = (".pt", ".pth", ".ckpt", ".safetensors")
+CHECKPOINT_SUFFIXES: Final = (".pt", ".pth", ".ckpt", ".safetensors")
 """A file that is opened for writing under such a name is taken for a checkpoint."""
 
 WRITERS: Final = {
@@ -35,26 +35,26 @@ WRITERS: Final = {
 
 COPIERS: Final = {os: ("replace", "rename", "link"), shutil: ("copy", "copy2", "copyfile", "move")}
 
-_PLAIN: Final = (bool, int, float, str, bytes, type(None))
+_PLAIN_TYPES: Final = (bool, int, float, str, bytes, type(None))
 
 
-class Checkpoints:
+class CheckpointSkipper:
     """Skips the writing of checkpoints, and tells the user."""
 
-    def __init__(self, reporter: Reporter) -> None:
+    def __init__(self, reporter: RecordReporter) -> None:
         self._reporter = reporter
         self._skipped: set[str] = set()
-        around(torch, "save")(self._save)
-        around(builtins, "open")(self._open)
-        around(io, "open")(self._open)
+        wrap_function(torch, "save")(self._save)
+        wrap_function(builtins, "open")(self._open)
+        wrap_function(io, "open")(self._open)
         for module, names in COPIERS.items():
             for name in names:
-                around(module, name)(self._copy)
+                wrap_function(module, name)(self._copy)
         for name in WRITERS:
             after_import(name, self._skip_writers)
 
     def _skip(self, file: Any = None) -> None:
-        self._reporter.note(f"{current_place()} saves a checkpoint, which is not written without values")
+        self._reporter.add_note(f"{script_location()} saves a checkpoint, which is not written without values")
         if isinstance(file, str | os.PathLike):
             self._skipped.add(os.path.realpath(file))
 
@@ -68,7 +68,7 @@ class Checkpoints:
             self._skip(f if is_path else getattr(f, "name", None))
 
     def _open(self, original: Wrapper, file: Any, mode: str = "r", *args: Any, **kwargs: Any) -> Any:
-        if "w" in mode and isinstance(file, str | os.PathLike) and str(file).endswith(ENDINGS):
+        if "w" in mode and isinstance(file, str | os.PathLike) and str(file).endswith(CHECKPOINT_SUFFIXES):
             self._skip(file)
             return original(os.devnull, mode, *args, **kwargs)
         return original(file, mode, *args, **kwargs)
@@ -86,7 +86,7 @@ class Checkpoints:
             class_name, _, name = path.rpartition(".")
             owner = getattr(module, class_name, None) if class_name else module
             if hasattr(owner, name):
-                around(owner, name)(self._write_nothing)
+                wrap_function(owner, name)(self._write_nothing)
 
     def _write_nothing(self, original: Wrapper, *args: Any, **kwargs: Any) -> Future[None] | None:
         self._skip(kwargs.get("filename", args[1] if args[1:] else None))
@@ -96,4 +96,6 @@ class Checkpoints:
 
 
 def _has_values(leaf: Any) -> bool:
-    return not (leaf.requires_grad or is_fake(leaf)) if isinstance(leaf, torch.Tensor) else isinstance(leaf, _PLAIN)
+    return (
+        not (leaf.requires_grad or is_fake(leaf)) if isinstance(leaf, torch.Tensor) else isinstance(leaf, _PLAIN_TYPES)
+    )

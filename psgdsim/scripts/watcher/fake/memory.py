@@ -8,30 +8,30 @@ from typing import Any, Final
 import torch
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-from psgdsim.scripts.watcher.patches import Wrapper, around
-from psgdsim.scripts.watcher.reporter import Reporter
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
+from psgdsim.scripts.watcher.reporter import RecordReporter
 
-_RARELY: Final = 200_000
+_SETUP_GC_THRESHOLD: Final = 200_000
 """The new objects between two garbage collections during the set-up; the default slows imports by a quarter."""
 
 
-class Memory:
+class PeakMemoryTracker:
     """Adds up the storages that are alive, and reports each new peak.
 
     A model is often whole before it is sharded, so the peak restarts with the first step: the first call of a module,
     and again that after an optimizer is made.
     """
 
-    def __init__(self, reporter: Reporter) -> None:
+    def __init__(self, reporter: RecordReporter) -> None:
         self._reporter = reporter
         self._nbytes = 0
         self._peak = 0
         self._is_restart_due = True
         self._has_stepped = False
         self._thresholds = gc.get_threshold()
-        gc.set_threshold(_RARELY)
-        around(torch.optim.Optimizer, "__init__")(self._make_optimizer)
-        around(torch.nn.Module, "__call__")(self._call_module)
+        gc.set_threshold(_SETUP_GC_THRESHOLD)
+        wrap_function(torch.optim.Optimizer, "__init__")(self._init_optimizer)
+        wrap_function(torch.nn.Module, "__call__")(self._call_module)
         register_optimizer_step_pre_hook(self._before_optimizer)
 
     def add(self, nbytes: int) -> None:
@@ -41,9 +41,9 @@ class Memory:
             self._set_peak()
 
     def _set_peak(self) -> None:
-        self._peak = self._reporter.news.peak_nbytes = self._nbytes
+        self._peak = self._reporter.pending.peak_nbytes = self._nbytes
 
-    def _make_optimizer(self, original: Wrapper, /, *args: Any, **kwargs: Any) -> None:
+    def _init_optimizer(self, original: Wrapper, /, *args: Any, **kwargs: Any) -> None:
         original(*args, **kwargs)
         self._is_restart_due = not self._has_stepped
 

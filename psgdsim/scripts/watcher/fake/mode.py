@@ -12,16 +12,16 @@ from typing import Any, Final, Literal
 
 import torch
 
-from psgdsim.scripts.watcher.costs import tensors_in
-from psgdsim.scripts.watcher.dispatch import Mode
-from psgdsim.scripts.watcher.fake.files import Checkpoints
-from psgdsim.scripts.watcher.fake.group import Calls, replace_back_ends
-from psgdsim.scripts.watcher.fake.memory import Memory
-from psgdsim.scripts.watcher.fake.reads import Reads, truth_of
-from psgdsim.scripts.watcher.fake.shapes import NeedsValuesError, Result, results_of
-from psgdsim.scripts.watcher.fake.tensors import Allocator, Layout, mark_of
-from psgdsim.scripts.watcher.lines import current_place, is_called_by
-from psgdsim.scripts.watcher.reporter import Refusal, Reporter
+from psgdsim.scripts.watcher.costs import collect_tensors
+from psgdsim.scripts.watcher.dispatch import WatcherMode
+from psgdsim.scripts.watcher.fake.files import CheckpointSkipper
+from psgdsim.scripts.watcher.fake.group import FakeCollectives, replace_back_ends
+from psgdsim.scripts.watcher.fake.memory import PeakMemoryTracker
+from psgdsim.scripts.watcher.fake.reads import StandInReader, stand_in_truth
+from psgdsim.scripts.watcher.fake.shapes import NeedsValuesError, ResultSpec, infer_results
+from psgdsim.scripts.watcher.fake.tensors import FakeAllocator, TensorLayout, mark_of
+from psgdsim.scripts.watcher.lines import is_called_by, script_location
+from psgdsim.scripts.watcher.reporter import RecordReporter, ScriptRefused
 
 MAX_FLOATS: Final = 2**16
 MAX_INTEGERS: Final = 2**24
@@ -30,9 +30,9 @@ MAX_INTEGERS: Final = 2**24
 _COMPOSITE: Final = torch._C.DispatchKey.CompositeImplicitAutograd
 _aten: Final = torch.ops.aten
 
-_Kind = Literal["native", "composite", "call", "read", "in place", "new"]
+_OpKind = Literal["native", "composite", "call", "read", "in place", "new"]
 
-_KINDS: Final[dict[str, _Kind]] = {
+_KINDS: Final[dict[str, _OpKind]] = {
     "_unsafe_view": "native",
     "set_": "native",
     "is_same_size": "native",
@@ -49,15 +49,15 @@ _KINDS: Final[dict[str, _Kind]] = {
 """The operations whose schema does not tell their kind."""
 
 
-def install(reporter: Reporter) -> None:
+def install(reporter: RecordReporter) -> None:
     """Prepare the process; the dispatch mode that watches must be entered afterwards."""
     replace_back_ends()
-    Checkpoints(reporter)
-    WithoutValues(Allocator(Memory(reporter)), reporter).install()
+    CheckpointSkipper(reporter)
+    NoValuesMode(FakeAllocator(PeakMemoryTracker(reporter)), reporter).install()
 
 
 @cache
-def _kind_of(op: Any) -> _Kind:
+def _kind_of(op: Any) -> _OpKind:
     if not isinstance(op, torch._ops.OpOverload):
         raise _refusal(f"{op.name()} cannot run on fake tensors; use plain operations")
     name = op.overloadpacket.__name__
@@ -76,14 +76,14 @@ def _kind_of(op: Any) -> _Kind:
 
 
 @cache
-def _written_by(op: Any) -> list[tuple[int, str]]:
+def _written_arguments(op: Any) -> list[tuple[int, str]]:
     """Return the places and the names of the arguments that an operation writes."""
-    writes = ((i, each) for i, each in enumerate(op._schema.arguments) if each.alias_info and each.alias_info.is_write)
-    return [(i, each.name) for i, each in writes if each.name != "found_inf"]  # or GradScaler would skip every step
+    writes = ((i, arg) for i, arg in enumerate(op._schema.arguments) if arg.alias_info and arg.alias_info.is_write)
+    return [(i, arg.name) for i, arg in writes if arg.name != "found_inf"]  # or GradScaler would skip every step
 
 
-def _refusal(problem: str) -> Refusal:
-    return Refusal(f"{current_place()}: {problem}, or script.values: true")
+def _refusal(problem: str) -> ScriptRefused:
+    return ScriptRefused(f"{script_location()}: {problem}, or script.values: true")
 
 
 def _lacks_values(tensor: torch.Tensor) -> bool:
@@ -91,20 +91,20 @@ def _lacks_values(tensor: torch.Tensor) -> bool:
 
 
 def _is_large(result: Any) -> bool:
-    if isinstance(result, Result):
+    if isinstance(result, ResultSpec):
         limit = MAX_FLOATS if result.layout.dtype.is_floating_point else MAX_INTEGERS
         return math.prod(result.layout.shape) > limit
     return isinstance(result, list | tuple) and any(map(_is_large, result))
 
 
-class WithoutValues(Mode):
+class NoValuesMode(WatcherMode):
     """Computes the operations on small tensors with values, and gives all others fake results."""
 
-    def __init__(self, allocator: Allocator, reporter: Reporter) -> None:
+    def __init__(self, allocator: FakeAllocator, reporter: RecordReporter) -> None:
         super().__init__()
         self._allocator = allocator
-        self._reads = Reads(reporter)
-        self._calls = Calls(allocator, reporter)
+        self._reads = StandInReader(reporter)
+        self._collectives = FakeCollectives(allocator, reporter)
 
     def __torch_dispatch__(self, op: Any, types: tuple[type, ...], args: Any = (), kwargs: Any = None) -> Any:
         if types and self.has_wrappers(types):
@@ -116,42 +116,46 @@ class WithoutValues(Mode):
         if kind == "composite":  # under inference_mode, `reshape` and others come whole
             with self:
                 return op._op_dk(_COMPOSITE, *args, **kwargs)
-        inputs = tensors_in(kwargs.values(), tensors_in(args, []))
+        inputs = collect_tensors(kwargs.values(), collect_tensors(args, []))
         has_values = not any(map(_lacks_values, inputs))
         if kind == "call":
-            return self._calls.make(op, args, kwargs, has_values=has_values)
-        if has_values and not (kind == "new" and _gives_large(op, args, kwargs)):
+            return self._collectives.run_op(op, args, kwargs, has_values=has_values)
+        if has_values and not (kind == "new" and _has_large_result(op, args, kwargs)):
             return op(*args, **kwargs)
-        return self._skip(kind, op, args, kwargs, inputs)
+        return self._fake_op(kind, op, args, kwargs, inputs)
 
-    def _skip(self, kind: _Kind, op: Any, args: Any, kwargs: Any, inputs: list[torch.Tensor]) -> Any:
+    def _fake_op(self, kind: _OpKind, op: Any, args: Any, kwargs: Any, inputs: list[torch.Tensor]) -> Any:
         """Return the result of an operation without computing it."""
         if kind == "read":
-            return self._reads.number(args[0]) if len(inputs) == 1 else self._reads.told(True)
-        for place, name in _written_by(op):
-            for tensor in tensors_in([args[place] if place < len(args) else kwargs.get(name)], []):
+            return self._reads.read_scalar(args[0]) if len(inputs) == 1 else self._reads.report_stand_in(True)
+        for position, name in _written_arguments(op):
+            for tensor in collect_tensors([args[position] if position < len(args) else kwargs.get(name)], []):
                 self._allocator.forget_values(tensor)
         if kind == "new":
-            returned = self._made(_results(op, args, kwargs), inputs)
+            returned = self._allocate_results(_infer_or_refuse(op, args, kwargs), inputs)
         else:
             returned = args[0] if op._schema.returns else None
         if isinstance(returned, torch.Tensor) and returned.dtype is torch.bool and (mark := mark_of(returned)):
-            mark.truth = truth_of(op, args, kwargs)
+            mark.truth = stand_in_truth(op, args, kwargs)
         return returned
 
-    def _made(self, result: Any, inputs: list[torch.Tensor]) -> Any:
-        """Return a value with a fake tensor in the place of each `Result`."""
-        if not isinstance(result, Result):
+    def _allocate_results(self, result: Any, inputs: list[torch.Tensor]) -> Any:
+        """Return a value with a fake tensor in the place of each `ResultSpec`."""
+        if not isinstance(result, ResultSpec):
             is_nested = isinstance(result, list | tuple)
-            return type(result)([self._made(each, inputs) for each in result]) if is_nested else result
+            return type(result)([self._allocate_results(item, inputs) for item in result]) if is_nested else result
         layout = result.layout
         if result.source is None:
-            return self._allocator.new(layout, result.nbytes)
+            return self._allocator.allocate(layout, result.nbytes)
         source = inputs[result.source]
         self._allocator.forget_values(source)
         if not result.is_source:
             return source.as_strided(layout.shape, layout.stride, source.storage_offset() + result.offset)
-        return source if Layout.of(source) == layout else self._allocator.renew(source, layout, result.nbytes)
+        return (
+            source
+            if TensorLayout.from_tensor(source) == layout
+            else self._allocator.reallocate(source, layout, result.nbytes)
+        )
 
 
 def _size_bound(value: Any) -> float:
@@ -163,21 +167,21 @@ def _size_bound(value: Any) -> float:
     return max(1.0, abs(float(value))) if isinstance(value, int | float) else 1.0
 
 
-def _gives_large(op: Any, args: Any, kwargs: Any) -> bool:
+def _has_large_result(op: Any, args: Any, kwargs: Any) -> bool:
     if _size_bound(args) <= MAX_FLOATS:  # computing is then faster than finding the shapes
         return False
     try:
-        is_large = _is_large(results_of(op, args, kwargs))
+        is_large = _is_large(infer_results(op, args, kwargs))
     except Exception:  # the operation itself may work, and otherwise it has the better message
         return False
     return is_large and not is_called_by("torch.distributed.distributed_c10d")  # its buffers hold Python objects
 
 
-def _results(op: Any, args: Any, kwargs: Any) -> Any:
+def _infer_or_refuse(op: Any, args: Any, kwargs: Any) -> Any:
     if op is _aten.index.Tensor:
-        args = (args[0], [index for each in args[1] for index in _as_indices(each)])
+        args = (args[0], [index for indexer in args[1] for index in _as_indices(indexer)])
     try:
-        return results_of(op, args, kwargs)
+        return infer_results(op, args, kwargs)
     except NeedsValuesError:
         name = "a boolean mask" if op is _aten.index.Tensor else op.overloadpacket.__name__
         problem = f"{name} gives a result whose size depends on values that are not computed"

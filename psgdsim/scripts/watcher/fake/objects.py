@@ -13,45 +13,45 @@ import torch.distributed as dist
 from torch.distributed import distributed_c10d
 
 from psgdsim.scripts import mailbox
-from psgdsim.scripts.watcher.lines import current_place, is_called_by
-from psgdsim.scripts.watcher.patches import Wrapper, around
-from psgdsim.scripts.watcher.reporter import Refusal
+from psgdsim.scripts.watcher.lines import is_called_by, script_location
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
+from psgdsim.scripts.watcher.reporter import ScriptRefused
 
 
-class Objects:
+class ObjectTransport:
     """Carries the bytes of objects that are broadcast or sent, through the mailbox.
 
     Attributes:
-        are_passed: whether the running call of a process group is part of a call that passes objects.
+        is_active: whether the running call of a process group is part of a call that passes objects.
     """
 
     def __init__(self, rank: int) -> None:
-        self.are_passed = False
+        self.is_active = False
         self._rank = rank
-        self._mailbox = mailbox.Mailbox(Path(os.environ[mailbox.VARIABLE]))
+        self._mailbox = mailbox.FileMailbox(Path(os.environ[mailbox.VARIABLE]))
         self._counts = Counter[tuple[int, str]]()
         for name in ("broadcast_object_list", "send_object_list", "recv_object_list"):
-            _replace(name, self._pass)
-        _replace("scatter_object_list", _refuse)
+            _wrap_dist_function(name, self._call_with_objects)
+        _wrap_dist_function("scatter_object_list", _refuse)
         atexit.register(self._mailbox.close, rank)
 
-    def _pass(self, original: Wrapper, *args: Any, **kwargs: Any) -> Any:
-        self.are_passed = True
+    def _call_with_objects(self, original: Wrapper, *args: Any, **kwargs: Any) -> Any:
+        self.is_active = True
         try:
             return original(*args, **kwargs)
         finally:
-            self.are_passed = False
+            self.is_active = False
 
-    def carry(self, op: str, tensor: torch.Tensor, group: Any, place: int) -> None:
+    def transfer(self, op: str, tensor: torch.Tensor, group: Any, peer: int) -> None:
         """Carry out `broadcast_`, `send` or `recv_`; `peer` is the group rank of the root or other end."""
         ranks = dist.get_process_group_ranks(group)
-        src = self._rank if op == "send" else ranks[place]
-        dst = {"send": ranks[place], "recv_": self._rank}.get(op, "all")
+        src = self._rank if op == "send" else ranks[peer]
+        dst = {"send": ranks[peer], "recv_": self._rank}.get(op, "all")
         channel = f"{group.group_name}.{dst}"
         self._counts[src, channel] += 1
         name = f"{channel}.{self._counts[src, channel]}"
         if is_called_by("torch.distributed.pipelining"):  # each stage needs the shapes of its neighbours
-            self._mailbox.ask_for(ranks)
+            self._mailbox.request_ranks(ranks)
         if src == self._rank:
             self._mailbox.put(src, name, tensor.numpy().tobytes())
             return
@@ -61,11 +61,11 @@ class Objects:
         tensor.numpy().view("uint8")[:] = memoryview(content)
 
 
-def _replace(name: str, wrapper: Wrapper) -> None:
-    around(distributed_c10d, name)(wrapper)
+def _wrap_dist_function(name: str, wrapper: Wrapper) -> None:
+    wrap_function(distributed_c10d, name)(wrapper)
     setattr(dist, name, getattr(distributed_c10d, name))
 
 
 def _refuse(original: Wrapper, *_: Any, **__: Any) -> None:
     problem = f"{original.__name__} does not work without values"
-    raise Refusal(f"{current_place()}: {problem}; use broadcast_object_list, or script.values: true")
+    raise ScriptRefused(f"{script_location()}: {problem}; use broadcast_object_list, or script.values: true")

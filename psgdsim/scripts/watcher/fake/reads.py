@@ -10,14 +10,14 @@ from torch.utils._python_dispatch import _disable_current_modes
 from torch.utils._pytree import tree_map_only
 
 from psgdsim.scripts.watcher.fake.tensors import mark_of
-from psgdsim.scripts.watcher.lines import current_place, is_called_by
-from psgdsim.scripts.watcher.patches import Wrapper, around
-from psgdsim.scripts.watcher.reporter import Reporter
+from psgdsim.scripts.watcher.lines import is_called_by, script_location
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
+from psgdsim.scripts.watcher.reporter import RecordReporter
 
-MAX_PLACES: Final = 4
+MAX_NOTED_LINES: Final = 4
 """The most lines that the user is told of."""
 
-_MAX_FILLED: Final = 2**24
+_MAX_FILLED_ELEMENTS: Final = 2**24
 """A tensor with more elements is read as it is, which gives zeros and takes no memory."""
 
 
@@ -29,7 +29,7 @@ def stand_in(tensor: torch.Tensor) -> bool | int | float:
     return 1.0 if tensor.is_floating_point() else 1
 
 
-def truth_of(op: Any, args: Any, kwargs: dict[str, Any]) -> bool:
+def stand_in_truth(op: Any, args: Any, kwargs: dict[str, Any]) -> bool:
     """Return the boolean that an operation gives for stand-ins, so that a loss is finite and not NaN."""
 
     def single(tensor: torch.Tensor) -> torch.Tensor:
@@ -44,34 +44,34 @@ def truth_of(op: Any, args: Any, kwargs: dict[str, Any]) -> bool:
     return False
 
 
-class Reads:
+class StandInReader:
     """Answers the reads of values, and tells the user of the first lines that make one."""
 
-    def __init__(self, reporter: Reporter) -> None:
+    def __init__(self, reporter: RecordReporter) -> None:
         self._reporter = reporter
-        self._places: set[str] = set()
+        self._noted_lines: set[str] = set()
         for name in ("tolist", "numpy", "__repr__"):  # they read the memory without an operation
-            around(torch.Tensor, name)(self._read_whole)
+            wrap_function(torch.Tensor, name)(self._read_whole)
 
-    def number(self, tensor: torch.Tensor) -> bool | int | float:
+    def read_scalar(self, tensor: torch.Tensor) -> bool | int | float:
         """Return the stand-in for a tensor's element."""
         if tensor.dtype is torch.bool and is_called_by("torch.nn.init"):  # it draws again while a value is too large
             return False
-        return self.told(stand_in(tensor))
+        return self.report_stand_in(stand_in(tensor))
 
-    def told(self, value: bool | int | float) -> bool | int | float:  # noqa: FBT001 - any stand-in
+    def report_stand_in(self, value: bool | int | float) -> bool | int | float:  # noqa: FBT001 - any stand-in
         """Tell the user that the running line gets the stand-in `value`, and return the value."""
-        if len(self._places) < MAX_PLACES and (place := current_place()) not in self._places:
-            self._places.add(place)
-            self._reporter.note(f"{place} reads a value that is not computed, and gets {value}")
+        if len(self._noted_lines) < MAX_NOTED_LINES and (place := script_location()) not in self._noted_lines:
+            self._noted_lines.add(place)
+            self._reporter.add_note(f"{place} reads a value that is not computed, and gets {value}")
         return value
 
     def _read_whole(self, original: Wrapper, tensor: torch.Tensor, *args: Any, **kwargs: Any) -> Any:
         if type(tensor) not in (torch.Tensor, torch.nn.Parameter) or mark_of(tensor) is None:
             return original(tensor, *args, **kwargs)
-        if tensor.numel() > _MAX_FILLED:
-            self.told(0)
+        if tensor.numel() > _MAX_FILLED_ELEMENTS:
+            self.report_stand_in(0)
             return original(tensor, *args, **kwargs)
         with _disable_current_modes():
-            filled = torch.full(tensor.shape, self.number(tensor), dtype=tensor.dtype, device="cpu")
+            filled = torch.full(tensor.shape, self.read_scalar(tensor), dtype=tensor.dtype, device="cpu")
             return original(filled, *args, **kwargs)

@@ -10,10 +10,10 @@ import torch
 from torch._subclasses import fake_tensor
 from torch.utils._pytree import tree_map_only
 
-from psgdsim.scripts.watcher.costs import tensors_in
-from psgdsim.scripts.watcher.fake.tensors import Layout
+from psgdsim.scripts.watcher.costs import collect_tensors
+from psgdsim.scripts.watcher.fake.tensors import TensorLayout
 
-_NEED_VALUES: Final = (
+_NEEDS_VALUES_ERRORS: Final = (
     fake_tensor.DynamicOutputShapeException,
     fake_tensor.DataDependentOutputException,
     fake_tensor.UnsupportedOperatorException,
@@ -24,7 +24,7 @@ class NeedsValuesError(Exception):
     """The layout of a result cannot be found without values."""
 
 
-class Result(NamedTuple):
+class ResultSpec(NamedTuple):
     """A tensor that an operation returns.
 
     Attributes:
@@ -35,42 +35,44 @@ class Result(NamedTuple):
         is_source: whether it is that tensor itself.
     """
 
-    layout: Layout
+    layout: TensorLayout
     nbytes: int
     source: int | None
     offset: int
     is_source: bool
 
 
-def results_of(op: Any, args: Any, kwargs: dict[str, Any]) -> Any:
-    """Return the value of a call, with a `Result` in the place of each tensor.
+def infer_results(op: Any, args: Any, kwargs: dict[str, Any]) -> Any:
+    """Return the value of a call, with a `ResultSpec` in the place of each tensor.
 
     Raises:
         NeedsValuesError: a shape depends on the values.
     """
-    return _infer(op, _frozen(args), tuple(kwargs), _frozen(tuple(kwargs.values())), torch.get_default_dtype())
+    return _infer(
+        op, _to_cache_key(args), tuple(kwargs), _to_cache_key(tuple(kwargs.values())), torch.get_default_dtype()
+    )
 
 
-def _frozen(value: Any) -> tuple[Any, ...]:
+def _to_cache_key(value: Any) -> tuple[Any, ...]:
     """Return a key for an argument; it has the type, because 1, 1.0 and True are equal."""
     if isinstance(value, torch.Tensor):
         if value.layout is not torch.strided:
             raise NeedsValuesError
-        return Layout.of(value)
+        return TensorLayout.from_tensor(value)
     if isinstance(value, list | tuple):
-        return list, tuple(map(_frozen, value))
+        return list, tuple(map(_to_cache_key, value))
     return type(value), value
 
 
-def _thawed(key: Any) -> Any:
-    if isinstance(key, Layout):
+def _from_cache_key(key: Any) -> Any:
+    if isinstance(key, TensorLayout):
         return torch.empty_strided(key.shape, key.stride, dtype=key.dtype, device="meta" if key.is_meta else "cpu")
     kind, value = key
-    return [*map(_thawed, value)] if kind is list else value
+    return [*map(_from_cache_key, value)] if kind is list else value
 
 
 @cache
-def _mode() -> Any:
+def _fake_tensor_mode() -> Any:
     logging.getLogger(fake_tensor.__name__).setLevel(logging.CRITICAL)  # it logs each error that it raises
     mode = fake_tensor.FakeTensorMode(allow_non_fake_inputs=True)
     mode.cache_enabled = False
@@ -79,22 +81,22 @@ def _mode() -> Any:
 
 @lru_cache(maxsize=2**16)
 def _infer(op: Any, frozen_args: Any, names: tuple[str, ...], frozen_values: Any, _default: torch.dtype) -> Any:
-    with _mode():
-        args, values = _thawed(frozen_args), _thawed(frozen_values)
+    with _fake_tensor_mode():
+        args, values = _from_cache_key(frozen_args), _from_cache_key(frozen_values)
         try:
             returned = op(*args, **dict(zip(names, values, strict=True)))
-        except _NEED_VALUES:
+        except _NEEDS_VALUES_ERRORS:
             raise NeedsValuesError from None
-    inputs = tensors_in([args, values], [])
-    return tree_map_only(torch.Tensor, lambda tensor: _result(tensor, inputs), returned)
+    inputs = collect_tensors([args, values], [])
+    return tree_map_only(torch.Tensor, lambda tensor: _result_spec(tensor, inputs), returned)
 
 
-def _result(tensor: torch.Tensor, inputs: list[torch.Tensor]) -> Result:
+def _result_spec(tensor: torch.Tensor, inputs: list[torch.Tensor]) -> ResultSpec:
     if tensor.layout is not torch.strided:
         raise NeedsValuesError
-    storages = [torch._C._storage_id(each) for each in inputs]
-    own = torch._C._storage_id(tensor)
-    source = storages.index(own) if own in storages else None
-    layout = Layout.of(tensor)._replace(is_meta=tensor.device.type == "meta")
+    storages = [torch._C._storage_id(arg) for arg in inputs]
+    storage = torch._C._storage_id(tensor)
+    source = storages.index(storage) if storage in storages else None
+    layout = TensorLayout.from_tensor(tensor)._replace(is_meta=tensor.device.type == "meta")
     is_source = source is not None and tensor is inputs[source]
-    return Result(layout, tensor.untyped_storage().nbytes(), source, tensor.storage_offset(), is_source)
+    return ResultSpec(layout, tensor.untyped_storage().nbytes(), source, tensor.storage_offset(), is_source)

@@ -8,29 +8,29 @@ import torch
 import torch.distributed as dist
 
 from psgdsim.base import torch_versions
-from psgdsim.scripts.watcher.costs import tensors_in
-from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.scripts.watcher.costs import collect_tensors
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
 
 _WRITES_ALL_RESULTS: Final = (2, 13)
 """The fake back end of older releases may write only the results of all-gathers."""
 
 
-class SmallResults:
+class SmallCollectives:
     """Runs a collective on PyTorch's fake back end, and completes what that leaves out."""
 
     def __init__(self) -> None:
         self._must_write = torch_versions.is_before(_WRITES_ALL_RESULTS)
         self._reduction = dist.ReduceOp.SUM
-        around(dist.ProcessGroup, "allreduce")(self._note_reduction)
+        wrap_function(dist.ProcessGroup, "allreduce")(self._note_reduction)
 
     def compute(self, op: Any, args: Any, kwargs: dict[str, Any]) -> None:
         """Write the results of an operation of the namespace `c10d`."""
         name = op.overloadpacket.__name__
         if self._must_write:
-            _write(name, args)
+            _fill_outputs(name, args)
         op(*args, **kwargs)
         if name == "allreduce_" and self._is_sum(args[2]):
-            for tensor in (each for each in args[0] if each.dtype is not torch.bool):
+            for tensor in (tensor for tensor in args[0] if tensor.dtype is not torch.bool):
                 tensor.mul_(dist.ProcessGroup.unbox(args[1]).size())
 
     def _is_sum(self, boxed: Any) -> bool:
@@ -48,9 +48,9 @@ class SmallResults:
             self._reduction = dist.ReduceOp.SUM
 
 
-def _write(name: str, args: Any) -> None:
+def _fill_outputs(name: str, args: Any) -> None:
     """Fill the outputs of a gather, a scatter or an all-to-all from this rank's inputs."""
-    outputs, inputs = tensors_in(args[:1], []), tensors_in(args[1:2], [])
+    outputs, inputs = collect_tensors(args[:1], []), collect_tensors(args[1:2], [])
     if not inputs or not ("scatter" in name or name.startswith(("gather", "alltoall", "allgather_coalesced"))):
         return
     if "scatter" in name:

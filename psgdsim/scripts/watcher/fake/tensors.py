@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 
 import torch
 
-from psgdsim.base.system.memory import address_range
-from psgdsim.scripts.watcher.fake.memory import Memory
-from psgdsim.scripts.watcher.patches import Wrapper, around
+from psgdsim.base.system.memory import reserve_address_range
+from psgdsim.scripts.watcher.fake.memory import PeakMemoryTracker
+from psgdsim.scripts.watcher.patches import Wrapper, wrap_function
 
 _CPU: Final = torch.device("cpu")
 _RESERVED_NBYTES: Final = 2**41
@@ -24,7 +24,7 @@ _ALIGNMENT: Final = 64
 _NUM_ADDRESSES: Final = 2**30
 
 
-class Layout(NamedTuple):
+class TensorLayout(NamedTuple):
     """A tensor apart from its values and its storage."""
 
     shape: tuple[int, ...]
@@ -33,13 +33,13 @@ class Layout(NamedTuple):
     is_meta: bool
 
     @staticmethod
-    def of(tensor: torch.Tensor) -> Layout:
+    def from_tensor(tensor: torch.Tensor) -> TensorLayout:
         """Return the layout of a tensor."""
-        return Layout(tensor.shape, tensor.stride(), tensor.dtype, tensor.is_meta)
+        return TensorLayout(tensor.shape, tensor.stride(), tensor.dtype, tensor.is_meta)
 
 
 @dataclass(slots=True)
-class Mark:
+class FakeStorageMark:
     """The attribute that marks a storage as fake; it lives as long as the storage.
 
     Attributes:
@@ -48,7 +48,7 @@ class Mark:
         truth: the stand-in for its elements, if they are booleans.
     """
 
-    memory: Memory
+    memory: PeakMemoryTracker
     nbytes: int
     truth: bool = False
 
@@ -59,7 +59,7 @@ class Mark:
         self.memory.add(-self.nbytes)
 
 
-def mark_of(tensor: torch.Tensor) -> Mark | None:
+def mark_of(tensor: torch.Tensor) -> FakeStorageMark | None:
     """Return the mark of a plain tensor; None if it has values."""
     return getattr(tensor.untyped_storage(), "fake_mark", None) if tensor.layout is torch.strided else None
 
@@ -69,37 +69,37 @@ def is_fake(tensor: torch.Tensor) -> bool:
     return mark_of(getattr(tensor, "_local_tensor", tensor)) is not None
 
 
-class Allocator:
+class FakeAllocator:
     """Makes fake tensors, and follows the changes of their storages' sizes."""
 
-    def __init__(self, memory: Memory) -> None:
+    def __init__(self, memory: PeakMemoryTracker) -> None:
         self._memory = memory
-        self._reserved = address_range(_RESERVED_NBYTES)
+        self._reserved = reserve_address_range(_RESERVED_NBYTES)
         self._start = ctypes.addressof(ctypes.c_char.from_buffer(self._reserved))
         self._numbers = itertools.count()
-        around(torch.UntypedStorage, "resize_")(_resize)
-        around(torch.UntypedStorage, "size")(_size)
-        around(torch.UntypedStorage, "nbytes")(_size)
+        wrap_function(torch.UntypedStorage, "resize_")(_resize)
+        wrap_function(torch.UntypedStorage, "size")(_size)
+        wrap_function(torch.UntypedStorage, "nbytes")(_size)
 
-    def new(self, layout: Layout, nbytes: int) -> torch.Tensor:
+    def allocate(self, layout: TensorLayout, nbytes: int) -> torch.Tensor:
         """Return a fake tensor with a storage of its own."""
         if layout.is_meta:
             return torch.empty_strided(layout.shape, layout.stride, dtype=layout.dtype, device="meta")
-        return self.renew(torch.empty(0, dtype=layout.dtype, device=_CPU), layout, nbytes)
+        return self.reallocate(torch.empty(0, dtype=layout.dtype, device=_CPU), layout, nbytes)
 
-    def renew(self, tensor: torch.Tensor, layout: Layout, nbytes: int) -> torch.Tensor:
+    def reallocate(self, tensor: torch.Tensor, layout: TensorLayout, nbytes: int) -> torch.Tensor:
         """Give a tensor a new fake storage, and return it."""
         # Storages overlap, but their addresses differ, because libraries find tied weights by them.
         address = self._start + next(self._numbers) % _NUM_ADDRESSES * _ALIGNMENT
         storage = torch._C._construct_storage_from_data_pointer(address, _CPU, nbytes)
-        storage.fake_mark = Mark(self._memory, nbytes)
+        storage.fake_mark = FakeStorageMark(self._memory, nbytes)
         return tensor.set_(storage, 0, layout.shape, layout.stride)
 
     def forget_values(self, tensor: torch.Tensor) -> None:
         """Make a tensor fake, with all that share its storage."""
         if mark_of(tensor) is None and tensor.layout is torch.strided and not tensor.is_meta:
             storage = tensor.untyped_storage()
-            storage.fake_mark = Mark(self._memory, storage.nbytes())
+            storage.fake_mark = FakeStorageMark(self._memory, storage.nbytes())
 
 
 def _resize(original: Wrapper, storage: Any, nbytes: int) -> Any:

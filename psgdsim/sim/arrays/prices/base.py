@@ -9,20 +9,20 @@ from typing import NamedTuple, TypeVar, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from psgdsim.base.per_rank import Parted
-from psgdsim.sim.arrays.conditions import Conditions
-from psgdsim.sim.arrays.load import Load
+from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.sim.arrays.conditions import CollectiveConditions
+from psgdsim.sim.arrays.load import LinkLoad
 from psgdsim.sim.network.max_min import Floats, Ints
 
 _Number = TypeVar("_Number", bound=np.generic)
 
 
-class Groups:
+class GroupLayout:
     """The first worker's group, and its shifted copies, which cover all `num` workers.
 
     Attributes:
-        places: the workers, with a column for each group and a row for each position in it.
-        of_worker: the group of each worker.
+        members: the workers, with a column for each group and a row for each position in it.
+        group_of: the group of each worker.
 
     Example:
         >>> GroupLayout(range(0, 4, 2), 8).members.T.tolist()
@@ -34,42 +34,42 @@ class Groups:
         stride = ascending[1]
         span = stride * len(first)
         if num % span or ascending != list(range(0, span, stride)):
-            raise Parted("strategy (its groups differ in shape)")
+            raise EngineNotApplicable("strategy (its groups differ in shape)")
         shifts = np.add.outer(np.arange(0, num, span), np.arange(stride)).ravel()
         self.size = len(first)
-        self.places: Ints = np.add.outer(np.array(first), shifts)
-        self._by_group = self.places.T.copy()
-        self._order = np.argsort(self.places, axis=None)
-        self.of_worker = self._order % len(shifts)
+        self.members: Ints = np.add.outer(np.array(first), shifts)
+        self._by_group = self.members.T.copy()
+        self._order = np.argsort(self.members, axis=None)
+        self.group_of = self._order % len(shifts)
 
-    def flat(self, grouped: NDArray[_Number]) -> NDArray[_Number]:
-        """Return the entry of each worker, given an array whose first two axes are those of `places`."""
+    def by_worker(self, grouped: NDArray[_Number]) -> NDArray[_Number]:
+        """Return the entry of each worker, given an array whose first two axes are those of `members`."""
         return grouped.reshape(-1, *grouped.shape[2:])[self._order]
 
-    def spread(self, of_groups: Floats) -> Floats:
+    def broadcast(self, per_group: Floats) -> Floats:
         """Return for each worker the entry of its group."""
-        return of_groups.take(self.of_worker, mode="clip")  # that mode checks no bounds, and is faster
+        return per_group.take(self.group_of, mode="clip")  # that mode checks no bounds, and is faster
 
-    def latest(self, times: Floats) -> Floats:
+    def latest_in_group(self, times: Floats) -> Floats:
         """Return for each worker the latest time in its group."""
-        return self.spread(self.largest(times))
+        return self.broadcast(self.group_max(times))
 
-    def largest(self, of_workers: Floats) -> Floats:
+    def group_max(self, per_worker: Floats) -> Floats:
         """Return the largest entry of each group."""
         # numpy reduces a short last axis slowly, so the longer one comes last.
-        if self.size > self.places.shape[1]:
-            return cast(Floats, of_workers.take(self._by_group, mode="clip").max(axis=1))
-        return cast(Floats, of_workers.take(self.places, mode="clip").max(axis=0))
+        if self.size > self.members.shape[1]:
+            return cast(Floats, per_worker.take(self._by_group, mode="clip").max(axis=1))
+        return cast(Floats, per_worker.take(self.members, mode="clip").max(axis=0))
 
 
-class Passage(NamedTuple):
+class CollectiveTiming(NamedTuple):
     """When each worker ends a collective, and how long it has sent or received in it [s]."""
 
     ends: Floats
     transfer: Floats
 
 
-class Demand(NamedTuple):
+class LinkDemand(NamedTuple):
     """The `busy` time that each group needs of each link [s], as a sparse matrix; a connection's mean total [bit]."""
 
     group: Ints
@@ -78,7 +78,7 @@ class Demand(NamedTuple):
     nbits: float
 
 
-class Price(ABC):
+class CollectiveCostModel(ABC):
     """The cost of one collective of all groups, without other traffic. Arrays have one entry per worker.
 
     Attributes:
@@ -94,11 +94,11 @@ class Price(ABC):
         peer_seconds: the time in which that route carries its traffic.
     """
 
-    groups: Groups
+    groups: GroupLayout
     sent: Ints
     seconds: Floats
-    demand: Demand
-    load: Load
+    demand: LinkDemand
+    load: LinkLoad
     is_dense = False
     has_shared_rounds = False
     is_fragile = False
@@ -110,11 +110,11 @@ class Price(ABC):
         """Return whether the model's times equal those of simulated messages, given the entry times [s]."""
 
     @abstractmethod
-    def passage(self, starts: Floats) -> Passage:
+    def timing(self, starts: Floats) -> CollectiveTiming:
         """Return the collective's timing, given when each worker enters [s]."""
 
     @abstractmethod
-    def course(self, starts: Floats, conditions: Conditions) -> Floats:
+    def rough_ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return each worker's approximate end time under `conditions` [s]; callers use only differences."""
 
     @abstractmethod

@@ -1,4 +1,4 @@
-"""Rough models of messages and rings, which follow the `Conditions` of a collective."""
+"""Rough models of messages and rings, which follow the `CollectiveConditions` of a collective."""
 
 from __future__ import annotations
 
@@ -7,23 +7,23 @@ from typing import Final
 
 import numpy as np
 
-from psgdsim.base.per_rank import Parted
-from psgdsim.sim.arrays.conditions import ByState, Conditions
-from psgdsim.sim.arrays.delays import Effects, RandomDelays
-from psgdsim.sim.arrays.link_states import LinkState
-from psgdsim.sim.arrays.prices.base import Groups
-from psgdsim.sim.arrays.prices.flows import Flows
+from psgdsim.base.per_rank import EngineNotApplicable
+from psgdsim.sim.arrays.conditions import CollectiveConditions, TimesByState
+from psgdsim.sim.arrays.delays import DelayEffects, RandomDelays
+from psgdsim.sim.arrays.link_states import NetworkState
+from psgdsim.sim.arrays.prices.base import GroupLayout
+from psgdsim.sim.arrays.prices.flows import FlowArrays
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.sim.network.ring_model import from_predecessors
 
-KEPT_STATES: Final = 16
+NUM_CACHED_STATES: Final = 16
 """The number of states of the links whose times a model keeps."""
 
 MAX_BLOCKS: Final = 64
 """A larger ring is followed in this many blocks of neighbours, which costs about 1 % of accuracy."""
 
 
-class Messages:
+class RoughMessages:
     """One message of `nbits` bits on each of `flows`; each message waits for all others on its links.
 
     A message may stand for `num_turns` equal, consecutive messages.
@@ -36,46 +36,48 @@ class Messages:
         loss_seconds: each message's minimum time, given packet loss.
     """
 
-    def __init__(self, flows: Flows, nbits: Floats, num_turns: int | Ints = 1) -> None:
+    def __init__(self, flows: FlowArrays, nbits: Floats, num_turns: int | Ints = 1) -> None:
         self.flows = flows
         self._num_turns = num_turns
         self.effects = lru_cache(1)(self._find_effects)
-        self.with_loss = lru_cache(1)(self._find_with_loss)
+        self.loss_seconds = lru_cache(1)(self._find_loss_seconds)
         self._nbits = nbits
-        self.delay: ByState = lru_cache(KEPT_STATES)(flows.delay_in)
-        self.least: ByState = lru_cache(KEPT_STATES)(lambda state: nbits * flows.least_pace_in(state))
-        self.seconds: ByState = lru_cache(KEPT_STATES)(self._find_seconds)
+        self.delay: TimesByState = lru_cache(NUM_CACHED_STATES)(flows.delay_in)
+        self.window_seconds: TimesByState = lru_cache(NUM_CACHED_STATES)(
+            lambda state: nbits * flows.tcp_bit_time_in(state)
+        )
+        self.seconds: TimesByState = lru_cache(NUM_CACHED_STATES)(self._find_seconds)
 
-    def _find_seconds(self, state: LinkState) -> Floats:
+    def _find_seconds(self, state: NetworkState) -> Floats:
         flows = self.flows
         work = flows.work_in(state, self._nbits)
-        return flows.seconds_in(state, flows.on_links(work)[flows.link] if flows.has_sharing else work)
+        return flows.seconds_in(state, flows.sum_per_link(work)[flows.link] if flows.has_sharing else work)
 
-    def _find_effects(self, delays: RandomDelays) -> Effects:
+    def _find_effects(self, delays: RandomDelays) -> DelayEffects:
         return delays.effects_on(self.flows, self._nbits / 8 / self._num_turns)
 
-    def _find_with_loss(self, delays: RandomDelays) -> Floats:
+    def _find_loss_seconds(self, delays: RandomDelays) -> Floats:
         routes = self.flows.shared_routes()
         nbits = self._nbits if routes is None else np.bincount(routes, self._nbits)[routes]
         return nbits / self.flows.goodput / self.effects(delays).rates
 
-    def signature(self, state: LinkState) -> Floats:
+    def signature(self, state: NetworkState) -> Floats:
         """Return a time of each message that changes with its latency and its bandwidth [s]."""
         return self.delay(state) + self.seconds(state)
 
-    def arrivals(self, begins: Floats, conditions: Conditions, shares: Floats | float = 1.0) -> Floats:
+    def arrivals(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
         """Return when `shares` of the messages arrive [s]; each keeps its initial latency and window."""
         flows = self.flows
-        least = conditions.at(begins, self.least)
+        minimum = conditions.values_at(begins, self.window_seconds)
         if (delays := conditions.delays) is not None:
             begins = begins + delays.draw(self.effects(delays).pools, 1)[0]
-            least = np.maximum(least, self.with_loss(delays))
+            minimum = np.maximum(minimum, self.loss_seconds(delays))
         factor = shares if conditions.stretch is None else shares * conditions.stretch[flows.src]
-        enters = begins + conditions.at(begins, self.delay)
-        return conditions.finish(enters, lambda state: factor * np.maximum(self.seconds(state), least))
+        enters = begins + conditions.values_at(begins, self.delay)
+        return conditions.finish_times(enters, lambda state: factor * np.maximum(self.seconds(state), minimum))
 
 
-class QueuedMessages(Messages):
+class QueuedMessages(RoughMessages):
     """Messages that stand for `weight` each; they arrive after their own time, once their queues drain.
 
     Args:
@@ -83,46 +85,46 @@ class QueuedMessages(Messages):
         work: the time of each entry in its queue, in the state of the flows [s].
     """
 
-    def __init__(self, flows: Flows, nbits: Floats, weight: float, queue: Ints, work: Floats) -> None:
+    def __init__(self, flows: FlowArrays, nbits: Floats, weight: float, queue: Ints, work: Floats) -> None:
         super().__init__(flows, nbits)
         self._weight = weight
         self._is_queued = work > 0
         self._share = work[self._is_queued] / (flows.cost * nbits[flows.flow])[self._is_queued]
         self._queues, self._queue = np.unique(queue[self._is_queued], return_inverse=True)
-        self._totals: ByState = lru_cache(KEPT_STATES)(self._find_totals)
+        self._totals: TimesByState = lru_cache(NUM_CACHED_STATES)(self._find_totals)
 
     @staticmethod
-    def on_links(flows: Flows, nbits: Floats) -> QueuedMessages:
+    def on_links(flows: FlowArrays, nbits: Floats) -> QueuedMessages:
         """Return single messages whose queues are their links."""
         work = flows.cost * nbits[flows.flow] if flows.has_sharing else np.zeros_like(flows.cost)
         return QueuedMessages(flows, nbits, 1.0, flows.link, work)
 
-    def _find_seconds(self, state: LinkState) -> Floats:
+    def _find_seconds(self, state: NetworkState) -> Floats:
         return self.flows.seconds_in(state, self.flows.work_in(state, self._nbits, self._weight))
 
-    def _find_with_loss(self, delays: RandomDelays) -> Floats:
-        seconds = super()._find_with_loss(delays)
+    def _find_loss_seconds(self, delays: RandomDelays) -> Floats:
+        seconds = super()._find_loss_seconds(delays)
         if self._weight > 1 and seconds.any():  # a sample does not show how many messages share each route
-            raise Parted("changes (loss)")
+            raise EngineNotApplicable("changes (loss)")
         return seconds
 
-    def _find_totals(self, state: LinkState) -> Floats:
+    def _find_totals(self, state: NetworkState) -> Floats:
         """Return the time of each queue; it counts as stopped if a partition stops most of its messages."""
         flows = self.flows
         work = self._share * flows.work_in(state, self._nbits, self._weight)[self._is_queued]
         num_cut = np.bincount(self._queue, flows.are_cut_in(state)[flows.flow[self._is_queued]])
         return np.where(2 * num_cut > np.bincount(self._queue), np.inf, np.bincount(self._queue, work))
 
-    def arrivals(self, begins: Floats, conditions: Conditions, shares: Floats | float = 1.0) -> Floats:
+    def arrivals(self, begins: Floats, conditions: CollectiveConditions, shares: Floats | float = 1.0) -> Floats:
         """Return when each message arrives [s]."""
         arrivals = super().arrivals(begins, conditions, shares)
-        if self.flows.are_apart or not len(self._queues):
+        if self.flows.are_disjoint or not len(self._queues):
             return arrivals
         flow = self.flows.flow[self._is_queued]
         firsts = np.full(len(self._queues), np.inf)
-        np.minimum.at(firsts, self._queue, (begins + conditions.at(begins, self.delay))[flow])
+        np.minimum.at(firsts, self._queue, (begins + conditions.values_at(begins, self.delay))[flow])
         stretch = 1.0 if conditions.stretch is None else conditions.stretch.mean()
-        drained = conditions.finish(firsts, lambda state: stretch * self._totals(state))
+        drained = conditions.finish_times(firsts, lambda state: stretch * self._totals(state))
         np.maximum.at(arrivals, flow, drained[self._queue])
         return arrivals
 
@@ -133,45 +135,45 @@ class CoarseRing:
     A block of k neighbours counts as one member with the block's slowest hop, and k phases count as one.
     """
 
-    def __init__(self, groups: Groups, flows: Flows, nbits: Floats, num_phases: int) -> None:
+    def __init__(self, groups: GroupLayout, flows: FlowArrays, nbits: Floats, num_phases: int) -> None:
         self._groups = groups
         self._flows = flows
         self._num_phases = num_phases
-        self._streams = Messages(flows, num_phases * np.tile(nbits, groups.size), num_phases)
+        self._streams = RoughMessages(flows, num_phases * np.tile(nbits, groups.size), num_phases)
         num_blocks = min(groups.size, MAX_BLOCKS)
         self._block_of = np.arange(groups.size) * num_blocks // groups.size
         self._firsts = np.searchsorted(self._block_of, np.arange(num_blocks))
         self._num_strides = round(num_phases * num_blocks / groups.size)
-        self._stride_seconds = lru_cache(KEPT_STATES)(self._find_stride_seconds)
+        self._stride_seconds = lru_cache(NUM_CACHED_STATES)(self._find_stride_seconds)
 
     @cached_property
     def _entry_of(self) -> Ints:
         """Each worker's flat index in an array with a row for each block and a column for each group."""
-        num_groups = self._groups.places.shape[1]
-        return self._groups.flat(np.add.outer(self._block_of * num_groups, np.arange(num_groups)))
+        num_groups = self._groups.members.shape[1]
+        return self._groups.by_worker(np.add.outer(self._block_of * num_groups, np.arange(num_groups)))
 
-    def _hop_seconds(self, delays: RandomDelays | None, state: LinkState) -> Floats:
+    def _hop_seconds(self, delays: RandomDelays | None, state: NetworkState) -> Floats:
         streams = self._streams
-        whole = np.maximum(streams.seconds(state), streams.least(state))
+        total = np.maximum(streams.seconds(state), streams.window_seconds(state))
         if delays is not None:
-            whole = np.maximum(whole, streams.with_loss(delays))
-        return (streams.delay(state) + whole / self._num_phases).reshape(self._groups.places.shape)
+            total = np.maximum(total, streams.loss_seconds(delays))
+        return (streams.delay(state) + total / self._num_phases).reshape(self._groups.members.shape)
 
-    def _find_stride_seconds(self, delays: RandomDelays | None, state: LinkState) -> Floats:
+    def _find_stride_seconds(self, delays: RandomDelays | None, state: NetworkState) -> Floats:
         slowest = np.maximum.reduceat(self._hop_seconds(delays, state), self._firsts)
         return slowest * (self._num_phases / self._num_strides)
 
-    def ends(self, starts: Floats, conditions: Conditions) -> Floats:
+    def ends(self, starts: Floats, conditions: CollectiveConditions) -> Floats:
         """Return when each worker ends [s]."""
-        places = self._groups.places
+        members = self._groups.members
         delays = conditions.delays
-        stretch = 1.0 if conditions.stretch is None else conditions.stretch[places[0]]
-        times = np.maximum.reduceat(starts[places], self._firsts)
+        stretch = 1.0 if conditions.stretch is None else conditions.stretch[members[0]]
+        times = np.maximum.reduceat(starts[members], self._firsts)
         for _ in range(self._num_strides):
-            arrivals = conditions.finish(times, lambda state: stretch * self._stride_seconds(delays, state))
-            times = conditions.ready(np.maximum(arrivals, from_predecessors(arrivals)), self._entry_of)
+            arrivals = conditions.finish_times(times, lambda state: stretch * self._stride_seconds(delays, state))
+            times = conditions.ready_times(np.maximum(arrivals, from_predecessors(arrivals)), self._entry_of)
         if delays is not None:
-            hops = conditions.at(starts[places], partial(self._hop_seconds, delays))
+            hops = conditions.values_at(starts[members], partial(self._hop_seconds, delays))
             hops = np.where(hops < np.inf, hops, self._hop_seconds(delays, self._flows.state))
             times = times + self._num_phases * self._delay_per_phase(stretch * hops, delays)
         return times.take(self._entry_of)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from psgdsim.sim.arrays.prices.base import Groups
+from psgdsim.sim.arrays.prices.base import GroupLayout
 from psgdsim.sim.network.max_min import Floats, Ints
 from psgdsim.topologies.base import Topology
 
@@ -25,7 +25,7 @@ MAX_SAMPLING_ERROR: Final = 0.04
 _GOLDEN: Final = (math.sqrt(5) - 1) / 2
 
 
-class Pairs(NamedTuple):
+class PairSample(NamedTuple):
     """Senders and receivers by their positions in a group; each pair stands for `weight` pairs."""
 
     src: Ints
@@ -33,50 +33,50 @@ class Pairs(NamedTuple):
     weight: float
 
 
-def pairs_of(groups: Groups) -> Pairs:
+def sample_pairs(groups: GroupLayout) -> PairSample:
     """Return pairs in which all members send and receive equally often, so that their own links have the true load."""
     num = groups.size
-    num_peers = min(num - 1, max(MIN_PEERS, MAX_PAIRS // groups.places.size))
+    num_peers = min(num - 1, max(MIN_PEERS, MAX_PAIRS // groups.members.size))
     src = np.arange(num)
     if num_peers == num - 1:
         dst = [np.roll(src, -shift) for shift in range(1, num)]
     else:
         # A lattice with the golden ratio gives any two ranges of ranks, such as two sites, their share of the pairs.
-        factor = next(each for each in itertools.count(round(_GOLDEN * num)) if math.gcd(each, num) == 1)
-        dst = [_without_loops((factor * src + i * num // num_peers) % num) for i in range(num_peers)]
-    return Pairs(np.tile(src, num_peers), np.concatenate(dst), (num - 1) / num_peers)
+        factor = next(candidate for candidate in itertools.count(round(_GOLDEN * num)) if math.gcd(candidate, num) == 1)
+        dst = [_remove_self_sends((factor * src + i * num // num_peers) % num) for i in range(num_peers)]
+    return PairSample(np.tile(src, num_peers), np.concatenate(dst), (num - 1) / num_peers)
 
 
-def _without_loops(dst: Ints) -> Ints:
+def _remove_self_sends(dst: Ints) -> Ints:
     """Let each member that would send to itself trade receivers with its predecessor."""
-    for place in np.flatnonzero(dst == np.arange(len(dst))):
-        if dst[place] == place:
-            dst[[place, place - 1]] = dst[[place - 1, place]]
+    for position in np.flatnonzero(dst == np.arange(len(dst))):
+        if dst[position] == position:
+            dst[[position, position - 1]] = dst[[position - 1, position]]
     return dst
 
 
-class Bundles:
+class LinkBundles:
     """The sets of parallel links among which a hash spreads routes; a sample is too small to show that it does.
 
     Attributes:
-        of_link: the bundle of each link.
+        bundle_of: the bundle of each link.
         width: for each link, the number of links in its bundle.
     """
 
     def __init__(self, topology: Topology) -> None:
         twins = dict(topology.twins)
         numbers: dict[object, int] = {}
-        of_link = []
+        bundle_of = []
         for i, link in enumerate(topology.links):
             ends = (twins.get(link.src, link.src), twins.get(link.dst, link.dst))
             is_parallel = ends != (link.src, link.dst)
-            of_link.append(numbers.setdefault(ends if is_parallel else i, i))
-        self.of_link: Ints = np.array(of_link, np.int64)
-        self.width: Ints = np.bincount(self.of_link)[self.of_link]
+            bundle_of.append(numbers.setdefault(ends if is_parallel else i, i))
+        self.bundle_of: Ints = np.array(bundle_of, np.int64)
+        self.width: Ints = np.bincount(self.bundle_of)[self.bundle_of]
 
-    def evened(self, of_links: Floats) -> Floats:
+    def bundle_mean(self, per_link: Floats) -> Floats:
         """Return for each link the mean of its bundle."""
-        return np.bincount(self.of_link, of_links)[self.of_link] / self.width
+        return np.bincount(self.bundle_of, per_link)[self.bundle_of] / self.width
 
     def imbalance(self, num_routes: Floats) -> Floats:
         """Return the expected load of the busiest parallel link over the mean, given each link's mean routes."""

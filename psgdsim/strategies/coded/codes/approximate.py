@@ -9,7 +9,7 @@ from typing import Final
 from psgdsim.base import rng
 from psgdsim.base.lazy import np
 from psgdsim.strategies.coded.codes.base import GradientCode
-from psgdsim.strategies.coded.codes.matrix import SMALLEST
+from psgdsim.strategies.coded.codes.matrix import APPROXIMATE_RCOND
 
 MAX_DRAWS: Final = 20
 """The maximum number of draws to find a code that leaves out no worker and no block."""
@@ -51,16 +51,16 @@ class StochasticCode(ApproximateCode):
 
     def __init__(self, num: int, stragglers: int, copies: int, probability: float | None = None) -> None:
         super().__init__(num, stragglers, copies)
-        self._missing = stragglers / num if probability is None else probability
-        self._offsets = _spread(num, copies)
+        self._miss_probability = stragglers / num if probability is None else probability
+        self._offsets = _spread_offsets(num, copies)
 
     def row(self, worker: int) -> dict[int, float]:
         """Return a coefficient of 1 / d for each of the worker's d blocks."""
-        return dict.fromkeys(sorted((worker + offset) % self.num for offset in self._offsets), 1 / self._copies)
+        return dict.fromkeys(sorted((worker + offset) % self.num_workers for offset in self._offsets), 1 / self._copies)
 
     def weights(self, arrived: Sequence[int]) -> dict[int, float]:
         """Return the same weight, 1 / (1 - p), for all."""
-        return dict.fromkeys(sorted(arrived), 1 / (1 - self._missing))
+        return dict.fromkeys(sorted(arrived), 1 / (1 - self._miss_probability))
 
 
 class BernoulliCode(ApproximateCode):
@@ -91,23 +91,23 @@ class BernoulliCode(ApproximateCode):
 
     def row(self, worker: int) -> dict[int, float]:
         """Return a coefficient of 1 for each block that was drawn for the worker."""
-        return {block: 1.0 for block in range(self.num) if self.matrix[worker, block]}
+        return {block: 1.0 for block in range(self.num_workers) if self.matrix[worker, block]}
 
     def weights(self, arrived: Sequence[int]) -> dict[int, float]:
         """Return the minimum-norm weights that come closest to counting each block once."""
         workers = sorted(arrived)
-        weights = np.linalg.lstsq(self.matrix[workers].T, np.ones(self.num), rcond=SMALLEST)[0]
+        weights = np.linalg.lstsq(self.matrix[workers].T, np.ones(self.num_workers), rcond=APPROXIMATE_RCOND)[0]
         return dict(zip(workers, weights.tolist(), strict=True))
 
 
-def _spread(num: int, size: int) -> list[int]:
+def _spread_offsets(num: int, size: int) -> list[int]:
     """Greedily choose distinct offsets below `num` whose differences modulo `num` rarely repeat."""
     offsets = [0]
     while len(offsets) < size:
         known = Counter((a - b) % num for a in offsets for b in offsets if a != b)
 
         def repeats(offset: int, known: Counter[int] = known) -> tuple[int, int]:
-            new = Counter(difference % num for each in offsets for difference in (offset - each, each - offset))
+            new = Counter(difference % num for chosen in offsets for difference in (offset - chosen, chosen - offset))
             return max(count + known[difference] for difference, count in new.items()), offset
 
         offsets.append(min(set(range(num)) - set(offsets), key=repeats))

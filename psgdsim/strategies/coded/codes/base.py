@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 from psgdsim.base.lazy import np
 
-Weight: TypeAlias = Any
+CodeWeight: TypeAlias = Any
 """A float; in a code with several pieces, an array with one for each piece."""
 
 
@@ -28,17 +28,17 @@ class GradientCode(ABC):
     note = ""
 
     def __init__(self, num: int, stragglers: int, pieces: int = 1) -> None:
-        self.num = num
+        self.num_workers = num
         self.num_blocks = num
         self.stragglers = stragglers
         self.pieces = pieces
 
     @abstractmethod
-    def row(self, worker: int) -> dict[int, Weight]:
+    def row(self, worker: int) -> dict[int, CodeWeight]:
         """Return the coefficients of the blocks that a worker sums up, by block, ascending."""
 
     @abstractmethod
-    def weights(self, arrived: Sequence[int]) -> dict[int, Weight] | None:
+    def weights(self, arrived: Sequence[int]) -> dict[int, CodeWeight] | None:
         """Return the weights, by ascending worker, that combine the sums so that each block counts once.
 
         Args:
@@ -48,23 +48,23 @@ class GradientCode(ABC):
             Weights for a subset of these workers; None if their sums are not enough.
         """
 
-    def growth(self) -> float:
+    def error_growth(self) -> float:
         """Return the largest factor by which exact decoding multiplies the rounding errors of the packets."""
         return 1.0
 
     def holders(self) -> list[tuple[int, ...]]:
         """Return for each block the workers that compute it, ascending."""
         holders: list[list[int]] = [[] for _ in range(self.num_blocks)]
-        for worker in range(self.num):
+        for worker in range(self.num_workers):
             for block in self.row(worker):
                 holders[block].append(worker)
         return [tuple(workers) for workers in holders]
 
     def redundancy(self, rows: Sequence[int]) -> float:
         """Return the mean number of workers that compute a sample, given the samples of each block."""
-        return sum(rows[block] for worker in range(self.num) for block in self.row(worker)) / sum(rows)
+        return sum(rows[block] for worker in range(self.num_workers) for block in self.row(worker)) / sum(rows)
 
-    def error(self, weights: Mapping[int, Weight]) -> float:
+    def decoding_error(self, weights: Mapping[int, CodeWeight]) -> float:
         """Return the decoding error: the sum of the squared deviations of each block's total weight from 1.
 
         With several pieces, it is the mean over the pieces, and includes what one piece adds to another.

@@ -16,18 +16,18 @@ from psgdsim.strategies.coded.codes.matrix import MatrixCode, neighbour_sets
 NUM_DRAWS: Final = 20
 """A code with random coefficients is the best of this many."""
 
-Holders = Sequence[Sequence[int]]
+BlockHolders = Sequence[Sequence[int]]
 """The workers that hold each block; all blocks have equally many."""
 
 
-def without_stragglers(num: int, holders: Holders) -> MatrixCode:
+def no_straggler_code(num: int, holders: BlockHolders) -> MatrixCode:
     """Return a code for `num` workers with as many pieces as a block has holders.
 
     The sum is `decoder @ packets`, so the holders of a block weight its pieces with the inverse of their columns of the
     decoder. If they are neighbours, all weights are 0, 1 or -1.
 
     Example:
-        >>> without_stragglers(3, [(0, 1), (1, 2), (0, 2)]).coefficients[0].tolist()
+        >>> no_straggler_code(3, [(0, 1), (1, 2), (0, 2)]).coefficients[0].tolist()
         [[1.0, 0.0], [0.0, 0.0], [1.0, -1.0]]
     """
     pieces = len(holders[0])
@@ -56,22 +56,22 @@ def tiled_identities(rows: int, columns: int) -> np.ndarray:
     return np.hstack(tiles)
 
 
-def of_one_block(stragglers: int, pieces: int) -> MatrixCode:
+def single_block_code(stragglers: int, pieces: int) -> MatrixCode:
     """Return the code of s + m workers that all hold the same block."""
     coefficients = _harmonics(stragglers + pieces, pieces) if stragglers else np.eye(pieces)
     return MatrixCode(coefficients[:, None], stragglers)
 
 
-def of_small_ring(num: int, stragglers: int, pieces: int, seed: int) -> MatrixCode:
+def small_ring_code(num: int, stragglers: int, pieces: int, seed: int) -> MatrixCode:
     """Return a code in which worker i has the blocks i to i + s + m - 1; rounding errors grow quickly with `num`."""
     if num == stragglers + pieces:
-        return MatrixCode(of_one_block(stragglers, pieces).coefficients.repeat(num, axis=1), stragglers)
+        return MatrixCode(single_block_code(stragglers, pieces).coefficients.repeat(num, axis=1), stragglers)
     if not stragglers:
-        return without_stragglers(num, ((neighbour_sets(num, pieces) - pieces + 1) % num).tolist())
+        return no_straggler_code(num, ((neighbour_sets(num, pieces) - pieces + 1) % num).tolist())
     generator = rng.stream(seed, "ring code", num, stragglers, pieces)
     draws = (_draw_ring(num, stragglers, pieces, generator) for _ in range(NUM_DRAWS))
     hardest_sets = neighbour_sets(num, stragglers)
-    return min(draws, key=lambda code: code.worst_of(hardest_sets).growth)
+    return min(draws, key=lambda code: code.worst_case_among(hardest_sets).growth)
 
 
 def _draw_ring(num: int, stragglers: int, pieces: int, generator: np.random.Generator) -> MatrixCode:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from psgdsim.strategies.coded.codes.base import GradientCode, Weight
-from psgdsim.strategies.coded.codes.constructions import of_one_block
+from psgdsim.strategies.coded.codes.base import CodeWeight, GradientCode
+from psgdsim.strategies.coded.codes.constructions import single_block_code
 from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH
 
 
@@ -45,7 +45,7 @@ class FractionalRepetition(GradientCode):
         firsts: dict[int, int] = {}
         for worker in arrived:
             firsts.setdefault(worker // self._size, worker)
-        is_enough = len(firsts) == self.num // self._size
+        is_enough = len(firsts) == self.num_workers // self._size
         return dict.fromkeys(sorted(firsts.values()), 1.0) if is_enough else None
 
 
@@ -65,41 +65,39 @@ class TeamRepetition(GradientCode):
 
     def __init__(self, num: int, stragglers: int, pieces: int) -> None:
         super().__init__(num, stragglers, pieces)
-        self._teams = of_one_block(stragglers, pieces)
-        if self._teams.worst_case.growth > MAX_GROWTH:
+        self._team_code = single_block_code(stragglers, pieces)
+        if self._team_code.worst_case.growth > MAX_GROWTH:
             raise ValueError(
-                f"pieces: expected at most {_most_pieces(stragglers)} with {stragglers} stragglers; got {pieces}, "
+                f"pieces: expected at most {_max_pieces(stragglers)} with {stragglers} stragglers; got {pieces}, "
                 f"for which decoding would multiply rounding errors by more than {MAX_GROWTH:,.0f}"
             )
-        if num % self._teams.num:
+        if num % self._team_code.num_workers:
             loads = [len(self.row(worker)) for worker in range(num)]
-            self.note = (
-                f"workers compute {min(loads)} to {max(loads)} blocks, as {self._teams.num} does not divide {num}"
-            )
+            self.note = f"workers compute {min(loads)} to {max(loads)} blocks, as {self._team_code.num_workers} does not divide {num}"
 
-    def growth(self) -> float:
+    def error_growth(self) -> float:
         """Return the growth of rounding errors for the worst set of stragglers."""
-        return self._teams.growth()
+        return self._team_code.error_growth()
 
-    def row(self, worker: int) -> dict[int, Weight]:
+    def row(self, worker: int) -> dict[int, CodeWeight]:
         """Return the coefficient of the worker's team for its share of the blocks."""
-        position, team = divmod(worker, self._teams.num)
-        size = len(range(team, self.num, self._teams.num))
-        blocks = range(position * self.num // size, (position + 1) * self.num // size)
-        return dict.fromkeys(blocks, self._teams.row(team)[0])
+        position, team = divmod(worker, self._team_code.num_workers)
+        size = len(range(team, self.num_workers, self._team_code.num_workers))
+        blocks = range(position * self.num_workers // size, (position + 1) * self.num_workers // size)
+        return dict.fromkeys(blocks, self._team_code.row(team)[0])
 
-    def weights(self, arrived: Sequence[int]) -> dict[int, Weight] | None:
+    def weights(self, arrived: Sequence[int]) -> dict[int, CodeWeight] | None:
         """Return the weight of its team for each worker of a complete team."""
-        num_teams = self._teams.num
-        incomplete = {worker % num_teams for worker in set(range(self.num)).difference(arrived)}
-        by_team = self._teams.weights([team for team in range(num_teams) if team not in incomplete])
+        num_teams = self._team_code.num_workers
+        incomplete = {worker % num_teams for worker in set(range(self.num_workers)).difference(arrived)}
+        by_team = self._team_code.weights([team for team in range(num_teams) if team not in incomplete])
         if by_team is None:
             return None
         return {worker: by_team[worker % num_teams] for worker in sorted(arrived) if worker % num_teams in by_team}
 
 
-def _most_pieces(stragglers: int) -> int:
+def _max_pieces(stragglers: int) -> int:
     pieces = 1
-    while of_one_block(stragglers, pieces + 1).worst_case.growth <= MAX_GROWTH:
+    while single_block_code(stragglers, pieces + 1).worst_case.growth <= MAX_GROWTH:
         pieces += 1
     return pieces

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from psgdsim.base import rng
 from psgdsim.base.lazy import np
-from psgdsim.strategies.coded.codes.base import GradientCode, Weight
+from psgdsim.strategies.coded.codes.base import CodeWeight, GradientCode
 
 MAX_GROWTH: Final = 1e3
 """The largest accepted factor by which decoding multiplies the rounding errors of float32, which are 6e-8."""
@@ -21,17 +21,17 @@ MAX_RESIDUAL: Final = 1e-6
 MAX_SETS: Final = 20_000
 """A code is checked on every set of stragglers if there are at most this many."""
 
-NUM_SAMPLED: Final = 256
+NUM_SAMPLED_SETS: Final = 256
 """Otherwise it is checked on all sets of neighbours, and on this many random sets."""
 
-NEGLIGIBLE: Final = 1e-12
+ZERO_TOLERANCE: Final = 1e-12
 """A number below this share of its peers is the rounding error of a zero in float64."""
 
-SMALLEST: Final = 1e-3
+APPROXIMATE_RCOND: Final = 1e-3
 """Approximate codes treat singular values below this share of the largest as zero, which keeps the weights small."""
 
-_DEPENDENT: Final = 3e-7  # likewise for exact codes, whose coefficients may have been rounded to float32
-_BATCH: Final = 64
+_EXACT_RCOND: Final = 3e-7  # likewise for exact codes, whose coefficients may have been rounded to float32
+_SETS_PER_BATCH: Final = 64
 
 
 class WorstCase(NamedTuple):
@@ -56,30 +56,30 @@ class MatrixCode(GradientCode):
         self.num_blocks = num_blocks
         self.is_exact = is_exact
         largest = np.abs(coefficients).max(axis=(1, 2), keepdims=True)
-        self.coefficients = np.where(np.abs(coefficients) > NEGLIGIBLE * largest, coefficients, 0.0)
+        self.coefficients = np.where(np.abs(coefficients) > ZERO_TOLERANCE * largest, coefficients, 0.0)
         rows = self.coefficients.reshape(num, -1)
         # A packet's rounding error is proportional to its norm, so decoders are found for rows of norm 1.
         self._norms = np.where(rows.any(axis=1), np.linalg.norm(rows, axis=1), 1.0)[:, None]
         self._unit_rows = rows / self._norms
         self._target = np.tile(np.eye(pieces), (num_blocks, 1))
 
-    def row(self, worker: int) -> dict[int, Weight]:
+    def row(self, worker: int) -> dict[int, CodeWeight]:
         """Return the blocks with a coefficient other than zero."""
         return _nonzero_rows(self.coefficients[worker])
 
-    def weights(self, arrived: Sequence[int]) -> dict[int, Weight] | None:
+    def weights(self, arrived: Sequence[int]) -> dict[int, CodeWeight] | None:
         """Return the weights; for an approximate code, those that come closest to counting each block once."""
         if self.is_exact:
-            missing = sorted(set(range(self.num)).difference(arrived))
+            missing = sorted(set(range(self.num_workers)).difference(arrived))
             [decoder] = self._unit_decoders(np.array([missing], int))
         else:
             decoder = self._closest_decoder(sorted(arrived))
         if not np.isfinite(decoder).all():
             return None
-        decoder = np.where(np.abs(decoder) > NEGLIGIBLE * np.abs(decoder).max(), decoder, 0.0)
+        decoder = np.where(np.abs(decoder) > ZERO_TOLERANCE * np.abs(decoder).max(), decoder, 0.0)
         return _nonzero_rows(decoder / self._norms)
 
-    def growth(self) -> float:
+    def error_growth(self) -> float:
         """Return the growth of rounding errors for the worst set of stragglers; 1 for an approximate code."""
         return self.worst_case.growth if self.is_exact else 1.0
 
@@ -90,22 +90,22 @@ class MatrixCode(GradientCode):
 
     def largest_weight(self, straggler_sets: np.ndarray) -> float:
         """Return the largest decoding weight for these sets of stragglers; infinity if a set cannot be decoded."""
-        return max(float(np.abs(decoders / self._norms).max()) for decoders in self._in_batches(straggler_sets))
+        return max(float(np.abs(decoders / self._norms).max()) for decoders in self._decoder_batches(straggler_sets))
 
     @cached_property
     def worst_case(self) -> WorstCase:
         """The worst of `straggler_sets`."""
-        return self.worst_of(straggler_sets(self.num, self.stragglers))
+        return self.worst_case_among(straggler_sets(self.num_workers, self.stragglers))
 
-    def worst_of(self, straggler_sets: np.ndarray) -> WorstCase:
+    def worst_case_among(self, straggler_sets: np.ndarray) -> WorstCase:
         """Return the worst of these sets of stragglers. Without coding, the growth of rounding errors would be 1."""
-        norms = [np.linalg.norm(decoders, axis=1).max(axis=1) for decoders in self._in_batches(straggler_sets)]
+        norms = [np.linalg.norm(decoders, axis=1).max(axis=1) for decoders in self._decoder_batches(straggler_sets)]
         growths = np.concatenate(norms) / math.sqrt(self.num_blocks)
         return WorstCase(tuple(straggler_sets[growths.argmax()].tolist()), float(growths.max()))
 
-    def _in_batches(self, straggler_sets: np.ndarray) -> Iterator[np.ndarray]:
-        for start in range(0, len(straggler_sets), _BATCH):
-            yield self._unit_decoders(straggler_sets[start : start + _BATCH])
+    def _decoder_batches(self, straggler_sets: np.ndarray) -> Iterator[np.ndarray]:
+        for start in range(0, len(straggler_sets), _SETS_PER_BATCH):
+            yield self._unit_decoders(straggler_sets[start : start + _SETS_PER_BATCH])
 
     def _unit_decoders(self, straggler_sets: np.ndarray) -> np.ndarray:
         """Return the smallest weights of the unit rows, `(set, worker, piece)`; infinite for a set that has none.
@@ -113,13 +113,15 @@ class MatrixCode(GradientCode):
         Every decoder is that of all workers plus a combination of packets that cancels out. So the unknowns are either
         the survivors' weights, or the combination that gives the stragglers none; the smaller system is solved.
         """
-        of_all, effective, cancelling = self._solutions
-        has_arrived = np.ones((len(straggler_sets), self.num, 1))
+        full_decoder, effective, cancelling = self._solution_space
+        has_arrived = np.ones((len(straggler_sets), self.num_workers, 1))
         np.put_along_axis(has_arrived, straggler_sets[..., None], 0.0, axis=1)
         if effective.shape[1] < straggler_sets.shape[1]:
-            decoders = _least_squares((has_arrived * effective).mT, effective.T @ of_all)
+            decoders = _least_squares((has_arrived * effective).mT, effective.T @ full_decoder)
         else:
-            decoders = of_all - cancelling @ _least_squares(cancelling[straggler_sets], of_all[straggler_sets])
+            decoders = full_decoder - cancelling @ _least_squares(
+                cancelling[straggler_sets], full_decoder[straggler_sets]
+            )
         decoders *= has_arrived
         # Testing one generic mixture of the pieces costs m times less than testing each of them.
         mixture = np.cos(np.arange(self.pieces))
@@ -127,29 +129,29 @@ class MatrixCode(GradientCode):
         return np.where(residuals[:, None, None] <= MAX_RESIDUAL, decoders, np.inf)
 
     @cached_property
-    def _solutions(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    def _solution_space(self) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
         """The smallest decoder of all workers, and orthonormal bases of the weights with and without an effect."""
-        is_tall = self.num > self._unit_rows.shape[1]
+        is_tall = self.num_workers > self._unit_rows.shape[1]
         left, values, right = np.linalg.svd(self._unit_rows, full_matrices=is_tall)
-        rank = int((values > _DEPENDENT * values[0]).sum())
-        of_all = left[:, :rank] @ (right[:rank] @ self._target / values[:rank, None])
-        return of_all, left[:, :rank], left[:, rank:]
+        rank = int((values > _EXACT_RCOND * values[0]).sum())
+        full_decoder = left[:, :rank] @ (right[:rank] @ self._target / values[:rank, None])
+        return full_decoder, left[:, :rank], left[:, rank:]
 
     def _closest_decoder(self, workers: list[int]) -> np.ndarray:
-        decoder = np.zeros((self.num, self.pieces))
-        decoder[workers] = np.linalg.lstsq(self._unit_rows[workers].T, self._target, rcond=SMALLEST)[0]
+        decoder = np.zeros((self.num_workers, self.pieces))
+        decoder[workers] = np.linalg.lstsq(self._unit_rows[workers].T, self._target, rcond=APPROXIMATE_RCOND)[0]
         return decoder
 
 
 def _least_squares(matrices: np.ndarray, targets: np.ndarray) -> np.ndarray:
     """Solve a batch of systems. They are parts of orthonormal bases, so the cut-off is absolute, unlike numpy's."""
     left, values, right = np.linalg.svd(matrices, full_matrices=False)
-    inverse = np.divide(1, values, out=np.zeros_like(values), where=values > _DEPENDENT)
+    inverse = np.divide(1, values, out=np.zeros_like(values), where=values > _EXACT_RCOND)
     solutions: np.ndarray = right.mT @ (inverse[..., None] * (left.mT @ targets))
     return solutions
 
 
-def _nonzero_rows(matrix: np.ndarray) -> dict[int, Weight]:
+def _nonzero_rows(matrix: np.ndarray) -> dict[int, CodeWeight]:
     indices = np.flatnonzero(matrix.any(axis=1)).tolist()
     return {index: matrix[index] if matrix.shape[1] > 1 else float(matrix[index, 0]) for index in indices}
 
@@ -159,7 +161,7 @@ def straggler_sets(num: int, stragglers: int, *, limit: int = MAX_SETS, seed: in
     if math.comb(num, stragglers) <= limit:
         return np.array(list(itertools.combinations(range(num), stragglers)), int)
     generator = rng.stream(seed, "survivors", num, num - stragglers)
-    drawn = [generator.permutation(num)[num - stragglers :] for _ in range(NUM_SAMPLED)]
+    drawn = [generator.permutation(num)[num - stragglers :] for _ in range(NUM_SAMPLED_SETS)]
     return np.sort([*neighbour_sets(num, stragglers), *drawn], axis=1)
 
 

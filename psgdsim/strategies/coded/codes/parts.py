@@ -8,8 +8,8 @@ from typing import Any, Final, Literal
 
 from psgdsim.base.lazy import np
 from psgdsim.base.matrix_parts import MatrixPart, matrix_spec
-from psgdsim.base.names import FamilyNames
-from psgdsim.base.registry import Family
+from psgdsim.base.names import FamilyAliases
+from psgdsim.base.registry import PartRegistry
 from psgdsim.strategies.coded.codes.approximate import BernoulliCode, StochasticCode
 from psgdsim.strategies.coded.codes.base import GradientCode
 from psgdsim.strategies.coded.codes.cyclic import cyclic_code
@@ -18,7 +18,7 @@ from psgdsim.strategies.coded.codes.matrix import MAX_GROWTH, MatrixCode, stragg
 
 CodeName = Literal["fractional_repetition", "cyclic_repetition", "stochastic", "bernoulli"]
 
-_ROUNDED: Final = 1e-2
+_ROUNDING_TOLERANCE: Final = 1e-2
 """A code that misses by less than this probably has rounded entries."""
 
 
@@ -27,12 +27,12 @@ class CodePart(MatrixPart):
     """A code that a scenario names, before the number of workers is known."""
 
     key = "code"
-    about_randomness = "draw from the argument `rng`"
+    randomness_advice = "draw from the argument `rng`"
 
     @property
     def is_random(self) -> bool:
         """Whether the code depends on a seed."""
-        return self.takes("rng") or self.takes("code_seed")
+        return self.has_argument("rng") or self.has_argument("code_seed")
 
     def build(
         self,
@@ -64,9 +64,9 @@ class CodePart(MatrixPart):
         }
         if isinstance(code := self.call(**supplied), GradientCode):
             return code
-        return MatrixCode(self._with_pieces(self.matrix(**supplied), pieces), stragglers, is_exact=is_exact)
+        return MatrixCode(self._to_coefficients(self.matrix(**supplied), pieces), stragglers, is_exact=is_exact)
 
-    def _with_pieces(self, matrix: np.ndarray, pieces: int) -> np.ndarray:
+    def _to_coefficients(self, matrix: np.ndarray, pieces: int) -> np.ndarray:
         coefficients = np.atleast_3d(matrix)
         if coefficients.shape[2:] != (pieces,):
             expected = f"the shape (workers, blocks, {pieces}), with a coefficient for each piece of each block"
@@ -91,30 +91,30 @@ class CodePart(MatrixPart):
         """
         if not isinstance(code, MatrixCode):
             return code.note and f"code {self.name}: {code.note}"
-        if idle := [worker for worker in range(code.num) if not code.row(worker)]:
+        if idle := [worker for worker in range(code.num_workers) if not code.row(worker)]:
             raise self.error(f"expected a block for each worker; got only zeros for worker {idle[0]}")
         if not code.is_exact:
             return ""
         growth = code.worst_case.growth
         if growth > MAX_GROWTH:
             another_draw = "; another seed of the code may pass" if self.is_random else ""
-            raise self.error(_diagnosis(code, otherwise=another_draw + advice))
-        return f"code {self.name} decodes{_tested_sets(code)}, and multiplies rounding errors by up to {growth:.3g}"
+            raise self.error(_explain_refusal(code, otherwise=another_draw + advice))
+        return f"code {self.name} decodes{_describe_tested_sets(code)}, and multiplies rounding errors by up to {growth:.3g}"
 
 
-def _diagnosis(code: MatrixCode, otherwise: str) -> str:
+def _explain_refusal(code: MatrixCode, otherwise: str) -> str:
     """Say why a code is refused, and name the likely mistake; `otherwise` is the advice if there is none."""
     stragglers, growth = code.worst_case
-    if code.weights(range(code.num)) is None:
+    if code.weights(range(code.num_workers)) is None:
         stragglers = ()
     when = f"without the workers {list(stragglers)}" if stragglers else "even with all workers"
     if growth < math.inf:
         expected = f"expected at most {MAX_GROWTH:,.0f}"
         return f"{when}, decoding multiplies the rounding errors of float32 by {growth:,.0f}; {expected}{otherwise}"
     failure = f"{when}, no combination of the rows counts each block once"
-    if (deviation := code.deviation(stragglers)) < _ROUNDED:
+    if (deviation := code.deviation(stragglers)) < _ROUNDING_TOLERANCE:
         return f"{failure}, but one misses by only {deviation:.1g}; if the entries are rounded, give them in float64"
-    if code.num_blocks == code.num:
+    if code.num_blocks == code.num_workers:
         transposed = MatrixCode(code.coefficients.swapaxes(0, 1), code.stragglers)
         if transposed.worst_case.growth < math.inf:
             return f"{failure}; the transpose decodes: rows are workers, and columns are blocks"
@@ -124,19 +124,21 @@ def _diagnosis(code: MatrixCode, otherwise: str) -> str:
     return failure + otherwise
 
 
-def _tested_sets(code: GradientCode) -> str:
+def _describe_tested_sets(code: GradientCode) -> str:
     if not code.stragglers:
         return ""
-    num_tested = len(straggler_sets(code.num, code.stragglers))
-    scope = "all" if num_tested == math.comb(code.num, code.stragglers) else "a sample of"
+    num_tested = len(straggler_sets(code.num_workers, code.stragglers))
+    scope = "all" if num_tested == math.comb(code.num_workers, code.stragglers) else "a sample of"
     return f" for {scope} {num_tested:,} sets of stragglers"
 
 
-SUPPLIED: Final = ("world_size", "stragglers", "pieces", "copies", "code_seed", "rng")
+SUPPLIED_ARGUMENTS: Final = ("world_size", "stragglers", "pieces", "copies", "code_seed", "rng")
 
-_NAMES: Final = FamilyNames(bare=matrix_spec, line="strategy: {kind: gradient_coding, stragglers: 1, code: $value}")
+_NAMES: Final = FamilyAliases(
+    parse_shorthand=matrix_spec, usage_line="strategy: {kind: gradient_coding, stragglers: 1, code: $value}"
+)
 
-codes = Family("code", product=CodePart, names=_NAMES, supplied=SUPPLIED)
+codes = PartRegistry("code", product=CodePart, names=_NAMES, supplied=SUPPLIED_ARGUMENTS)
 register_code = codes.register
 
 

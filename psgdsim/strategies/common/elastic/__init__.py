@@ -18,15 +18,15 @@ from pydantic import Field
 from psgdsim.codecs.base import Codec
 from psgdsim.core.node import Node
 from psgdsim.core.task import Task
-from psgdsim.core.views.groups import Groups
+from psgdsim.core.views.groups import RankGroups
 from psgdsim.core.views.rules import Elasticity
 from psgdsim.strategies.base import Strategy
 from psgdsim.strategies.capabilities import Engines
 from psgdsim.strategies.common.elastic.grouped import GroupedWorker
 from psgdsim.strategies.common.elastic.state import RESET as RESET
-from psgdsim.strategies.common.elastic.worker import ElasticWorker, Plan
+from psgdsim.strategies.common.elastic.worker import ElasticOptions, ElasticWorker
 from psgdsim.strategies.common.peer_loss import OnPeerLoss
-from psgdsim.strategies.symmetric import marked_like
+from psgdsim.strategies.symmetric import inherit_symmetry
 
 MinWorkers = Annotated[int, Field(ge=1)]
 
@@ -71,8 +71,8 @@ def elastic(
         raise ValueError("on_peer_loss: expected a strategy in lock step without servers")
     if strategy.updates.is_postprocessed:
         raise ValueError("on_peer_loss: expected postprocessed(elastic(...)), not the other way round")
-    plan = Plan(strategy, is_local, shared, keeps_feedback, private)
-    groups = _groups_of(strategy)
+    plan = ElasticOptions(strategy, is_local, shared, keeps_feedback, private)
+    groups = _membership_groups(strategy)
     worker_type = ElasticWorker if groups.size == 1 else GroupedWorker
 
     async def worker(node: Node, task: Task) -> None:
@@ -90,14 +90,14 @@ def elastic(
     elasticity = Elasticity(min_workers, waits=on_peer_loss == "wait", groups=groups)
     recovery = replace(strategy.recovery, elasticity=elasticity, survives_loss=True, is_local=is_local)
     steps = replace(strategy.steps, depends_on_time=True)
-    needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **_idle_keys(elasticity)})
-    program = marked_like(strategy.worker, worker)
+    needs = replace(strategy.needs, idle_keys={**strategy.needs.idle_keys, **_ineffective_keys(elasticity)})
+    program = inherit_symmetry(strategy.worker, worker)
     return replace(
         strategy, worker=program, check=check, recovery=recovery, steps=steps, needs=needs, engines=Engines()
     )
 
 
-def _idle_keys(elasticity: Elasticity) -> dict[str, str]:
+def _ineffective_keys(elasticity: Elasticity) -> dict[str, str]:
     if elasticity.waits:
         return {"min_workers": "with on_peer_loss: wait, which needs all workers"}
     if 1 < elasticity.min_workers <= elasticity.groups.size:
@@ -105,20 +105,20 @@ def _idle_keys(elasticity: Elasticity) -> dict[str, str]:
     return {}
 
 
-def _groups_of(strategy: Strategy) -> Groups:
+def _membership_groups(strategy: Strategy) -> RankGroups:
     """Return the ranks that leave and join together, or raise `ValueError` if that is always all of them."""
     shard = strategy.models.shard
     if shard is None:
-        return Groups(strategy.recovery.group)
+        return RankGroups(strategy.recovery.group)
     if shard.group is None:
         raise ValueError(
             "on_peer_loss: expected fail, or a shard.group: one model over all ranks has no second copy of a lost "
             "shard; with checkpoint, the run restarts instead"
         )
-    return Groups(max(shard.group, strategy.recovery.group))
+    return RankGroups(max(shard.group, strategy.recovery.group))
 
 
-def refuse_beside(on_peer_loss: OnPeerLoss, **settings: bool) -> None:
+def check_elastic_settings(on_peer_loss: OnPeerLoss, **settings: bool) -> None:
     """Raise `ValueError` if a setting that needs all workers is used, and the strategy is to survive a loss."""
     for name, is_used in settings.items():
         if is_used and on_peer_loss != "fail":

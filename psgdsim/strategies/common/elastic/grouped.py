@@ -7,7 +7,7 @@ from typing import Any
 
 from psgdsim.base.types import Params
 from psgdsim.core.node import Job
-from psgdsim.core.views.protocol import Request, View
+from psgdsim.core.views.protocol import MembershipRequest, View
 from psgdsim.strategies.common.elastic.worker import ElasticWorker, ViewEnded
 
 
@@ -18,29 +18,29 @@ class GroupedWorker(ElasticWorker):
     continue until their next vote.
     """
 
-    _is_stranded = False
+    _is_group_broken = False
     _is_between_steps = False
 
-    async def _train(self, view: View) -> bool:
-        self._is_stranded = False
+    async def _train_in_view(self, view: View) -> bool:
+        self._is_group_broken = False
         self._is_between_steps = True
         if any(receiver == self._node.rank for _, receiver in view.copies):
             # If the copy is cut short, an earlier state must not pass for the one that the rest of the group has got.
             self.step = 0
             self.state = None
-        return await super()._train(view)
+        return await super()._train_in_view(view)
 
-    async def _watch(self, job: Job) -> None:
-        await super()._watch(job)
+    async def _watch_revocation(self, job: Job) -> None:
+        await super()._watch_revocation(job)
         if self._is_interruptible:  # the job has been cancelled
             return
-        await self._node.consult(Request("watch_group", self._view.number))
-        self._is_stranded = True
+        await self._node.consult(MembershipRequest("watch_group", self._view.number))
+        self._is_group_broken = True
         if not self._is_between_steps:
             job.cancel()
 
     async def _begin_step(self) -> None:
-        if self._is_stranded:
+        if self._is_group_broken:
             raise ViewEnded
         self._is_between_steps = False
         await super()._begin_step()

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from psgdsim.base.lazy import jax, np
 from psgdsim.base.state.containers import container_base, map_children, with_types_of
-from psgdsim.base.state.serialiser import filled, outline
+from psgdsim.base.state.serialiser import from_outline, outline
 from psgdsim.base.types import Payload
 from psgdsim.codecs.base import Carried
 from psgdsim.compat.checkpoints import with_present_keys
@@ -16,71 +16,71 @@ from psgdsim.compat.checkpoints import with_present_keys
 RESET: Final = "start anew"
 """In a state, the placeholder for a part that takes its initial value."""
 
-NUM_PARTS: Final = 8
+NUM_STATE_PARTS: Final = 8
 """Messages per state transfer, so that a state may exceed a frame; fixed, as both models of `timed_as` send them."""
 
-_PADDING: Final = "array of padding"
+_PADDING_KEY: Final = "array of padding"
 _OUTLINE: Final = "outline of a container"
 
 
-def renewed(state: Any, initial: Any) -> Any:
+def fill_resets(state: Any, initial: Any) -> Any:
     """Return `state` in new containers of the types in `initial`, with initial values in place of `RESET`.
 
     Example:
-        >>> renewed({"step": 7, "codec": RESET}, {"step": 0, "codec": [0.0]})
+        >>> fill_resets({"step": 7, "codec": RESET}, {"step": 0, "codec": [0.0]})
         {'step': 7, 'codec': [0.0]}
     """
-    return with_types_of(_merged(with_present_keys(state, initial), initial), initial)
+    return with_types_of(_replace_resets(with_present_keys(state, initial), initial), initial)
 
 
-def _merged(state: Any, initial: Any) -> Any:
+def _replace_resets(state: Any, initial: Any) -> Any:
     if container_base(state):
-        return map_children(_merged, state, initial)
+        return map_children(_replace_resets, state, initial)
     return initial if isinstance(state, str) and state == RESET else state
 
 
-def carried_over(initial: Any, own: Any, step: int) -> Any:
+def apply_carry_over(initial: Any, previous: Any, step: int) -> Any:
     """Return an initial state with the fields that its codecs declare with `carry_over`.
 
     Args:
         initial: a program's initial state.
-        own: this worker's state before the members changed; None for a new member.
+        previous: this worker's state before the members changed; None for a new member.
         step: the step after which they changed.
     """
     if not container_base(initial):
         return initial
-    state = map_children(lambda child, own_child: carried_over(child, own_child, step), initial, own)
+    state = map_children(lambda child, own_child: apply_carry_over(child, own_child, step), initial, previous)
     if not hasattr(initial, "_fields"):
         return state
     private, counters = getattr(initial, "_carried", Carried())
-    kept = {} if own is None else {name: getattr(own, name) for name in private}
+    carried = {} if previous is None else {name: getattr(previous, name) for name in private}
     counts = {name: np.asarray(step, getattr(initial, name).dtype) for name in counters}
-    return state._replace(**kept, **counts)
+    return state._replace(**carried, **counts)
 
 
-def packed(state: Any, padding: int = 0) -> list[Payload]:
-    """Return a state as `NUM_PARTS` payloads. An array that occurs several times, as the model does, is sent once.
+def pack_state(state: Any, padding: int = 0) -> list[Payload]:
+    """Return a state as `NUM_STATE_PARTS` payloads. An array that occurs several times, as the model does, is sent once.
 
     A state without values may have `padding` [byte], which only adds transfer time.
     """
     plain, arrays = outline(state)
     names: dict[int, str] = {}
-    skeleton = filled(plain, [names.setdefault(id(array), f"array {len(names)}") for array in arrays])
+    skeleton = from_outline(plain, [names.setdefault(id(array), f"array {len(names)}") for array in arrays])
     by_size = sorted({names[id(array)]: array for array in arrays}.items(), key=lambda pair: -math.prod(pair[1].shape))
-    parts = [dict(by_size[i::NUM_PARTS]) for i in range(NUM_PARTS)]
+    parts = [dict(by_size[i::NUM_STATE_PARTS]) for i in range(NUM_STATE_PARTS)]
     if padding:
         like: Any = jax.ShapeDtypeStruct
-        parts[-1][_PADDING] = like((padding,), np.uint8)
+        parts[-1][_PADDING_KEY] = like((padding,), np.uint8)
     return [(None if i else _for_wire(skeleton), part) for i, part in enumerate(parts)]
 
 
-def padding_of(payloads: Sequence[Payload]) -> int:
-    """Return the padding that `packed` was given [byte]."""
-    return sum(part[_PADDING].size for _, part in payloads if _PADDING in part)
+def padding_nbytes(payloads: Sequence[Payload]) -> int:
+    """Return the padding that `pack_state` was given [byte]."""
+    return sum(part[_PADDING_KEY].size for _, part in payloads if _PADDING_KEY in part)
 
 
-def unpacked(payloads: Sequence[Payload]) -> Any:
-    """Return the state that `packed` was given, with plain tuples for named ones."""
+def unpack_state(payloads: Sequence[Payload]) -> Any:
+    """Return the state that `pack_state` was given, with plain tuples for named ones."""
     arrays = {name: array for _, part in payloads for name, array in part.items()}
     return _from_wire(jax.tree.map(lambda leaf: arrays.get(leaf, leaf), payloads[0][0]))
 
@@ -95,5 +95,5 @@ def _for_wire(tree: Any, _: None = None) -> Any:
 
 def _from_wire(tree: Any, _: None = None) -> Any:
     if type(tree) is dict and _OUTLINE in tree:
-        return filled(tree[_OUTLINE], ())
+        return from_outline(tree[_OUTLINE], ())
     return map_children(_from_wire, tree) if container_base(tree) else tree

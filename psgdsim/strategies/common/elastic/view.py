@@ -9,15 +9,15 @@ from weakref import WeakValueDictionary
 from psgdsim.base.errors import PeerLost, ProgramError
 from psgdsim.base.lazy import np
 from psgdsim.base.types import Array, Params
-from psgdsim.core.columns import RECORDED
+from psgdsim.core.columns import RECORDED_PREFIX
 from psgdsim.core.node import Collective, Job, Node
 from psgdsim.core.task import Task
 from psgdsim.core.views.protocol import View
 from psgdsim.data.blocks.order import SampleOrder
-from psgdsim.strategies.common.members import Members
+from psgdsim.strategies.common.members import SubgroupNode
 
 
-class Steps(Protocol):
+class StepHandler(Protocol):
     """The handler of a program's calls at the boundaries of steps; see `Node`."""
 
     def restore(self, state: Any) -> Any:
@@ -30,17 +30,17 @@ class Steps(Protocol):
         """Return whether the run ends with the current step."""
 
 
-class ViewNode(Members):
+class ViewNode(SubgroupNode):
     """A worker as a member of one view; its methods are those of `Node`.
 
     Attributes:
         has_failed: whether one of its jobs has lost a peer.
     """
 
-    def __init__(self, node: Node, view: View, steps: Steps) -> None:
+    def __init__(self, node: Node, view: View, handler: StepHandler) -> None:
         super().__init__(node, view.members, view.number)
         self.has_failed = False
-        self._view, self._steps = view, steps
+        self._view, self._handler = view, handler
         self._jobs: dict[object, Job | None] = {}
 
     @property
@@ -82,19 +82,21 @@ class ViewNode(Members):
 
     def record(self, **values: Any) -> None:
         """Add values to the current step's row, in which `members` is the size of the view."""
-        self._node.record(**{RECORDED + name if name == "members" else name: value for name, value in values.items()})
+        self._node.record(
+            **{RECORDED_PREFIX + name if name == "members" else name: value for name, value in values.items()}
+        )
 
     async def restore(self, state: Any) -> Any:
         """Return the state with which the view begins."""
-        return self._steps.restore(state)
+        return self._handler.restore(state)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any = None) -> bool:
         """End a step."""
-        return await self._steps.checkpoint(step, models, state)
+        return await self._handler.checkpoint(step, models, state)
 
     async def is_last(self, step: int) -> bool:
         """Return whether the run ends with the current step."""
-        return await self._steps.is_last(step)
+        return await self._handler.is_last(step)
 
 
 class _ViewJob:
@@ -118,7 +120,7 @@ class ViewTask:
 
     def __init__(self, task: Task, view: View, world_size: int) -> None:
         self._task, self.first_step = task, view.step + 1
-        self._order = _order_of(task.blocks(world_size), view.members)
+        self._order = _cached_view_order(task.blocks(world_size), view.members)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._task, name)
@@ -127,7 +129,7 @@ class ViewTask:
         """Return the remaining steps."""
         return Task.steps(self)  # type: ignore[arg-type]
 
-    def blocks(self, num_blocks: int) -> _ViewOrder:
+    def blocks(self, num_blocks: int) -> _ViewSampleOrder:
         """Return the members' blocks."""
         if num_blocks != len(self._order.rows):
             raise ProgramError(f"expected one block for each of the {len(self._order.rows)} members; got {num_blocks}")
@@ -138,7 +140,7 @@ class ViewTask:
         return self.blocks(num_blocks).rows
 
 
-class _ViewOrder:
+class _ViewSampleOrder:
     """The blocks of a `SampleOrder` that belong to a view's members, numbered from 0."""
 
     def __init__(self, order: SampleOrder, members: Sequence[int]) -> None:
@@ -156,13 +158,13 @@ class _ViewOrder:
         return self._order.span(step, num, self._members[block])
 
 
-_ORDERS: Final[WeakValueDictionary[tuple[int, int], _ViewOrder]] = WeakValueDictionary()
+_ORDER_CACHE: Final[WeakValueDictionary[tuple[int, int], _ViewSampleOrder]] = WeakValueDictionary()
 
 
-def _order_of(order: SampleOrder, members: Sequence[int]) -> _ViewOrder:
+def _cached_view_order(order: SampleOrder, members: Sequence[int]) -> _ViewSampleOrder:
     """Return the members' sample order; simulated ranks share it, or each rank would list all members."""
     key = id(order), id(members)  # an entry keeps both alive
-    found = _ORDERS.get(key)
-    if found is None:
-        found = _ORDERS[key] = _ViewOrder(order, members)
-    return found
+    view_order = _ORDER_CACHE.get(key)
+    if view_order is None:
+        view_order = _ORDER_CACHE[key] = _ViewSampleOrder(order, members)
+    return view_order

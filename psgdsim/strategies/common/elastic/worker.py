@@ -9,17 +9,24 @@ from psgdsim.base.errors import PeerLost, StrategyError
 from psgdsim.base.types import Params
 from psgdsim.core.node import Job, Node, snapshot
 from psgdsim.core.task import Task
-from psgdsim.core.views.protocol import CHANGING, FAILED, Request, View, tag_in
+from psgdsim.core.views.protocol import CHANGING, FAILED, MembershipRequest, View, tag_with_view
 from psgdsim.strategies.base import Strategy
-from psgdsim.strategies.common.elastic.state import NUM_PARTS, carried_over, packed, padding_of, renewed, unpacked
+from psgdsim.strategies.common.elastic.state import (
+    NUM_STATE_PARTS,
+    apply_carry_over,
+    fill_resets,
+    pack_state,
+    padding_nbytes,
+    unpack_state,
+)
 from psgdsim.strategies.common.elastic.view import ViewNode, ViewTask
-from psgdsim.strategies.common.master_copies import implied_nbytes
+from psgdsim.strategies.common.master_copies import master_copy_nbytes
 
-COPY: Final = "state"
+STATE_TAG: Final = "state"
 """The tag of the messages from which a new member gets its state."""
 
 
-class Plan(NamedTuple):
+class ElasticOptions(NamedTuple):
     """The arguments of `elastic` that its workers need."""
 
     strategy: Strategy
@@ -44,27 +51,30 @@ class ElasticWorker:
         state: that state; None before the first step.
     """
 
-    def __init__(self, node: Node, task: Task, plan: Plan) -> None:
+    def __init__(self, node: Node, task: Task, options: ElasticOptions) -> None:
         self._node = node
         self._task = task
-        self._plan = plan
-        self.step, self._was_told_last = 0, False
+        self._options = options
+        self.step, self._is_last_step = 0, False
         self.state: Any = None
-        self._own: Any = None  # the state whose error feedback outlasts a change of members
-        self._peers: tuple[int, ...] = ()  # the members at the time of that state
+        self._private_state: Any = None  # the state whose error feedback outlasts a change of members
+        self._previous_members: tuple[int, ...] = ()  # the members at the time of that state
         self._received_nbytes = 0  # the master copies in the last received state
         self._view = View(0, ())
         self._is_revoked = self._is_interruptible = False
-        self._tried_at: float | None = None  # when the current step began, if it needs a vote [s]
+        self._step_started_at: float | None = None  # when the current step began, if it needs a vote [s]
 
     async def run(self) -> None:
         """Train in one view after the other, until the run ends."""
         node = self._node
         self._resume(await node.restore(None))
         while True:
-            wasted, self._tried_at = None if self._tried_at is None else node.now - self._tried_at, None
-            answer = await node.consult(Request("regroup", self._view.number, self.step, wasted))
-            if answer is None or await self._train(View.of(answer)):
+            wasted, self._step_started_at = (
+                None if self._step_started_at is None else node.now - self._step_started_at,
+                None,
+            )
+            answer = await node.consult(MembershipRequest("regroup", self._view.number, self.step, wasted))
+            if answer is None or await self._train_in_view(View.of(answer)):
                 return
 
     def _resume(self, saved: Any) -> None:
@@ -74,24 +84,24 @@ class ElasticWorker:
         members, self.state = saved
         self.step = self._task.first_step - 1
         self._view = View(0, tuple(members))
-        self._own = self.state if self._node.rank in members else None
-        self._peers = self._view.members
+        self._private_state = self.state if self._node.rank in members else None
+        self._previous_members = self._view.members
 
-    async def _train(self, view: View) -> bool:
+    async def _train_in_view(self, view: View) -> bool:
         """Train in a view, and return whether the run has ended in it."""
         if self.state is not None and (view.copies or view.members != self._view.members):
-            self.state = self._plan.shared(self.state)
+            self.state = self._options.shared(self.state)
             if self._has_lost_residuals(view):
-                self._own = None
+                self._private_state = None
         self._view = view
         self._is_revoked = False
         self._is_interruptible = False
-        self._inner = ViewNode(self._node, view, self)
-        job = self._node.spawn(self._work())
-        watcher = self._node.spawn(self._watch(job))
+        self._view_node = ViewNode(self._node, view, self)
+        job = self._node.spawn(self._run_program())
+        watcher = self._node.spawn(self._watch_revocation(job))
         has_ended = await job.wait()
         watcher.cancel()
-        self._inner.close()
+        self._view_node.close()
         return bool(has_ended)
 
     def _has_lost_residuals(self, view: View) -> bool:
@@ -100,74 +110,76 @@ class ElasticWorker:
         In a codec's `Reduction`, each residual holds all differences so far between its worker's updates and the mean.
         These cancel out over all members. Without one of them, the rest would hit the model in a single step.
         """
-        strategy, codec = self._plan.strategy, self._task.codec
-        if self._own is None or codec.is_summable or not strategy.updates.is_summed:
+        strategy, codec = self._options.strategy, self._task.codec
+        if self._private_state is None or codec.is_summable or not strategy.updates.is_summed:
             return False
-        lost = set(self._peers) - set(view.members).difference(receiver for _, receiver in view.copies)
-        return bool(lost) and strategy.choose(len(self._peers), codec).get("algorithm") != "broadcast"
+        lost = set(self._previous_members) - set(view.members).difference(receiver for _, receiver in view.copies)
+        return bool(lost) and strategy.choose(len(self._previous_members), codec).get("algorithm") != "broadcast"
 
-    async def _watch(self, job: Job) -> None:
+    async def _watch_revocation(self, job: Job) -> None:
         """Interrupt the program when the view is revoked: it may be waiting for a member that has given up."""
-        await self._node.consult(Request("watch", self._view.number))
+        await self._node.consult(MembershipRequest("watch", self._view.number))
         self._is_revoked = True
         if self._is_interruptible:
             job.cancel()
 
-    async def _work(self) -> bool:
-        view, inner = self._view, self._inner
+    async def _run_program(self) -> bool:
+        view, inner = self._view, self._view_node
         try:
             if view.copies:
                 self._allow_interruption()
-                await self._node.gather(*(self.copy(*pair) for pair in view.copies if self._node.rank in pair))
+                await self._node.gather(
+                    *(self.transfer_state(*pair) for pair in view.copies if self._node.rank in pair)
+                )
                 if await self._commit(view.step):
                     return False
             await self._begin_step()
             task = cast(Task, ViewTask(self._task, view, self._node.world_size))
-            await self._plan.strategy.program(inner.rank, inner.world_size)(inner, task)
+            await self._options.strategy.program(inner.rank, inner.world_size)(inner, task)
         except (PeerLost, ViewEnded):
             return False
         return True
 
-    async def copy(self, donor: int, receiver: int) -> None:
+    async def transfer_state(self, donor: int, receiver: int) -> None:
         """Send or receive the state. A receiver claims the step only once it has all of it."""
-        node, tag = self._node, tag_in(self._view.number, COPY)
+        node, tag = self._node, tag_with_view(self._view.number, STATE_TAG)
         if node.rank == donor:
-            parts = packed(self.state, self._implied_nbytes())
+            parts = pack_state(self.state, self._master_copy_nbytes())
             await node.gather(*(node.send(receiver, part, tag=tag) for part in parts))
         else:
-            parts = [(await node.recv(donor, tag=tag)).payload for _ in range(NUM_PARTS)]
+            parts = [(await node.recv(donor, tag=tag)).payload for _ in range(NUM_STATE_PARTS)]
             self.step = self._view.step
-            self.state = unpacked(parts)
-            self._own = None
-            self._received_nbytes = padding_of(parts)
+            self.state = unpack_state(parts)
+            self._private_state = None
+            self._received_nbytes = padding_nbytes(parts)
 
-    def _implied_nbytes(self) -> int:
+    def _master_copy_nbytes(self) -> int:
         """Return the size of the master copies that belong to a state without values [byte]."""
         if self._task.model.facts.has_values:
             return 0
         # A received state has plain tuples until the next step, so it does not show its optimizers.
-        return implied_nbytes(self.state) or self._received_nbytes
+        return master_copy_nbytes(self.state) or self._received_nbytes
 
     def _allow_interruption(self) -> None:
-        if self._is_revoked or self._inner.has_failed:
+        if self._is_revoked or self._view_node.has_failed:
             raise ViewEnded
         self._is_interruptible = True
 
     async def _begin_step(self) -> None:
         step = self.step + 1
         is_last = self._task.has_former_views and await self._node.is_last(step)
-        self._was_told_last = is_last or step >= self._task.schedule.last_step
-        if self._was_told_last or not self._plan.is_local(self._task, step):
+        self._is_last_step = is_last or step >= self._task.schedule.last_step
+        if self._is_last_step or not self._options.is_local(self._task, step):
             self._expect_vote()
 
     def _expect_vote(self) -> None:
         self._allow_interruption()
-        self._tried_at = self._node.now
+        self._step_started_at = self._node.now
 
     async def is_last(self, step: int) -> bool:
         """Return whether the run ends with the current step, which then needs a vote even if it was to be local."""
-        if self._was_told_last or self._task.has_former_views:
-            return self._was_told_last
+        if self._is_last_step or self._task.has_former_views:
+            return self._is_last_step
         is_last = await self._node.is_last(step)
         if is_last and not self._is_interruptible:
             self._expect_vote()
@@ -177,22 +189,22 @@ class ElasticWorker:
         """Vote for a step, and return whether a new view follows it."""
         self._is_interruptible = False
         verdict = FAILED
-        if not self._inner.has_failed:
-            verdict = await self._node.consult(Request("commit", self._view.number, step))
+        if not self._view_node.has_failed:
+            verdict = await self._node.consult(MembershipRequest("commit", self._view.number, step))
         if verdict == FAILED:
             raise ViewEnded
-        self._tried_at = None
+        self._step_started_at = None
         return verdict == CHANGING
 
     def restore(self, state: Any) -> Any:
         """Return the state from which the program continues, given its initial state."""
         if self.state is None:
             return state
-        if self._plan.keeps_feedback and not self._task.has_former_views:
-            state = carried_over(state, renewed(self._own, state), self.step)
-        if self._plan.private is not None and self._own is not None:
-            state = self._plan.private(state, renewed(self._own, state))
-        return renewed(self.state, state)
+        if self._options.keeps_feedback and not self._task.has_former_views:
+            state = apply_carry_over(state, fill_resets(self._private_state, state), self.step)
+        if self._options.private is not None and self._private_state is not None:
+            state = self._options.private(state, fill_resets(self._private_state, state))
+        return fill_resets(self.state, state)
 
     async def checkpoint(self, step: int, models: Sequence[Params], state: Any) -> bool:
         """End a step, and return whether the run continues."""
@@ -202,7 +214,7 @@ class ElasticWorker:
         self.step = step
         self.state = snapshot(state)
         members = self._view.members
-        self._own, self._peers = self.state, members
+        self._private_state, self._previous_members = self.state, members
         self._node.record(members=len(members))
         if not await self._node.checkpoint(step, models, (members, self.state)):
             self._allow_interruption()  # the program may still wait for messages in flight
